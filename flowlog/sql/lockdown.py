@@ -19,7 +19,7 @@ SETTINGS: Final = """
     set autoload_known_extensions = false;
     set enable_external_access = false;
     set disabled_filesystems = 'LocalFileSystem';
-    set allowed_configs = ['disabled_optimizers', 'TimeZone'];
+    set allowed_configs = ['disabled_optimizers', 'TimeZone', 'integer_division'];
     set lock_configuration = true;
 """
 _TABLE_FUNCTIONS: Final = {"range", "generate_series", "unnest", "repeat", "json_each", "json_tree"}

@@ -198,6 +198,11 @@ class Query:
         self.catalog, self.watch = catalog, watch
         self.needs = Needs()
         """Of the last run."""
+        self.rewrite: Callable[[], str] | None = None
+        """Gives the text of each attempt, if that depends on the types of the sources.
+
+        Such a statement always reads the types that DESCRIBE shows, and never the stored ones.
+        """
         self._session, self._connection = session, session.connection
         self.text = _listing(catalog) if _SHOW_TABLES.fullmatch(text) else text
         self._type = self._connection.extract_statements(self.text)[0].type
@@ -225,12 +230,16 @@ class Query:
             FlowlogError: SQL_ERROR, SQL_LIMIT, INVALID_RECORD, or the cluster's error.
         """
         while True:
+            if self.rewrite and (text := self.rewrite()) != self.text:
+                lockdown.check_query(self._connection, text)
+                self.text, self._tree = text, syntax_tree(self._connection, text)
             if describes(self._tree):
                 self._look_beyond_samples()
             for topic in topics_to_search(self._tree, self.catalog.topics):
                 if topic.is_sampled:
                     topic.learn_all()
-            self._read_texts_as_stored()
+            if not self.rewrite:
+                self._read_texts_as_stored()
             views = Views(self._connection, self.catalog.sources)
             with ExitStack() as afterwards, self._session.transaction(views):
                 try:
@@ -239,7 +248,7 @@ class Query:
                     failure = views.failure or error
                 else:
                     self._attempts = None
-                    if self._finds_keys_in_other_case():
+                    if not self.rewrite and self._finds_keys_in_other_case():
                         afterwards.callback(self._read_maps_as_structs)
                         continue
                     afterwards.callback(self._warn_of_columns)
@@ -373,17 +382,24 @@ class Query:
                 self._has_months = True
                 self.watch.warnings["months"] = f"{HAS_MONTHS}, so the intervals are text"
                 return None
-            if problem.kind in _MISFITS and self.catalog.read_whole_tables():
+            if problem.kind in _MISFITS and self.widen():
                 return None
-            sampled = [one for one in self.catalog.topics if one.is_sampled]
-            if problem.kind in _MISFITS and sampled and self._is_small():
-                for topic in sampled:
-                    topic.learn_all()
-                return None
-            if problem.may_be_about_types or problem.missing_column == "value" or self._attempts:
+            is_about_types = problem.may_be_about_types or problem.missing_column == "value"
+            if (is_about_types or self._attempts) and not self.rewrite:
                 return self._try_stored_types(failure)
         self.watch.warnings.pop("stored", None)
         raise self._explained(failure) from None
+
+    def widen(self) -> bool:
+        """Take the columns from all rows, if that is cheap. Returns whether any were left out."""
+        if self.catalog.read_whole_tables():
+            return True
+        sampled = [one for one in self.catalog.topics if one.is_sampled]
+        if not sampled or not self._is_small():
+            return False
+        for topic in sampled:
+            topic.learn_all()
+        return True
 
     def _try_stored_types(self, failure: BaseException) -> None:
         if self._attempts is None:

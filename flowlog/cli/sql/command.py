@@ -24,6 +24,10 @@ _FORMATS: Final = ("auto", "json", "registry", "msgpack", "debezium", "text", "b
 _SUFFIXES: Final = ("csv", "jsonl", "json", "parquet")
 _MEMORY_MIN_BYTES: Final = 32 << 20
 _PROCESS_MIN_BYTES: Final = 512 << 20
+_DUCKDB_NOTE: Final = (
+    "The dialect is DuckDB's, so some of PostgreSQL's SQL gives other answers, such as 3.5 for"
+    " 7 / 2. For dashboards, add --dialect postgres."
+)
 
 
 @click.command("sql", cls=Command)
@@ -70,6 +74,11 @@ _PROCESS_MIN_BYTES: Final = 512 << 20
     help="Serve PostgreSQL clients, read-only, until SIGTERM or Ctrl-C. :PORT is on loopback.",
 )
 @click.option(
+    "--dialect",
+    type=click.Choice(["duckdb", "postgres"]),
+    help="With --listen: postgres gives PostgreSQL's answer or an error. The default is duckdb.",
+)
+@click.option(
     "--statement-timeout",
     default="60s",
     metavar="DURATION",
@@ -105,7 +114,7 @@ def command(
         if query is not None or follow or file:
             raise click.UsageError("--listen takes no QUERY, --follow or --file")
         return _listen(given)
-    for name in "statement_timeout", "max_connections", "max_queries":
+    for name in "dialect", "statement_timeout", "max_connections", "max_queries":
         if click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE:
             raise click.UsageError(f"--{name.replace('_', '-')} needs --listen")
     form = _form(file, chosen.output)
@@ -167,11 +176,14 @@ def _listen(given: dict[str, Any]) -> None:
     chosen = options.current()
     settings = chosen.settings(serves_people=True)
     limits = ServerLimits(seconds, memory_bytes, given["max_connections"], given["max_queries"])
-    with closing(SqlServer(given["listen"], settings, _decoding(given), limits)) as server:
+    dialect = given["dialect"] or "duckdb"
+    with closing(SqlServer(given["listen"], settings, _decoding(given), limits, dialect)) as server:
         if not settings.lacks_user:
             Cluster(settings, on_wait=chosen.note).connect()  # A wrong address fails at once.
         with stop_event() as stop:
             say(f"SQL at {server.url}", to=sys.stdout)
+            if given["dialect"] is None:
+                chosen.note(_DUCKDB_NOTE)
             server.serve(stop)
 
 

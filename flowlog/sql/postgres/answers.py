@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 import duckdb
 
+from flowlog.errors import FlowlogError
+
 from ..catalog import Decoding
 from ..problems import Problem
 from ..result_cells import json_text
-from ..session import Session
+from ..session import Query, Session
 from . import messages
 from .casts import with_exact_casts
 from .errors import PgError, SqlState
@@ -26,11 +29,15 @@ from .requests import (
     StatementRequest,
     are_binary,
 )
-from .system_tables import SystemTables, may_use_system
-from .types import CHAR, JSON, OutputForm, pg_type, type_modifier
+from .system_tables import PREFIX, SystemTables, may_use_system
+from .types import CHAR, JSON, OutputForm, PgType, pg_type, type_modifier
 
 COLUMNS_MAX: Final = 32_767
 _REPLY_BYTES: Final = 1 << 20
+_LISTING: Final = re.compile(
+    r"""(?i)\s*(show\s+tables|describe\s+(\w+|"[^"]+")(\.(\w+|"[^"]+"))?)\s*"""
+)
+"""PostgreSQL has neither statement, so its dialect leaves them to DuckDB."""
 _TIME_FUNCTIONS: Final = {
     "to_timestamp": """(a) as system.main.to_timestamp(a), (a, b) as if(
         b = 'YYYY-MM-DD HH24:MI:SS.US', a::timestamptz, error('use strptime for this format'))""",
@@ -56,6 +63,10 @@ def answer(
 
 def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply]:
     session.connection.execute("set TimeZone = ?", [request.variables["timezone"]])
+    if request.is_postgres and not _is_about_catalogue(request.text):
+        yield from _translated_replies(session, request)
+        return
+    session.connection.execute("set integer_division = ?", [request.is_postgres])
     for name, body in _TIME_FUNCTIONS.items():
         if name in request.text.lower():
             session.connection.execute(f"create macro {name}{body}")
@@ -65,9 +76,11 @@ def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply
     if may_use_system(text):
         from .system_queries import translate  # Its library takes long to import.
 
-        if system := translate(text):
+        if system := translate(text, is_postgres=request.is_postgres):
             text = system.text
             tables.create(text)
+    if request.is_postgres and system is None and not _LISTING.fullmatch(text):
+        raise PgError(SqlState.NOT_SUPPORTED, "this query of the catalogue is not supported")
     session.split(text)  # It explains a syntax error.
     writer = _RowWriter(request.formats, is_system=system is not None)
     with session.query(text) as query:
@@ -76,17 +89,55 @@ def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply
         parameters.bind(request.values)
         if system and request.values is not None:
             tables.fill(query, system.columns_condition)
-        with query.run(
-            writer.select_list, rows_max=0 if request.values is None else None
-        ) as result:
-            yield ResultHeading(writer.columns, parameters.oids)
-            for batch in result.batches():
-                yield from writer.rows(batch)
-        yield from map(ResultWarning, query.watch.warnings.values())
+        yield from _result(query, writer, request, parameters)
+
+
+def _is_about_catalogue(text: str) -> bool:
+    """Or about the server, as `select version()` is."""
+    if _LISTING.fullmatch(text):
+        return True
+    if not may_use_system(text):
+        return False
+    from .system_queries import translate
+
+    system = translate(text, is_postgres=True)
+    return system is not None and PREFIX in system.text
+
+
+def _translated_replies(session: Session, request: StatementRequest) -> Iterator[ChildReply]:
+    from .dialect.statement import TranslatedStatement, explained
+
+    parameters = BoundParameters(session.connection, "", request.parameter_types)
+    try:
+        with session.query("select 1") as query:  # Each attempt gets the translation instead.
+            statement = TranslatedStatement(session.connection, query, request.text)
+            statement.bind(parameters, request.values)
+            writer = _RowWriter(request.formats, outputs=statement.outputs)
+            yield from _result(query, writer, request, parameters)
+    except FlowlogError as error:
+        raise explained(error) from None
+
+
+def _result(
+    query: Query, writer: _RowWriter, request: StatementRequest, parameters: BoundParameters
+) -> Iterator[ChildReply]:
+    with query.run(writer.select_list, rows_max=0 if request.values is None else None) as result:
+        yield ResultHeading(writer.columns, parameters.oids, bool(query.catalog.sources))
+        for batch in result.batches():
+            yield from writer.rows(batch)
+    yield from map(ResultWarning, query.watch.warnings.values())
 
 
 class _RowWriter:
-    def __init__(self, formats: Sequence[int], *, is_system: bool) -> None:
+    def __init__(
+        self,
+        formats: Sequence[int],
+        *,
+        is_system: bool = False,
+        outputs: Callable[[], list[tuple[str, PgType, str]]] | None = None,
+    ) -> None:
+        """`outputs` gives each column's name, type and expression, in place of DuckDB's."""
+        self._outputs = outputs
         self.columns: list[PgColumn] = []
         self._formats, self._is_system = formats, is_system
         self._forms: list[OutputForm] = []
@@ -99,16 +150,21 @@ class _RowWriter:
         fits = len(self._formats) in (1, len(names))
         binary = are_binary(self._formats if fits else (), len(names))
         self.columns, self._forms, parts = [], [], []
-        for number, (name, kind, is_binary) in enumerate(zip(names, types, binary, strict=True), 1):
-            sent = CHAR if self._is_system and kind.id == "blob" else pg_type(kind)
-            self.columns.append(PgColumn(name, sent.oid, sent.size_bytes, type_modifier(kind)))
+        outputs = self._outputs() if self._outputs else self._own_outputs(names, types)
+        for (name, sent, column), kind, is_binary in zip(outputs, types, binary, strict=True):
+            modifier = -1 if self._outputs else type_modifier(kind)
+            self.columns.append(PgColumn(name, sent.oid, sent.size_bytes, modifier))
             self._forms.append(form := sent.binary if is_binary else sent.text)
             is_nested = sent is JSON and kind.id != "varchar"
-            value = (
-                json_text(f"#{number}", kind) if is_nested else form.expression.format(f"#{number}")
-            )
-            parts.append(f"{value} as c{number}")
+            value = json_text(column, kind) if is_nested else form.expression.format(column)
+            parts.append(f"{value} as c{len(parts) + 1}")
         return ", ".join(parts)
+
+    def _own_outputs(self, names: list[str], types: list[Any]) -> list[tuple[str, PgType, str]]:
+        return [
+            (name, CHAR if self._is_system and kind.id == "blob" else pg_type(kind), f"#{number}")
+            for number, (name, kind) in enumerate(zip(names, types, strict=True), 1)
+        ]
 
     def rows(self, batch: Any) -> Iterator[DataRows]:
         step = max(1, len(batch) * _REPLY_BYTES // max(1, batch.nbytes))

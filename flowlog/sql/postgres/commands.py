@@ -1,7 +1,8 @@
 """The statements that need no child: transactions, settings, and what pools send to idle connections.
 
 A transaction only groups settings and portals. Each query reads what is committed when it starts,
-which is PostgreSQL's level READ COMMITTED.
+which is PostgreSQL's level READ COMMITTED. A single query is also REPEATABLE READ, so PostgreSQL's
+dialect allows that level, which postgres_fdw asks for, and refuses a second query in it.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from .portals import Replies
 from .requests import DataRows, PgColumn, ResultHeading, StatementRequest, are_binary
 from .tokens import tokens, unquoted
 from .types import INT4, TEXT
-from .variables import SessionVariables
+from .variables import SessionVariables, is_postgres
 
 SAVEPOINTS_MAX: Final = 1000
 _WORDS_MAX: Final = 200
@@ -58,7 +59,9 @@ def local_replies(words: list[str], request: StatementRequest) -> Replies | None
 
     match words:
         case ["select", "1"]:
-            return replies("1", INT4, b"1", messages.int32(1))
+            return replies(
+                "?column?" if request.is_postgres else "1", INT4, b"1", messages.int32(1)
+            )
         case ["select", "pg_advisory_unlock_all", "(", ")"]:
             return replies(words[1], TEXT, b"")
         case ["show", *rest] if (name := _variable_name(rest)) in request.variables:
@@ -86,6 +89,21 @@ class SessionCommands:
         self._savepoints: list[_Savepoint] = []
         """The first, which has no name, is the start of the transaction."""
         self._has_failed = False
+        self._is_repeatable = self._has_read = False
+
+    @property
+    def is_in_transaction(self) -> bool:
+        return bool(self._savepoints)
+
+    def note_read(self) -> None:
+        """Call it for each query of topics or tables, before its rows are sent."""
+        if self._is_repeatable and self._has_read:
+            raise PgError(
+                SqlState.NOT_SUPPORTED,
+                "a second query in a REPEATABLE READ transaction is not supported",
+                "it could see newer records than the first; run it in a transaction of its own",
+            )
+        self._has_read = True
 
     def sync(self) -> bytes:
         """End an implicit transaction. Returns the status for ReadyForQuery."""
@@ -108,7 +126,7 @@ class SessionCommands:
             case []:
                 return ""
             case ["begin", *modes] | ["start", "transaction", *modes]:
-                _check_modes(modes)
+                self._set_modes(modes)
                 if not self._savepoints:
                     self._save(None)
                 return "BEGIN"
@@ -149,7 +167,9 @@ class SessionCommands:
 
     def _set(self, words: list[str], *, is_local: bool) -> None:
         match words:
-            case ["transaction", *modes] | ["characteristics", "as", *modes]:
+            case ["transaction", *modes]:
+                return self._set_modes(modes)
+            case ["characteristics", "as", *modes]:
                 return _check_modes(modes)
             case ["time", "zone", *parts]:
                 name = "timezone"
@@ -161,6 +181,13 @@ class SessionCommands:
                 raise PgError(SqlState.NOT_SUPPORTED, "SET takes the form SET name = value here")
         value = None if parts in (["default"], ["local"]) else "".join(map(unquoted, parts))
         self._variables.set(_variable_name([name]), value, is_local=is_local)
+
+    def _set_modes(self, words: list[str]) -> None:
+        allows_repeatable = is_postgres(self._variables.lasting)
+        _check_modes([one for one in words if one != "repeatable" or not allows_repeatable])
+        if "repeatable" in words:
+            self._is_repeatable = True
+            self._variables.local["transaction_isolation"] = "repeatable read"
 
     def _save(self, name: str | None) -> None:
         if len(self._savepoints) > SAVEPOINTS_MAX:
@@ -186,6 +213,7 @@ class SessionCommands:
         if self._savepoints and not commits:
             self._roll_back(0)
         self._savepoints.clear()
+        self._is_repeatable = self._has_read = False
         self._variables.local.clear()
         self._close_portals()
         return "COMMIT" if commits else "ROLLBACK"

@@ -18,8 +18,9 @@ from .errors import FatalPgError, PgError, SqlState, as_pg_error
 from .messages import MessageFields
 from .portals import PortalResult, Replies
 from .requests import ResultHeading, StatementRequest, are_binary
-from .tokens import parameter_count, split_statements
-from .variables import SessionVariables
+from .tokens import parameter_count, split_statements, unquoted
+from .transfers import CopyWriter, read_copy, read_declare, read_fetch
+from .variables import SessionVariables, is_postgres
 
 PARAMETERS_MAX: Final = 65_535
 KEPT_MAX_BYTES: Final = 32 << 20
@@ -122,7 +123,7 @@ class PgConversation:
         for text in texts:
             self._close_portal("")
             portal = self._portals[""] = _Portal(_PreparedStatement(text, first_words(text)))
-            if not is_command(portal.statement.words):
+            if not is_command(portal.statement.words) or self._cursor_of(portal.statement):
                 self._describe_portal(portal)
             self._run_portal(portal, 0)
 
@@ -165,7 +166,9 @@ class PgConversation:
         if is_portal:
             return self._describe_portal(self._portal(name))
         statement, description = self._statement(name), messages.NO_DATA
-        if not is_command(statement.words):
+        if cursor := self._cursor_of(statement):
+            description = messages.row_description(cursor.heading.columns)
+        elif not is_command(statement.words):
             with closing(self._start(_Portal(statement, values=None))) as result:
                 statement.parameter_types = result.heading.parameter_types
                 statement.columns = _names_and_types(result.heading)
@@ -174,6 +177,8 @@ class PgConversation:
 
     def _describe_portal(self, portal: _Portal) -> None:
         """The statement runs now, as only its records tell the columns for certain."""
+        if cursor := self._cursor_of(portal.statement):
+            return self._client.send(messages.row_description(cursor.heading.columns))
         if is_command(portal.statement.words):
             return self._client.send(messages.NO_DATA)
         portal.result = portal.result or self._start(portal)
@@ -189,7 +194,8 @@ class PgConversation:
         statement = portal.statement
         self._commands.refuse_after_failure(statement.words)
         if is_command(statement.words):
-            return self._client.send(messages.command_complete(self._commands.run(statement.words)))
+            tag = self._transfer(portal) or self._commands.run(statement.words)
+            return self._client.send(messages.command_complete(tag))
         if portal.result is None:
             result = self._start(portal)
             if statement.columns not in (None, _names_and_types(result.heading)):
@@ -207,6 +213,50 @@ class PgConversation:
         portal.result.send(
             self._client.send, rows_max, "SHOW" if statement.words[0] == "show" else ""
         )
+
+    def _transfer(self, portal: _Portal) -> str | None:
+        """Run a COPY or a statement of a cursor, and return its tag. None for other statements."""
+        text, words = portal.statement.text, portal.statement.words
+        match words if is_postgres(self._variables.lasting) else []:
+            case ["copy", *_]:
+                copy = read_copy(text)
+                with closing(
+                    self._start(_inner_portal(portal, copy.query, copy.formats))
+                ) as result:
+                    writer = CopyWriter(copy, result.heading.columns)
+                    self._client.send(writer.start)
+                    count = result.send_rows(self._client.send, 0, writer.row)
+                self._client.send(writer.end())
+                return f"COPY {count}"
+            case ["declare", *_]:
+                self._declare(portal, *read_declare(text, words))
+                return "DECLARE CURSOR"
+            case ["fetch", *_] if cursor := self._cursor_of(portal.statement):
+                if any(portal.formats):
+                    raise PgError(SqlState.NOT_SUPPORTED, "a binary FETCH is not supported")
+                return f"FETCH {cursor.send_rows(self._client.send, read_fetch(words)[1])}"
+            case ["close", name] if name != "all":
+                self._portal(unquoted(name))
+                self._close_portal(unquoted(name))
+                return "CLOSE CURSOR"
+        return None
+
+    def _declare(self, portal: _Portal, name: str, query: str) -> None:
+        if not self._commands.is_in_transaction:
+            raise PgError(SqlState.NO_TRANSACTION, "a cursor needs a transaction")
+        if name in self._portals:
+            raise PgError(SqlState.DUPLICATE_PORTAL, f"the cursor {name!r} exists already")
+        cursor = _inner_portal(portal, query, ())
+        _check_room(self._portals, cursor.size_bytes, "portals")
+        cursor.result = self._start(cursor)
+        self._portals[name] = cursor
+
+    def _cursor_of(self, statement: _PreparedStatement) -> PortalResult | None:
+        """The result from which a FETCH reads. None for other statements."""
+        if statement.words[:1] != ["fetch"] or not is_postgres(self._variables.lasting):
+            return None
+        self._commands.refuse_after_failure(statement.words)
+        return self._portal(read_fetch(statement.words)[0]).result
 
     def _close(self, fields: MessageFields) -> None:
         is_portal, name = _target(fields)
@@ -236,8 +286,14 @@ class PgConversation:
             self._variables.timeout_s, lambda: self._cancelled.is_set() or self._client.has_hung_up
         )
         replies = local_replies(statement.words, request) or self._ask_child(request, check)
-        self._running = PortalResult(replies)
-        return self._running
+        self._running = result = PortalResult(replies)
+        if result.heading.reads_records and portal.values is not None:
+            try:
+                self._commands.note_read()
+            except PgError:
+                result.close()
+                raise
+        return result
 
     def _park(self) -> None:
         running, self._running = self._running, None
@@ -275,6 +331,14 @@ _HANDLERS: Final[dict[bytes, Callable[[PgConversation, MessageFields], None]]] =
     b"H": PgConversation._flush,
     b"S": lambda _, fields: fields.end(),
 }
+
+
+def _inner_portal(outer: _Portal, query: str, formats: Sequence[int]) -> _Portal:
+    """For the query within a COPY or a DECLARE, with their parameters."""
+    statement = _PreparedStatement(query, first_words(query), outer.statement.parameter_types)
+    if is_command(statement.words):
+        raise PgError(SqlState.SYNTAX, "syntax error: a query must stand here")
+    return _Portal(statement, outer.values, formats, outer.size_bytes + _ENTRY_BYTES + len(query))
 
 
 def _target(fields: MessageFields) -> tuple[bool, str]:

@@ -72,6 +72,7 @@ BIND_COMPLETE: Final = _message(b"2")
 CLOSE_COMPLETE: Final = _message(b"3")
 NO_DATA: Final = _message(b"n")
 PORTAL_SUSPENDED: Final = _message(b"s")
+COPY_DONE: Final = _message(b"c")
 
 
 def negotiate_version(version: int, unknown_options: Sequence[str]) -> bytes:
@@ -114,6 +115,15 @@ def with_lengths(values: Iterable[bytes | None]) -> list[bytes]:
 def data_rows(columns: Sequence[Iterable[bytes | None]]) -> list[bytes]:
     count = uint16(len(columns))
     return [_message(b"D", count, *row) for row in zip(*map(with_lengths, columns), strict=True)]
+
+
+def copy_start(column_count: int, *, is_binary: bool) -> bytes:
+    formats = uint16(is_binary) * column_count
+    return _message(b"H", bytes([is_binary]), uint16(column_count), formats)
+
+
+def copy_data(data: bytes) -> bytes:
+    return _message(b"d", data)
 
 
 def error_response(error: PgError, severity: str = "ERROR") -> bytes:

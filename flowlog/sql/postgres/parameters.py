@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import duckdb
@@ -59,6 +59,14 @@ class BoundParameters:
     def oids(self) -> list[int]:
         return [self._types[number].oid for number in self._numbers]
 
+    @property
+    def variables(self) -> dict[int, str | None]:
+        """The expression for each parameter, or None if it is not bound yet."""
+        return {one: _variable(one) if one in self._bound else None for one in self._numbers}
+
+    def set_types(self, types: Mapping[int, PgType]) -> None:
+        self._types |= types
+
     def _replacement(self, token: re.Match[str]) -> tuple[str, int]:
         """In DuckDB, NUMERIC has three decimals and FLOAT is REAL, so these casts would round."""
         if (number := int(token["parameter"])) not in self._numbers:
@@ -99,7 +107,7 @@ class BoundParameters:
     def infer_types(self, query: Query) -> None:
         """Give each open parameter the type that its place asks for, or else text."""
         if unknown := [number for number in self._numbers if number not in self._types]:
-            self._types |= inferred_types(self._connection, query, unknown)
+            self.set_types(inferred_types(self._connection, query, unknown))
 
 
 def _read(kind: PgType, data: bytes | None, is_binary: bool) -> Any:

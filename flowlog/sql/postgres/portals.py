@@ -36,20 +36,32 @@ class PortalResult:
 
     def send(self, write: Callable[[bytes], None], rows_max: int, tag: str = "") -> None:
         """Send rows, and then the message that says whether more may follow. 0 asks for all."""
+        count = self.send_rows(write, rows_max)
+        if rows_max and count == rows_max:
+            return write(messages.PORTAL_SUSPENDED)
+        write(messages.command_complete(tag or f"SELECT {count}"))
+
+    def send_rows(
+        self,
+        write: Callable[[bytes], None],
+        rows_max: int,
+        convert: Callable[[bytes], bytes] | None = None,
+    ) -> int:
+        """Returns their number. `convert` makes another message of each DataRow."""
         count = 0
         while not rows_max or count < rows_max:
             if rows := self._rows[: rows_max - count if rows_max else None]:
                 del self._rows[: len(rows)]
                 count += len(rows)
-                write(b"".join(rows))
+                write(b"".join(map(convert, rows) if convert else rows))
             elif isinstance(reply := self._next(), DataRows):
                 self._rows = reply.messages
             elif isinstance(reply, ResultWarning):
                 write(messages.warning(reply.text))
             else:
                 self.close()
-                return write(messages.command_complete(tag or f"SELECT {count}"))
-        write(messages.PORTAL_SUSPENDED)
+                break
+        return count
 
     def park(self, max_bytes: int) -> None:
         """Move the rest to a temporary file, so that a client that pauses holds no child."""

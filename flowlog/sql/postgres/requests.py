@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import msgspec
 
 from .errors import PgError, SqlState
+from .variables import is_postgres
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +27,10 @@ class StatementRequest:
     formats: Sequence[int] = ()
     samples_all: bool = False
 
+    @property
+    def is_postgres(self) -> bool:
+        return is_postgres(self.variables)
+
 
 class PgColumn(msgspec.Struct, frozen=True):
     name: str
@@ -37,6 +42,8 @@ class PgColumn(msgspec.Struct, frozen=True):
 class ResultHeading(msgspec.Struct, frozen=True, tag=True):
     columns: list[PgColumn]
     parameter_types: list[int]
+    reads_records: bool = False
+    """Whether the statement reads a topic or a table."""
 
 
 class DataRows(msgspec.Struct, frozen=True, tag=True):

@@ -29,7 +29,7 @@ from .conversation import PgConversation
 from .errors import FatalPgError, PgError, SqlState, as_pg_error
 from .portals import Replies
 from .requests import ChildReply, StatementRequest
-from .variables import SessionVariables
+from .variables import Dialect, SessionVariables
 
 log: Final = logging.getLogger("flowlog.sql")
 
@@ -54,7 +54,12 @@ class SqlServer:
     """Listens at once, and answers during `serve`."""
 
     def __init__(
-        self, address: str, settings: ClientSettings, decoding: Decoding, limits: ServerLimits
+        self,
+        address: str,
+        settings: ClientSettings,
+        decoding: Decoding,
+        limits: ServerLimits,
+        dialect: Dialect = "duckdb",
     ) -> None:
         """Raises `ConfigError`."""
         host = parse_http(address, "--listen")[0]
@@ -63,7 +68,7 @@ class SqlServer:
         self.port: int = self._listener.getsockname()[1]
         shown = join_address("localhost" if host in ANY_ADDRESS else host, self.port)
         self.url = f"postgresql://{shown}/flowlog"
-        self._decoding, self._limits = decoding, limits
+        self._decoding, self._limits, self._dialect = decoding, limits, dialect
         self._pool = LockedPool(limits.queries, limits.memory_bytes)
         self._lock = threading.Lock()
         self._threads: dict[ClientSocket, threading.Thread] = {}
@@ -139,7 +144,7 @@ class SqlServer:
             return
         login = self._admission.log_in(client, startup["user"])
         client.deadline_s = None
-        variables = SessionVariables(startup, self._limits.seconds)
+        variables = SessionVariables(startup, self._limits.seconds, self._dialect)
         conversation = PgConversation(client, variables, partial(self._run, login))
         key = secrets.randbits(63).to_bytes(8)  # Its first half is shown as a process id.
         with self._lock:

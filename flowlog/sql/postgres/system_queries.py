@@ -44,7 +44,7 @@ class SystemQuery(NamedTuple):
     """It holds for each topic or table whose columns can be part of the answer."""
 
 
-def translate(text: str) -> SystemQuery | None:
+def translate(text: str, *, is_postgres: bool = False) -> SystemQuery | None:
     """None if the statement is not about the catalogue. Raises `PgError`."""
     words = [unquoted(one[0]) for one in tokens(text) if one[0][0] != "'"]
     if words[:3] == ["with", "recursive", "typeinfo_tree"]:
@@ -57,6 +57,8 @@ def translate(text: str) -> SystemQuery | None:
         for select in reversed(list(tree.find_all(exp.Select))):
             _name_columns(select)
             _simplify_if_empty(select)
+        if is_postgres:
+            _keep_meaning(tree)
         for node in reversed(list(tree.walk())):
             if (replacement := _for_duckdb(node)) is not node:
                 node.replace(replacement)
@@ -120,6 +122,23 @@ def _name_columns(select: Any) -> None:
             column.replace(exp.alias_(column, inner.name.removeprefix(PREFIX), quoted=True))
 
 
+def _keep_meaning(tree: Any) -> None:
+    """For PostgreSQL's dialect, whose session also divides integers as PostgreSQL does."""
+    for like in list(tree.find_all(exp.Like, exp.ILike)):
+        if not isinstance(like.parent, exp.Escape):
+            like.replace(escaped := exp.Escape(expression=exp.convert("\\")))
+            escaped.set("this", like)
+    for division in tree.find_all(exp.Div):
+        division.set("typed", False)
+    if similar := tree.find(exp.SimilarTo):
+        message = f"{similar.sql('postgres')} in a query of the catalogue is not supported"
+        raise PgError(SqlState.NOT_SUPPORTED, message)
+    for select in tree.find_all(exp.Select):
+        for column in list(select.expressions):
+            if isinstance(column, exp.AggFunc):
+                column.replace(exp.alias_(column, column.sql_name().lower(), quoted=True))
+
+
 def _is_empty(source: Any) -> bool:
     if isinstance(source, exp.Subquery):
         return _is_empty(source.this)
@@ -158,6 +177,8 @@ def _for_duckdb(node: Any) -> Any:
             return matches if operator == "~" else exp.not_(matches)
         case exp.Cast():
             return _cast(node)
+        case exp.NEQ() if node.this.name in ("typreceive", "typsend") and node.expression.is_int:
+            return exp.true()  # ADBC compares these names of functions with the OID 0.
         case exp.Column() if node.db in SCHEMAS:
             node.set("db", None)
         case exp.Table() if _is_system(node):

@@ -19,8 +19,11 @@ from ..catalog import MAIN, as_typed, quoted
 from ..session import Query, Session
 from .tokens import tokens, unquoted
 from .types import BY_OID, pg_type, type_modifier
+from .variables import is_postgres
 
 PREFIX: Final = "sys$"
+PUBLIC: Final = "public"
+"""The schema of the topics in PostgreSQL's dialect."""
 SCHEMAS: Final = ("pg_catalog", "information_schema")
 _FIRST_OID: Final = 16_384
 _USED: Final = re.compile(r"(?i)sys\$(\w+)")
@@ -57,7 +60,7 @@ EMPTY: Final = {
 _VIEWS: Final = {
     "pg_namespace": """select *, 10 nspowner, null::text[] nspacl from (
         select relnamespace oid, table_schema nspname from sys$relations
-        union values (11, 'pg_catalog'), (12, 'information_schema'), (2200, 'main'))""",
+        union values (11, 'pg_catalog'), (12, 'information_schema'), (2200, sys$current_schema()))""",
     "pg_class": """select attrelid oid, table_name relname, relnamespace, 'r' relkind, 10 relowner,
         'p' relpersistence, 'd' relreplident, 0 relam, 0 reltype, 0 reloftype, 0 reltablespace,
         0 reltoastrelid, 0 relchecks, 0 relpages, -1::real reltuples, false relhasindex,
@@ -71,7 +74,9 @@ _VIEWS: Final = {
     "pg_type": """select * exclude (sql_name), 11 typnamespace, 10 typowner, 'b' typtype,
         ',' typdelim, 0 typrelid, 0 typbasetype, -1 typtypmod, 0 typcollation, 0 typndims,
         false typnotnull, null::text typdefault,
-        if(typelem = 0, typname || 'in', 'array_in') typinput from sys$types""",
+        if(typelem = 0, typname || 'in', 'array_in') typinput,
+        if(typelem = 0, sys$io_name(typname) || 'recv', 'array_recv') typreceive,
+        if(typelem = 0, sys$io_name(typname) || 'send', 'array_send') typsend from sys$types""",
     "pg_database": """select 1 oid, sys$current_database() datname, 10 datdba, 6 as encoding,
         'C' datcollate, 'C' datctype, 'c' datlocprovider, null::text daticulocale,
         true datallowconn, false datistemplate, null::text[] datacl""",
@@ -97,7 +102,7 @@ _GRANTED: Final = (
     "(a, b) as lower(b) in ('select', 'usage'), (a, b, c) as lower(c) in ('select', 'usage')"
 )
 KEYWORD_FUNCTIONS: Final = {
-    "current_schema": "() as 'main'",
+    "current_schema": "() as getvariable('schema')",
     "current_catalog": "() as sys$current_database()",
     **dict.fromkeys(
         ("current_user", "session_user", "user"),
@@ -111,10 +116,10 @@ FUNCTIONS: Final = {
     "version": """() as 'PostgreSQL ' || sys$current_setting('server_version')
         || ' (flowlog ' || sys$current_setting('flowlog_version') || ')'""",
     "current_database": "() as sys$current_setting('database')",
-    "current_schemas": "(a) as if(a, ['pg_catalog', 'main'], ['main'])",
+    "current_schemas": "(a) as if(a, ['pg_catalog'], []) || [sys$current_schema()]",
+    "io_name": "(a) as if(regexp_matches(a, '^(date|time|interval|numeric|uuid|json)'), a || '_', a)",
     "current_setting": """(a, b := false) as coalesce(
-        (select map(list(name), list(setting)) from sys$pg_settings)[lower(a)],
-        if(b, null, error('this server has no setting ' || a)))""",
+        getvariable('settings')[lower(a)], if(b, null, error('this server has no setting ' || a)))""",
     "set_config": "(a, b, c) as if(sys$current_setting(a) = b, b, error('use SET to change ' || a))",
     "format_type": """(a, b) as (select map(list(oid), list(sql_name)) from sys$types)[a::int8]
         || if(b > 0, format('({},{})', (b - 4) >> 16, (b - 4) & 65535), '')""",
@@ -172,9 +177,14 @@ class SystemTables:
         self._session, self._connection = session, session.connection
         self._variables = variables
         self._made: set[str] = set()
+        self._schema = PUBLIC if is_postgres(variables) else MAIN
 
     def create(self, text: str) -> None:
         """Make what a translated statement uses. The tables have no rows yet."""
+        if not self._made:  # The arguments of a table function cannot have a subquery.
+            names, values = list(self._variables), list(self._variables.values())
+            self._connection.execute("set variable settings = map(?, ?)", [names, values])
+            self._connection.execute("set variable schema = ?", [self._schema])
         for name in map(str.lower, _USED.findall(text)):
             if name in self._made:
                 continue
@@ -205,7 +215,7 @@ class SystemTables:
         self._insert("types", types)
         if self._made & {"relations", "fields"}:
             self.create(f"{PREFIX}relations")
-            self._insert("relations", _relations(list(query.catalog.places())))
+            self._insert("relations", _relations(list(query.catalog.places()), self._schema))
         if "fields" in self._made:
             self._fill_columns(query, columns_condition)
 
@@ -216,7 +226,8 @@ class SystemTables:
         )
         with self._session.query(text) as listing, listing.run("typed") as result:
             wanted = [row.values() for batch in result.batches() for row in batch.to_pylist()]
-        for oid, schema, name in wanted:
+        for oid, shown_schema, name in wanted:
+            schema = MAIN if shown_schema == self._schema else shown_schema
             try:
                 self._insert("fields", self._columns(oid, quoted(schema, name), query))
             except FlowlogError as error:
@@ -242,7 +253,7 @@ class SystemTables:
             self._connection.execute(f"insert into {PREFIX}{table} select {columns}", values)
 
 
-def _relations(places: list[tuple[str, str]]) -> list[tuple[Any, ...]]:
+def _relations(places: list[tuple[str, str]], topic_schema: str) -> list[tuple[Any, ...]]:
     """An app's table is visible if its name alone stands for it."""
     taken: set[int] = set()
 
@@ -261,7 +272,7 @@ def _relations(places: list[tuple[str, str]]) -> list[tuple[Any, ...]]:
         (
             oid(schema, name),
             schemas[schema],
-            schema,
+            topic_schema if schema == MAIN else schema,
             name,
             schema == MAIN or (schema in plain and counts[name.lower()] == 1),
         )

@@ -191,6 +191,7 @@ BY_OID: Final = {
     for scalar in (*BY_DUCKDB_ID.values(), JSON, CHAR, *_ONLY_PARAMETERS)
     for one in (scalar, _array(scalar))
 }
+BY_NAME: Final = {one.name: one for one in BY_OID.values()}
 _NESTED: Final = ("list", "array", "struct", "tuple", "map")
 
 

@@ -6,11 +6,13 @@ import re
 import zoneinfo
 from collections.abc import Mapping
 from functools import cache
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from flowlog.base.version import __version__
 
 from .errors import PgError, SqlState
+
+Dialect = Literal["duckdb", "postgres"]
 
 
 class _Variable(NamedTuple):
@@ -53,6 +55,10 @@ _VARIABLES: Final = {
     "transaction_isolation": _Variable("read committed"),
     "transaction_read_only": _Variable("on", _SWITCH),
 }
+_POSTGRES_VARIABLES: Final = _VARIABLES | {
+    "flowlog_dialect": _Variable("postgres"),
+    "search_path": _VARIABLES["search_path"]._replace(default='"$user", public'),
+}
 _REPORTED: Final = (
     *("application_name", "client_encoding", "DateStyle", "default_transaction_read_only"),
     *("in_hot_standby", "integer_datetimes", "IntervalStyle", "is_superuser", "server_encoding"),
@@ -63,9 +69,12 @@ _REPORTED: Final = (
 class SessionVariables:
     """Names are in lower case. The methods raise `PgError`."""
 
-    def __init__(self, startup: Mapping[str, str], seconds_max: float) -> None:
+    def __init__(
+        self, startup: Mapping[str, str], seconds_max: float, dialect: Dialect = "duckdb"
+    ) -> None:
         given = dict(startup)
-        self.lasting = {name: one.default for name, one in _VARIABLES.items()} | {
+        self._known = _POSTGRES_VARIABLES if dialect == "postgres" else _VARIABLES
+        self.lasting = {name: one.default for name, one in self._known.items()} | {
             "session_authorization": given.pop("user"),
             "database": given.pop("database", "flowlog"),
             "flowlog_version": __version__,
@@ -90,7 +99,7 @@ class SessionVariables:
 
     def set(self, name: str, value: str | None, *, is_local: bool = False) -> None:
         """None stands for the value at the start of the connection."""
-        if (variable := _VARIABLES.get(name)) is None:
+        if (variable := self._known.get(name)) is None:
             raise PgError(SqlState.NO_SETTING, f"this server has no setting {name!r} to change")
         value = self._initial[name] if value is None else value
         pattern = f"(?ais){re.escape(variable.default)}|{variable.accepted or '(?!)'}"
@@ -114,6 +123,11 @@ class SessionVariables:
         return {name: value for name, value in self._reported.items() if before.get(name) != value}
 
 
+def is_postgres(variables: Mapping[str, str]) -> bool:
+    """Whether statements are in PostgreSQL's dialect."""
+    return variables.get("flowlog_dialect") == "postgres"
+
+
 def _options(text: str) -> dict[str, str]:
     """From a text such as `-c statement_timeout=5s`."""
     words = re.findall(r"(?:\\.|\S)+", text)
@@ -126,14 +140,15 @@ def _time_zone(name: str) -> str:
         return "UTC"
     # Java names fixed offsets so. Both forms count the hours west of Greenwich.
     name = re.sub(r"(?i)^GMT([-+])0?(\d+):00$", r"Etc/GMT\1\2", name)
-    if (found := _time_zones().get(name.lower())) is None:
+    if (found := time_zones().get(name.lower())) is None:
         hint = "use a name such as UTC or Europe/Oslo"
         raise PgError(SqlState.BAD_SETTING, f"there is no time zone {name!r}", hint)
     return found
 
 
 @cache
-def _time_zones() -> dict[str, str]:
+def time_zones() -> dict[str, str]:
+    """By their names in lower case."""
     return {
         name.lower(): name for name in zoneinfo.available_timezones() - {"localtime", "Factory"}
     }

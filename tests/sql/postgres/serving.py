@@ -15,9 +15,10 @@ ENDLESS = "select sum(hash(range)) from range(1e15::bigint)"
 
 
 @contextmanager
-def serving(settings, **limits):
+def serving(settings, dialect="duckdb", **limits):
     usual = {"seconds": WAIT_S, "memory_bytes": 1 << 30, "connections": 100, "queries": 1}
-    with closing(SqlServer(":0", settings, Decoding(), ServerLimits(**usual | limits))) as server:
+    server = SqlServer(":0", settings, Decoding(), ServerLimits(**usual | limits), dialect)
+    with closing(server):
         stop = threading.Event()
         thread = threading.Thread(target=server.serve, args=[stop])
         thread.start()

@@ -1,0 +1,317 @@
+"""Translates a query: its tables, joins, groups, order and set operations.
+
+Every table and column gets a new name, and every name is resolved here. So DuckDB's own rules,
+which ignore case and let an alias stand anywhere, never decide what a name means.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from itertools import count
+from typing import Any, NamedTuple
+
+from sqlglot import exp
+
+from ..errors import PgError, SqlState
+from .conversions import comparable, known, unify
+from .expressions import Expressions, order_term, sort_key
+from .parsing import name_of, shown
+from .scopes import NamedValue, Rows, Scope, find_column, missing_column
+from .values import UNKNOWN, Value, duckdb_type, unsupported
+
+TableName = tuple[str | None, str]
+"""With its schema, if the query names one."""
+
+
+class Table(NamedTuple):
+    """A topic or table. In the SQL of its columns, `ALIAS.` stands for the table's alias."""
+
+    sql: str
+    columns: tuple[NamedValue, ...]
+
+
+class Translator:
+    """For one statement. The methods raise `PgError`."""
+
+    def __init__(
+        self, find_table: Callable[[TableName], Table], parameters: Mapping[int, Value | None]
+    ) -> None:
+        """A parameter is None if the client has left its type open."""
+        self.tables: dict[TableName, Table] = {}
+        self.inferred_types: dict[int, str] = {}
+        self.reads_outer_name = False
+        """Whether a subquery has taken a name without a table for a column of an outer query."""
+        self._find_table, self._parameters = find_table, parameters
+        self._numbers = count(1)
+
+    def parameter(self, number: int) -> Value:
+        def resolve(kind: str) -> Value:
+            self.inferred_types.setdefault(number, kind)
+            return Value(f"null::{duckdb_type(kind)}", kind)
+
+        if number not in self._parameters:
+            raise PgError(SqlState.SYNTAX, f"there is no parameter ${number}")
+        return self._parameters[number] or Value("null", UNKNOWN, resolve=resolve)
+
+    def query(self, node: Any, outer: Scope) -> Rows:
+        """A column that is a bare literal keeps its open type, which a UNION may decide."""
+        if isinstance(node, exp.Subquery):
+            return self.query(node.this, outer)
+        if isinstance(node, exp.Values):
+            return self._values(node, outer)
+        if not isinstance(node, exp.Select | exp.SetOperation):
+            raise unsupported(f"{shown(node)} in place of a query")
+        scope, definitions = Scope(outer), []
+        for cte in node.ctes:
+            rows = self.query(cte.this, scope)
+            definitions.append(f"{(name := self._alias())} as ({rows.sql})")
+            columns = _renamed(rows.columns, cte.args["alias"])
+            scope.ctes[name_of(cte.args["alias"].this)] = Rows(name, columns)
+        rows = (self._select if isinstance(node, exp.Select) else self._set_operation)(node, scope)
+        start = f"with {', '.join(definitions)} " if definitions else ""
+        return Rows(start + rows.sql + self._limits(node, outer), rows.columns)
+
+    def _alias(self) -> str:
+        return f"_t{next(self._numbers)}"
+
+    def _values(self, node: Any, outer: Scope) -> Rows:
+        expressions = Expressions(self, Scope(outer))
+        rows = [[expressions.value(one) for one in row.expressions] for row in node.expressions]
+        if len(set(map(len, rows))) != 1:
+            raise PgError(SqlState.SYNTAX, "the rows of VALUES must have the same length")
+        columns = [unify(column, "VALUES") for column in zip(*rows, strict=True)]
+        texts = (f"({', '.join(one.sql for one in row)})" for row in zip(*columns, strict=True))
+        names = ", ".join(f"_c{n}" for n in range(1, len(columns) + 1))
+        return Rows(
+            f"select * from (values {', '.join(texts)}) {self._alias()}({names})",
+            [NamedValue(f"column{n}", column[0]) for n, column in enumerate(columns, 1)],
+        )
+
+    def _set_operation(self, node: Any, scope: Scope) -> Rows:
+        sides = [self.query(one, scope) for one in (node.this, node.expression)]
+        if len(sides[0].columns) != len(sides[1].columns):
+            raise PgError(SqlState.SYNTAX, f"both sides of {node.key.upper()} need as many columns")
+        is_distinct = node.args.get("distinct")
+        pairs = [
+            unify(
+                [v if v.type == UNKNOWN else v.with_sql(f"_c{n}") for _, v in pair],
+                node.key.upper(),
+            )
+            for n, pair in enumerate(zip(sides[0].columns, sides[1].columns, strict=True), 1)
+        ]
+        if is_distinct or node.key != "union":
+            for first, _ in pairs:
+                sort_key(first)
+        sql = f" {node.key} {'' if is_distinct else 'all '}".join(
+            f"(select {_select_list([pair[n] for pair in pairs])} from ({side.sql}))"
+            for n, side in enumerate(sides)
+        )
+        columns = [
+            NamedValue(name, pair[0].with_sql(f"_c{n}"))
+            for n, ((name, _), pair) in enumerate(zip(sides[0].columns, pairs, strict=True), 1)
+        ]
+        return Rows(sql + _order_by(node, columns, None), columns)
+
+    def _select(self, node: Any, scope: Scope) -> Rows:
+        part, expressions = node.args.get, Expressions(self, scope)
+        clauses = self._from(node, scope) if part("from_") else ""
+        scope.windows = {name_of(one.this): one for one in part("windows") or ()}
+        if where := part("where"):
+            clauses += f" where {expressions.condition(where.this)}"
+        columns = [one for item in node.expressions for one in _outputs(item, scope, expressions)]
+        if not columns:
+            raise unsupported("a query without columns")
+        if group := part("group"):
+            keys = [_group_key(one, scope, columns, expressions) for one in group.expressions]
+            clauses += f" group by {', '.join(keys)}"
+        if having := part("having"):
+            clauses += f" having {expressions.condition(having.this)}"
+        start, sorts_by = "select", expressions
+        if (distinct := part("distinct")) and (on := distinct.args.get("on")):
+            keys = [_sort_key(one, columns, expressions) for one in on.expressions]
+            start += f" distinct on ({', '.join(keys)})"
+        elif distinct:
+            start += " distinct"
+            for one in columns:
+                sort_key(one.value)
+        clauses += _order_by(node, columns, sorts_by, only_outputs=start == "select distinct")
+        return Rows(f"{start} {_select_list([one.value for one in columns])}{clauses}", columns)
+
+    def _limits(self, node: Any, outer: Scope) -> str:
+        expressions, sql = Expressions(self, Scope(outer)), ""
+        if isinstance(limit := node.args.get("limit"), exp.Fetch):
+            sql = f" limit {expressions.row_count(limit.args.get('count') or exp.convert(1))}"
+        elif limit and not (
+            isinstance(limit.expression, exp.Var) and limit.expression.name == "ALL"
+        ):
+            sql = f" limit {expressions.row_count(limit.expression)}"
+        if offset := node.args.get("offset"):
+            sql += f" offset {expressions.row_count(offset.expression)}"
+        return sql
+
+    def _from(self, node: Any, scope: Scope) -> str:
+        sql, scope.columns = self._from_item(node.args["from_"].this, scope)
+        start = 0  # Of the columns since the last comma, which binds less than JOIN.
+        for join in node.args.get("joins") or ():
+            if join.kind not in ("", "INNER", "OUTER", "CROSS"):
+                raise unsupported(f"{join.kind} JOIN")
+            item, right = self._from_item(join.this, scope)
+            on, using = join.args.get("on"), join.args.get("using")
+            if using:
+                condition, scope.columns[start:] = _using(join, scope.columns[start:], right)
+                sql += f" {join.side} join {item} on {condition}"
+                continue
+            if not (on or join.kind or join.side):
+                start = len(scope.columns)
+            scope.columns = scope.columns + right
+            if on:
+                sql += f" {join.side} join {item} on {Expressions(self, scope).condition(on)}"
+            elif join.side or join.kind not in ("", "CROSS"):
+                raise PgError(SqlState.SYNTAX, "syntax error: a join needs ON or USING")
+            else:
+                sql += f" cross join {item}" if join.kind else f", {item}"
+        return f" from {sql}"
+
+    def _from_item(self, node: Any, scope: Scope) -> tuple[str, list[NamedValue]]:
+        """Its SQL and its columns. It also enters its name in the scope."""
+        alias, own, name = node.args.get("alias"), self._alias(), ""
+        if isinstance(node, exp.Table) and isinstance(node.this, exp.Identifier):
+            sql, columns = self._named_table(node, scope, own)
+            name = name_of(node.this)
+        else:
+            if isinstance(node.this, exp.Anonymous):
+                name = name_of(alias.this if alias else node.this)
+                value = Expressions(self, scope).rows_of(node.this)
+                rows = Rows(f"select {value.sql} as _c1", [NamedValue(name, value)])
+            elif isinstance(node, exp.Lateral):
+                alias = alias or node.this.args.get("alias")
+                rows = self.query(node.this, scope)
+            else:
+                rows = self.query(node, Scope(scope.outer, scope.ctes))
+            sql, columns = f"({rows.sql})", _columns_of(rows, own)
+        if alias:
+            name, columns = name_of(alias.this), _renamed(columns, alias)
+        if name in scope.tables:
+            raise PgError(SqlState.BAD_QUERY, f"FROM has two tables called {name!r}")
+        scope.tables[name or own] = columns
+        return f"{sql} as {own}", list(columns)
+
+    def _named_table(self, node: Any, scope: Scope, alias: str) -> tuple[str, list[NamedValue]]:
+        schema, name = node.args.get("db"), name_of(node.this)
+        for one in () if schema else scope.outwards():
+            if name in one.ctes:
+                return one.ctes[name].sql, _columns_of(one.ctes[name], alias)
+        place = (name_of(schema) if schema else None), name
+        if place not in self.tables:
+            self.tables[place] = self._find_table(place)
+        sql, columns = self.tables[place]
+        return sql, [
+            NamedValue(name, replace(value, sql=value.sql.replace('ALIAS."', f'{alias}."')))
+            for name, value in columns
+        ]
+
+
+def _select_list(values: Sequence[Value]) -> str:
+    return ", ".join(
+        f"{one.sql}{'::varchar' * (one.type == UNKNOWN)} as _c{n}"
+        for n, one in enumerate(values, 1)
+    )
+
+
+def _columns_of(rows: Rows, alias: str) -> list[NamedValue]:
+    return [
+        NamedValue(name, known(value).with_sql(f"{alias}._c{n}"))
+        for n, (name, value) in enumerate(rows.columns, 1)
+    ]
+
+
+def _renamed(columns: list[NamedValue], alias: Any) -> list[NamedValue]:
+    names = list(map(name_of, alias.columns))
+    if len(names) > len(columns):
+        raise PgError(SqlState.BAD_QUERY, f"{shown(alias)} names more columns than there are")
+    renamed = [NamedValue(name, one.value) for name, one in zip(names, columns, strict=False)]
+    return renamed + columns[len(names) :]
+
+
+def _using(
+    join: Any, left: list[NamedValue], right: list[NamedValue]
+) -> tuple[str, list[NamedValue]]:
+    """The condition, and the columns of the join."""
+    names, conditions, merged = list(map(name_of, join.args["using"])), [], []
+    for name in names:
+        pair = []
+        for side in left, right:
+            if (value := find_column(side, name)) is None:
+                raise missing_column(side, name)
+            pair.append(value)
+        conditions.append(" = ".join(comparable(pair, "USING")))
+        first, second = unify(pair, "USING")
+        both = first.with_sql(f"coalesce({first.sql}, {second.sql})")
+        merged.append(NamedValue(name, {"RIGHT": second, "FULL": both}.get(join.side, first)))
+    return " and ".join(conditions), merged + [one for one in left + right if one.name not in names]
+
+
+def _outputs(node: Any, scope: Scope, expressions: Expressions) -> list[NamedValue]:
+    if isinstance(node, exp.Star):
+        return scope.columns
+    if isinstance(node, exp.Column) and node.is_star:
+        return scope.table(name_of(node.args["table"]))
+    inner = node.unalias()
+    is_call = isinstance(inner, exp.Anonymous)
+    value = expressions.rows_of(inner) if is_call else expressions.value(inner)
+    name = expressions.column_name(node) if inner is node else name_of(node.args["alias"])
+    return [NamedValue(name, value)]
+
+
+def _bare_name(node: Any) -> str | None:
+    return name_of(node.this) if isinstance(node, exp.Column) and not node.table else None
+
+
+def _position(node: Any, columns: list[NamedValue]) -> int | None:
+    """From 1, if the node is the number or the name of an output."""
+    node = node.unnest() if isinstance(node, exp.Paren) else node
+    if isinstance(node, exp.Literal):
+        if node.is_string or not node.name.isdecimal() or not 0 < int(node.name) <= len(columns):
+            raise PgError(SqlState.BAD_QUERY, f"{shown(node)} is not the position of a column")
+        return int(node.name)
+    found = {one.value.sql: n for n, one in enumerate(columns, 1) if one.name == _bare_name(node)}
+    if len(found) > 1:
+        raise PgError(SqlState.AMBIGUOUS_COLUMN, f"the column name {shown(node)} is ambiguous")
+    return next(iter(found.values()), None)
+
+
+def _sort_key(node: Any, columns: list[NamedValue], expressions: Expressions | None) -> str:
+    """An output comes before an input of the same name."""
+    if (position := _position(node, columns)) is None:
+        if expressions is None:
+            raise unsupported(f"ordering a set operation by {shown(node)}")
+        key = sort_key(expressions.value(node))
+        return next((str(n) for n, one in enumerate(columns, 1) if one.value.sql == key), key)
+    sort_key(columns[position - 1].value)
+    return str(position)
+
+
+def _group_key(node: Any, scope: Scope, columns: list[NamedValue], expressions: Expressions) -> str:
+    """An input comes before an output of the same name."""
+    node = node.unnest() if isinstance(node, exp.Paren) else node
+    if isinstance(node, exp.Tuple) and node.expressions:
+        return ", ".join(_group_key(one, scope, columns, expressions) for one in node.expressions)
+    if (name := _bare_name(node)) and find_column(scope.columns, name):
+        return sort_key(expressions.value(node))
+    return _sort_key(node, columns, expressions)
+
+
+def _order_by(
+    node: Any,
+    columns: list[NamedValue],
+    expressions: Expressions | None,
+    *,
+    only_outputs: bool = False,
+) -> str:
+    if not (order := node.args.get("order")):
+        return ""
+    keys = [_sort_key(one.this, columns, expressions) for one in order.expressions]
+    if only_outputs and not all(map(str.isdecimal, keys)):
+        raise PgError(SqlState.BAD_QUERY, "SELECT DISTINCT can only be ordered by its columns")
+    return " order by " + ", ".join(map(order_term, keys, order.expressions))

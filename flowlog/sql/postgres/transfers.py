@@ -1,0 +1,131 @@
+"""Reads the statements that wrap a query: COPY TO STDOUT, and those of cursors."""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from . import messages
+from .errors import PgError, SqlState
+from .messages import MessageFields
+from .requests import PgColumn
+from .tokens import tokens, unquoted
+
+_BINARY_START: Final = b"PGCOPY\n\xff\r\n\0" + bytes(8)
+_TEXT_ESCAPES: Final = dict(zip(b"\\\b\f\n\r\t\v", b"\\bfnrtv", strict=True))
+_OPTIONS: Final = re.compile(
+    r"(with )?(?:\( (?:format '?(?P<form>binary|csv|text)'? )?(, )?(?P<header>header (true |on )?)?\) "
+    r"|(?P<old_form>binary |csv )?(?P<old_header>header )?)"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class CopyOut:
+    """A COPY to the client. `form` is binary, csv or text."""
+
+    query: str
+    form: str
+    has_header: bool
+
+    @property
+    def formats(self) -> list[int]:
+        return [int(self.form == "binary")]
+
+    def start(self, columns: Sequence[PgColumn]) -> bytes:
+        """The data that comes before the rows."""
+        if self.form == "binary":
+            return _BINARY_START
+        return self._line([one.name.encode() for one in columns]) if self.has_header else b""
+
+    def row(self, data_row: bytes) -> bytes:
+        """From a DataRow message, whose fields are those of a binary row."""
+        if self.form == "binary":
+            return data_row[5:]
+        fields = MessageFields(data_row[5:])
+        return self._line([fields.value() for _ in range(fields.count())])
+
+    def end(self) -> bytes:
+        return struct.pack("!h", -1) if self.form == "binary" else b""
+
+    def _line(self, cells: Sequence[bytes | None]) -> bytes:
+        if self.form == "csv":
+            is_end_mark = list(cells) == [b"\\."]
+            return b",".join(_csv_cell(one, is_end_mark) for one in cells) + b"\n"
+        return b"\t".join(map(_text_cell, cells)) + b"\n"
+
+
+def _csv_cell(cell: bytes | None, needs_quotes: bool) -> bytes:
+    if cell is None:
+        return b""
+    if needs_quotes or not cell or re.search(rb'[,"\r\n]', cell):
+        return b'"' + cell.replace(b'"', b'""') + b'"'
+    return cell
+
+
+def _text_cell(cell: bytes | None) -> bytes:
+    if cell is None:
+        return b"\\N"
+    return re.sub(rb"[\\\x08-\r]", lambda one: b"\\%c" % _TEXT_ESCAPES[one[0][0]], cell)
+
+
+class CopyWriter:
+    """Sends the rows of a COPY. ADBC and connectorx expect the start in the first row's message."""
+
+    def __init__(self, copy: CopyOut, columns: Sequence[PgColumn]) -> None:
+        self._copy, self._pending = copy, copy.start(columns)
+        self.start = messages.copy_start(len(columns), is_binary=copy.form == "binary")
+        if copy.has_header:
+            self.start, self._pending = self.start + messages.copy_data(self._pending), b""
+
+    def row(self, data_row: bytes) -> bytes:
+        data, self._pending = self._pending + self._copy.row(data_row), b""
+        return messages.copy_data(data)
+
+    def end(self) -> bytes:
+        data = self._pending + self._copy.end()
+        return (messages.copy_data(data) if data else b"") + messages.COPY_DONE
+
+
+def read_copy(text: str) -> CopyOut:
+    """Raises `PgError`."""
+    found = list(tokens(text))
+    words = [one[0].lower() for one in found]
+    ends = [n for n in range(2, len(words)) if words[n : n + 2] == ["to", "stdout"]]
+    options = (
+        _OPTIONS.fullmatch("".join(f"{one} " for one in words[ends[-1] + 2 :])) if ends else None
+    )
+    if options:
+        source = text[found[1].start() : found[ends[-1] - 1].end()]
+        form = (options["form"] or options["old_form"] or "text").strip()
+        has_header = bool(options["header"] or options["old_header"])
+        if not (has_header and form == "binary"):
+            if words[1] == "(" and words[ends[-1] - 1] == ")":
+                return CopyOut(source[1:-1], form, has_header)
+            if ends[-1] == 2 or (ends[-1] == 4 and words[2] == "."):
+                return CopyOut(f"select * from {source}", form, has_header)
+    hint = "write COPY (query) TO STDOUT, with no options but FORMAT and HEADER"
+    raise PgError(SqlState.NOT_SUPPORTED, "this form of COPY is not supported", hint)
+
+
+def read_declare(text: str, words: list[str]) -> tuple[str, str]:
+    """The cursor's name and its query. Raises `PgError`."""
+    end = words.index("for") if "for" in words else 0
+    if not re.fullmatch("(no scroll )?cursor( without hold)?", " ".join(words[2:end])):
+        hint = "write DECLARE name CURSOR FOR query"
+        raise PgError(SqlState.NOT_SUPPORTED, "this form of DECLARE is not supported", hint)
+    token = next(one for n, one in enumerate(tokens(text)) if n == end)
+    return unquoted(words[1]), text[token.end() :]
+
+
+def read_fetch(words: list[str]) -> tuple[str, int]:
+    """The cursor's name and the number of rows, which is 0 for all. Raises `PgError`."""
+    found = re.fullmatch(
+        r"fetch( next|( forward)?( all| [1-9][0-9]{0,8})?)( from| in)?", " ".join(words[:-1])
+    )
+    if found is None:
+        hint = "a cursor only moves forward"
+        raise PgError(SqlState.NOT_SUPPORTED, "this form of FETCH is not supported", hint)
+    return unquoted(words[-1]), 0 if found[3] == " all" else int(found[3] or 1)
