@@ -29,7 +29,7 @@ from .requests import (
     StatementRequest,
     are_binary,
 )
-from .system_tables import PREFIX, SystemTables, may_use_system
+from .system_tables import SystemTables, may_use_system, used_names
 from .types import CHAR, JSON, OutputForm, PgType, pg_type, type_modifier
 
 COLUMNS_MAX: Final = 32_767
@@ -79,8 +79,6 @@ def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply
         if system := translate(text, is_postgres=request.is_postgres):
             text = system.text
             tables.create(text)
-    if request.is_postgres and system is None and not _LISTING.fullmatch(text):
-        raise PgError(SqlState.NOT_SUPPORTED, "this query of the catalogue is not supported")
     session.split(text)  # It explains a syntax error.
     writer = _RowWriter(request.formats, is_system=system is not None)
     with session.query(text) as query:
@@ -100,8 +98,10 @@ def _is_about_catalogue(text: str) -> bool:
         return False
     from .system_queries import translate
 
-    system = translate(text, is_postgres=True)
-    return system is not None and PREFIX in system.text
+    if (system := translate(text, is_postgres=True)) is None:
+        return False
+    # The catalogue's own pg_size_pretty only stands in for sizes that are not known.
+    return system.reads_tables or bool(used_names(system.text) - {"pg_size_pretty"})
 
 
 def _translated_replies(session: Session, request: StatementRequest) -> Iterator[ChildReply]:

@@ -42,6 +42,7 @@ class SystemQuery(NamedTuple):
     text: str
     columns_condition: str = "true"
     """It holds for each topic or table whose columns can be part of the answer."""
+    reads_tables: bool = True
 
 
 def translate(text: str, *, is_postgres: bool = False) -> SystemQuery | None:
@@ -54,6 +55,7 @@ def translate(text: str, *, is_postgres: bool = False) -> SystemQuery | None:
         tree = normalize_identifiers(tree, dialect="postgres")
         if not isinstance(tree, exp.Query | exp.Describe) or not _reads_only_system(tree):
             return None
+        reads_tables = any(map(_is_system, tree.find_all(exp.Table)))
         for select in reversed(list(tree.find_all(exp.Select))):
             _name_columns(select)
             _simplify_if_empty(select)
@@ -62,7 +64,7 @@ def translate(text: str, *, is_postgres: bool = False) -> SystemQuery | None:
         for node in reversed(list(tree.walk())):
             if (replacement := _for_duckdb(node)) is not node:
                 node.replace(replacement)
-        return SystemQuery(_sql(tree), _columns_condition(tree))
+        return SystemQuery(_sql(tree), _columns_condition(tree), reads_tables)
     except (SqlglotError, RecursionError) as error:
         if not any(one in SCHEMAS or (one in TABLES and one.startswith("pg_")) for one in words):
             return None

@@ -170,6 +170,11 @@ def may_use_system(text: str) -> bool:
     return False
 
 
+def used_names(text: str) -> set[str]:
+    """Of the tables and functions in a translated statement."""
+    return set(map(str.lower, _USED.findall(text)))
+
+
 class SystemTables:
     """The catalogue for one statement. It lists what SHOW TABLES lists."""
 
@@ -185,7 +190,7 @@ class SystemTables:
             names, values = list(self._variables), list(self._variables.values())
             self._connection.execute("set variable settings = map(?, ?)", [names, values])
             self._connection.execute("set variable schema = ?", [self._schema])
-        for name in map(str.lower, _USED.findall(text)):
+        for name in sorted(used_names(text)):
             if name in self._made:
                 continue
             self._made.add(name)

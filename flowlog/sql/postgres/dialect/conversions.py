@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from decimal import Decimal
 from typing import Final
 
 from ..errors import PgError, SqlState
@@ -158,7 +159,7 @@ def unify(values: Sequence[Value], place: str) -> list[Value]:
 def comparable(values: Sequence[Value], place: str) -> list[str]:
     """The SQL of values that are compared with each other.
 
-    An exact number gets no cast, which would hide a condition on a column from `conditions`.
+    An exact number gets no needless cast, which would hide a condition on a column from `conditions`.
     """
     kind = common_type(values, place)
     if kind == "float4" and any(one.type not in (kind, UNKNOWN) for one in values):
@@ -166,7 +167,16 @@ def comparable(values: Sequence[Value], place: str) -> list[str]:
     if kind == "json" or kind.startswith("_") or kind == "timetz":
         hint = "->> gives the text of a field" if kind == "json" else ""
         raise unsupported(f"{place} on values of type {type_name(kind)}", hint)
-    is_exact = kind in (*INTEGERS, "numeric")
-    return [
-        one.sql if is_exact and one.type != UNKNOWN else convert(one, kind).sql for one in values
-    ]
+    if kind not in (*INTEGERS, "numeric"):
+        return [convert(one, kind).sql for one in values]
+    exact = [convert(one, kind) if one.type == UNKNOWN else one for one in values]
+    return [_at_scale(one, max(other.scale for other in exact)) for one in exact]
+
+
+def _at_scale(value: Value, scale: int) -> str:
+    """To compare wide decimals of different scales, DuckDB would round one."""
+    if value.scale == scale:
+        return value.sql
+    if value.constant is not None:
+        return typed_literal(f"{Decimal(value.constant):.{scale}f}", "numeric").sql
+    return numbers.decimal(value.sql, scale).sql

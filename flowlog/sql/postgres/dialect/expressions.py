@@ -18,17 +18,39 @@ from .signatures import choose
 from .values import DIGITS_MAX, INTEGERS, UNKNOWN, Value, checked, fill, type_name, unsupported
 
 _COMPARISONS: Final = {
-    exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">=",
-    exp.NullSafeEQ: "is not distinct from", exp.NullSafeNEQ: "is distinct from",
+    exp.EQ: "=",
+    exp.NEQ: "<>",
+    exp.LT: "<",
+    exp.LTE: "<=",
+    exp.GT: ">",
+    exp.GTE: ">=",
+    exp.NullSafeEQ: "is not distinct from",
+    exp.NullSafeNEQ: "is distinct from",
 }
 _OPERATORS: Final = {
-    exp.Add: "+", exp.Sub: "-", exp.Mul: "*", exp.Div: "/", exp.Mod: "%", exp.Pow: "^",
-    exp.Like: "LIKE", exp.ILike: "ILIKE", exp.SimilarTo: "SIMILAR TO",
-    exp.RegexpLike: "~", exp.RegexpILike: "~*",
+    exp.Add: "+",
+    exp.Sub: "-",
+    exp.Mul: "*",
+    exp.Div: "/",
+    exp.Mod: "%",
+    exp.Pow: "^",
+    exp.Like: "LIKE",
+    exp.ILike: "ILIKE",
+    exp.SimilarTo: "SIMILAR TO",
+    exp.RegexpLike: "~",
+    exp.RegexpILike: "~*",
+    exp.ArrayContainsAll: "@>",
+    exp.ArrayOverlaps: "&&",
 }
 _TYPES: Final = {
-    "SMALLINT": "int2", "INT": "int4", "BIGINT": "int8", "DECIMAL": "numeric",
-    "FLOAT": "float4", "DOUBLE": "float8", "BOOLEAN": "bool", "VARCHAR": "text",
+    "SMALLINT": "int2",
+    "INT": "int4",
+    "BIGINT": "int8",
+    "DECIMAL": "numeric",
+    "FLOAT": "float4",
+    "DOUBLE": "float8",
+    "BOOLEAN": "bool",
+    "VARCHAR": "text",
     "VARBINARY": "bytea",
     **{
         name.upper(): name
@@ -36,9 +58,14 @@ _TYPES: Final = {
     },
 }
 _NAMES: Final = {
-    exp.Array: "array", exp.Exists: "exists", exp.Extract: "extract",
-    exp.Substring: "substring", exp.StrPosition: "position", exp.AtTimeZone: "timezone",
-    exp.CurrentDate: "current_date", exp.CurrentTimestamp: "current_timestamp",
+    exp.Array: "array",
+    exp.Exists: "exists",
+    exp.Extract: "extract",
+    exp.Substring: "substring",
+    exp.StrPosition: "position",
+    exp.AtTimeZone: "timezone",
+    exp.CurrentDate: "current_date",
+    exp.CurrentTimestamp: "current_timestamp",
     exp.Localtimestamp: "localtimestamp",
 }
 _TRIMS: Final = {"LEADING": "ltrim", "TRAILING": "rtrim"}
@@ -104,9 +131,12 @@ class Expressions:
                     return items[0].with_sql(sql, f"_{items[0].type}")
             case exp.Bracket() if len(node.expressions) == 1:
                 return self._element(node)
-            case exp.JSONExtract() | exp.JSONExtractScalar():
-                return self._json_field(node)
-            case exp.JSONBExtract() | exp.JSONBExtractScalar():
+            case (
+                exp.JSONExtract()
+                | exp.JSONExtractScalar()
+                | exp.JSONBExtract()
+                | exp.JSONBExtractScalar()
+            ):
                 return self._json_field(node)
         if (value := self._special_call(node) or self._predicate(node)) is None:
             raise unsupported(f"{shown(node)} at this place")
@@ -159,6 +189,8 @@ class Expressions:
             if (value := find_column(columns, name)) is None:
                 raise missing_column(columns, name)
             return value
+        if name in ("user", "current_role") and not node.this.quoted:
+            raise unsupported(name.upper(), f'a column of this name needs quotes: "{name}"')
         for scope in self._scope.outwards():
             if (value := find_column(scope.columns, name)) is not None:
                 self._statement.reads_outer_name |= scope is not self._scope
@@ -388,7 +420,7 @@ class Expressions:
 
     def _window(self, node: Any) -> str:
         parts = dict(node.args)
-        while base := parts.pop("alias", None):
+        if base := parts.get("alias"):
             if (named := self._scope.windows.get(name_of(base))) is None:
                 raise PgError(SqlState.NO_SETTING, f"there is no window {name_of(base)!r}")
             if named.args.get("alias"):

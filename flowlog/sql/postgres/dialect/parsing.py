@@ -26,13 +26,13 @@ ALLOWED: Final[dict[type, frozenset[str]]] = {
     kind: frozenset(arguments.split())
     for kinds, arguments in (
         ([exp.Select], f"{_QUERY} expressions distinct from_ joins where group having windows"),
-        ([exp.Union, exp.Intersect, exp.Except], f"{_OPERANDS} distinct"),
         ([exp.Union], f"{_OPERANDS} distinct {_QUERY}"),
         ([exp.Intersect, exp.Except], f"{_OPERANDS} distinct order limit"),
-        ([exp.With, exp.Group, exp.Tuple, exp.Array, exp.JSONPath], "expressions"),
+        ([exp.With, exp.Group, exp.Rollup, exp.Tuple, exp.Array, exp.JSONPath], "expressions"),
         ([exp.CTE], "this alias materialized"),
-        ([exp.Subquery, exp.Alias, exp.Lateral], "this alias"),
-        ([exp.Table], "this db alias"),
+        ([exp.Alias, exp.Lateral], "this alias"),
+        ([exp.Subquery], "this alias joins"),
+        ([exp.Table], "this db alias joins"),
         ([exp.TableAlias], "this columns"),
         ([exp.Values], "expressions alias"),
         ([exp.Join], "this side kind on using"),
@@ -56,7 +56,7 @@ ALLOWED: Final[dict[type, frozenset[str]]] = {
         ([exp.NullSafeEQ, exp.NullSafeNEQ, exp.Add, exp.Sub, exp.Mul, exp.Mod, exp.Pow], _OPERANDS),
         ([exp.SimilarTo, exp.RegexpLike, exp.RegexpILike, exp.Escape], _OPERANDS),
         ([exp.Filter, exp.WithinGroup, exp.JSONBExtract, exp.JSONBExtractScalar], _OPERANDS),
-        ([exp.Extract], _OPERANDS),
+        ([exp.Extract, exp.ArrayContainsAll, exp.ArrayOverlaps], _OPERANDS),
         ([exp.Div], f"{_OPERANDS} typed"),
         ([exp.DPipe], f"{_OPERANDS} safe"),
         ([exp.Is, exp.Like, exp.ILike], f"{_OPERANDS} negate"),
@@ -87,7 +87,11 @@ _LEVELS: Final = {
             [exp.Is, exp.NullSafeEQ, exp.NullSafeNEQ],
             [exp.EQ, exp.NEQ, exp.LT, exp.LTE, exp.GT, exp.GTE],
             [exp.Between, exp.In, exp.Like, exp.ILike, exp.SimilarTo],
-            [exp.DPipe, exp.RegexpLike, exp.RegexpILike, exp.JSONExtract, exp.JSONExtractScalar],
+            [
+                *(exp.DPipe, exp.RegexpLike, exp.RegexpILike, exp.JSONExtract),
+                *(exp.JSONExtractScalar, exp.JSONBExtract, exp.JSONBExtractScalar),
+                *(exp.ArrayContainsAll, exp.ArrayOverlaps),
+            ],
             [exp.Add, exp.Sub],
             [exp.Mul, exp.Div, exp.Mod],
             [exp.Pow],
@@ -187,6 +191,9 @@ def _check(node: Any) -> None:
             part = value[0] if isinstance(value, list) else value
             what = shown(part) if isinstance(part, exp.Expr) else ""
             raise unsupported(what.strip() or f"{name.strip('_').upper()} in {shown(node)}")
+    is_nested_join = node.args.get("joins") and not isinstance(node, exp.Select)
+    if is_nested_join and (not isinstance(node.parent, exp.Subquery) or node.parent.alias):
+        raise unsupported(f"the nested join {shown(node)}", "put it in parentheses")
     level, outer = _LEVELS.get(type(node)), _LEVELS.get(type(node.parent))
     if level is None or outer is None or node.arg_key == "expressions":
         return

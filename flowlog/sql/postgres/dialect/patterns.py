@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from .values import Value, fill, string, unsupported
+from .values import Value, string, unsupported
 
 _CLASSES: Final = {
     **dict.fromkeys((r"\d", "[:digit:]"), "0-9"),
@@ -65,9 +65,7 @@ def replace(text: Value, pattern: Value, replacement: Value, flags: Value | None
     if "g" in letters and any(one.startswith(("*", "?", "{0")) for one in parts):
         raise unsupported("regexp_replace with the flag g and an optional part", "use + for *")
     options = string("g" * ("g" in letters))
-    return text.with_sql(
-        fill(f"regexp_replace(@0, {'@1, @2'}, {options})", text.sql, regex, string(new))
-    )
+    return text.with_sql(f"regexp_replace({text.sql}, {regex}, {string(new)}, {options})")
 
 
 def _unambiguous(pattern: Value) -> str:

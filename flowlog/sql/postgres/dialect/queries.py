@@ -56,7 +56,7 @@ class Translator:
 
     def query(self, node: Any, outer: Scope) -> Rows:
         """A column that is a bare literal keeps its open type, which a UNION may decide."""
-        if isinstance(node, exp.Subquery):
+        if isinstance(node, exp.Subquery) and not _has_joins(node.this):
             return self.query(node.this, outer)
         if isinstance(node, exp.Values):
             return self._values(node, outer)
@@ -115,7 +115,10 @@ class Translator:
 
     def _select(self, node: Any, scope: Scope) -> Rows:
         part, expressions = node.args.get, Expressions(self, scope)
-        clauses = self._from(node, scope) if part("from_") else ""
+        clauses = ""
+        if source := part("from_"):
+            tables, scope.columns = self._joined(source.this, part("joins"), scope)
+            clauses = f" from {tables}"
         scope.windows = {name_of(one.this): one for one in part("windows") or ()}
         if where := part("where"):
             clauses += f" where {expressions.condition(where.this)}"
@@ -127,7 +130,7 @@ class Translator:
             clauses += f" group by {', '.join(keys)}"
         if having := part("having"):
             clauses += f" having {expressions.condition(having.this)}"
-        start, sorts_by = "select", expressions
+        start = "select"
         if (distinct := part("distinct")) and (on := distinct.args.get("on")):
             keys = [_sort_key(one, columns, expressions) for one in on.expressions]
             start += f" distinct on ({', '.join(keys)})"
@@ -135,7 +138,7 @@ class Translator:
             start += " distinct"
             for one in columns:
                 sort_key(one.value)
-        clauses += _order_by(node, columns, sorts_by, only_outputs=start == "select distinct")
+        clauses += _order_by(node, columns, expressions, only_outputs=start == "select distinct")
         return Rows(f"{start} {_select_list([one.value for one in columns])}{clauses}", columns)
 
     def _limits(self, node: Any, outer: Scope) -> str:
@@ -150,32 +153,38 @@ class Translator:
             sql += f" offset {expressions.row_count(offset.expression)}"
         return sql
 
-    def _from(self, node: Any, scope: Scope) -> str:
-        sql, scope.columns = self._from_item(node.args["from_"].this, scope)
+    def _joined(self, first: Any, joins: Any, scope: Scope) -> tuple[str, list[NamedValue]]:
+        """The SQL and the columns of FROM, or of a part of it in parentheses."""
+        earlier = scope.columns
+        sql, columns = self._from_item(first, scope)
         start = 0  # Of the columns since the last comma, which binds less than JOIN.
-        for join in node.args.get("joins") or ():
+        for join in joins or ():
             if join.kind not in ("", "INNER", "OUTER", "CROSS"):
                 raise unsupported(f"{join.kind} JOIN")
+            scope.columns = earlier + columns  # A function or a LATERAL query may read them.
             item, right = self._from_item(join.this, scope)
-            on, using = join.args.get("on"), join.args.get("using")
-            if using:
-                condition, scope.columns[start:] = _using(join, scope.columns[start:], right)
+            if join.args.get("using"):
+                condition, columns[start:] = _using(join, columns[start:], right)
                 sql += f" {join.side} join {item} on {condition}"
                 continue
-            if not (on or join.kind or join.side):
-                start = len(scope.columns)
-            scope.columns = scope.columns + right
-            if on:
+            if on := join.args.get("on"):
+                scope.columns = columns[start:] + right
                 sql += f" {join.side} join {item} on {Expressions(self, scope).condition(on)}"
-            elif join.side or join.kind not in ("", "CROSS"):
+            elif join.kind == "CROSS":
+                sql += f" cross join {item}"
+            elif join.side or join.kind:
                 raise PgError(SqlState.SYNTAX, "syntax error: a join needs ON or USING")
             else:
-                sql += f" cross join {item}" if join.kind else f", {item}"
-        return f" from {sql}"
+                sql, start = f"{sql}, {item}", len(columns)
+            columns += right
+        return sql, columns
 
     def _from_item(self, node: Any, scope: Scope) -> tuple[str, list[NamedValue]]:
         """Its SQL and its columns. It also enters its name in the scope."""
         alias, own, name = node.args.get("alias"), self._alias(), ""
+        if isinstance(node, exp.Subquery) and not alias and _has_joins(node.this):
+            sql, columns = self._joined(node.this, node.this.args["joins"], scope)
+            return f"({sql})", columns
         if isinstance(node, exp.Table) and isinstance(node.this, exp.Identifier):
             sql, columns = self._named_table(node, scope, own)
             name = name_of(node.this)
@@ -210,6 +219,10 @@ class Translator:
             NamedValue(name, replace(value, sql=value.sql.replace('ALIAS."', f'{alias}."')))
             for name, value in columns
         ]
+
+
+def _has_joins(node: Any) -> bool:
+    return isinstance(node, exp.Table | exp.Subquery) and bool(node.args.get("joins"))
 
 
 def _select_list(values: Sequence[Value]) -> str:
@@ -295,6 +308,11 @@ def _sort_key(node: Any, columns: list[NamedValue], expressions: Expressions | N
 def _group_key(node: Any, scope: Scope, columns: list[NamedValue], expressions: Expressions) -> str:
     """An input comes before an output of the same name."""
     node = node.unnest() if isinstance(node, exp.Paren) else node
+    if isinstance(node, exp.Rollup) and node.expressions:
+        keys = [_group_key(one, scope, columns, expressions) for one in node.expressions]
+        if not any(isinstance(one, exp.Tuple) for one in node.expressions):
+            keys = [columns[int(one) - 1].value.sql if one.isdecimal() else one for one in keys]
+            return f"rollup ({', '.join(keys)})"
     if isinstance(node, exp.Tuple) and node.expressions:
         return ", ".join(_group_key(one, scope, columns, expressions) for one in node.expressions)
     if (name := _bare_name(node)) and find_column(scope.columns, name):

@@ -120,17 +120,20 @@ for _name in "sqrt", "ln", "log", "log10", "exp":
 _scalar("^, power, pow", "float8 float8", "T", finite("pow(@0, @1)"))
 _add("^, power, pow", "numeric numeric", None)
 _scalar("pi", "", "float8", "pi()")
+_BAD_BUCKETS: Final = (
+    SqlState.NOT_SUPPORTED,
+    "width_bucket needs rising bounds and a positive count",
+)
 _scalar(
     "width_bucket",
     "float8 float8 float8 int4",
     "int4",
     checked(
-        "case when @0 < @1 then 0 when @0 >= @2 then @3 + 1"
+        "case when @0 + @1 + @2 + @3 is null then null when @0 < @1 then 0 when @0 >= @2 then @3 + 1"
         " else floor(@3 * (@0 - @1) / (@2 - @1)) + 1 end",
         "@1 >= @2 or @3 <= 0 or isnan(@0)",
-        SqlState.NOT_SUPPORTED,
-        "width_bucket needs rising bounds and a positive count",
-    ).replace("case when @0 < @1", "case when @0 + @1 + @2 + @3 is null then null when @0 < @1"),
+        *_BAD_BUCKETS,
+    ),
 )
 
 
@@ -140,10 +143,17 @@ def _numeric_bucket(value: Value, low: Value, high: Value, count: Value) -> Valu
     template = checked(
         "case when @0 < 0 then 0 when @0 >= @1 then @1 + 1 else @0 + 1 end::int",
         "@2 or @1 <= 0",
-        SqlState.NOT_SUPPORTED,
-        "width_bucket needs rising bounds and a positive count",
+        *_BAD_BUCKETS,
     )
-    return Value(fill(template, bucket.sql, count.sql, f"({low.sql} >= {high.sql})"), "int4")
+    return Value(
+        fill(
+            template,
+            bucket.sql,
+            count.sql,
+            f"({' >= '.join(comparable([low, high], 'width_bucket'))})",
+        ),
+        "int4",
+    )
 
 
 _add("width_bucket", "numeric numeric numeric int4", _numeric_bucket)
@@ -153,6 +163,14 @@ _add("width_bucket", "numeric numeric numeric int4", _numeric_bucket)
 _scalar("||", "text text", "T", "@0 || @1")
 _scalar("lower", "text", "T", "lower(@0)")
 _scalar("upper", "text", "T", "array_to_string([upper(one) for one in string_split(@0, 'ß')], 'ß')")
+_scalar(
+    "initcap",
+    "text",
+    "T",
+    "array_to_string([if(one[1] = 'ß', 'ß', upper(one[1])) || lower(one[2:])"
+    r" for one in regexp_extract_all(@0, '(?s)[\pL\p{Nd}]+|.')] || if(@0 = '', [''], []), '')",
+)
+_add("pg_size_pretty", "int8|numeric", texts.pretty_size)
 _scalar("length, char_length", "text", "int4", "length(@0)")
 _scalar("octet_length", "text", "int4", "strlen(@0)")
 for _name, _function in ("btrim", "trim"), ("ltrim", "ltrim"), ("rtrim", "rtrim"):
@@ -208,10 +226,11 @@ _add("format", "text ...", texts.format_text)
 
 _scalar("now", "", "timestamptz", "now()")
 for _operator in "+-":
-    _scalar(_operator, f"{_MOMENT}|interval interval", "T", f"@0 {_operator} @1")
+    _scalar(_operator, "timestamp|interval interval", "T", f"@0 {_operator} @1")
+    _add(_operator, "timestamptz interval", partial(times.shifted, _operator))
     _scalar(_operator, "date int4", "T", f"@0 {_operator} @1")
     _scalar(_operator, "date interval", "timestamp", f"@0::timestamp {_operator} @1")
-_add("+", f"interval {_MOMENT}", lambda left, right: right.with_sql(f"({right.sql} + {left.sql})"))
+_add("+", f"interval {_MOMENT}", lambda span, moment: times.shifted("+", moment, span))
 _add("+", "interval date", None)
 _scalar("-", "date date", "int4", "@0 - @1")
 _add("-", f"{_MOMENT} T", times.difference)
@@ -268,6 +287,13 @@ def _null_if(value: Value, other: Value) -> Value:
 for _name in "coalesce", "greatest", "least":
     _add(_name, "untyped ...", partial(_choice, _name))
 _add("nullif", "untyped untyped", _null_if)
+_scalar(
+    "@>",
+    "_text|_int4|_int8 T",
+    "bool",
+    "case when list_count(@1) < len(@1) and @0 is not null then false else list_has_all(@0, @1) end",
+)
+_scalar("&&", "_text|_int4|_int8 T", "bool", "list_has_any(@0, @1)")
 _scalar("cardinality", "array", "int4", "len(@0)")
 _scalar("array_length", "array int4", "int4", "case when @1 = 1 then nullif(len(@0), 0) end")
 _scalar(
@@ -315,6 +341,11 @@ def _average(call: Aggregate, value: Value) -> Value:
     return numbers.divide(total, numbers.from_units(count))
 
 
+def _correlation(call: Aggregate, first: Value, second: Value) -> Value:
+    """It is null where DuckDB gives NaN, as for a single row."""
+    return first.with_sql(f"nullif({call('corr', f'{first.sql}, {second.sql}')}, 'nan'::double)")
+
+
 def _array_agg(call: Aggregate, value: Value) -> Value:
     if value.type.startswith("_"):
         raise unsupported("array_agg of arrays")
@@ -352,6 +383,7 @@ for _name in "bool_and", "bool_or":
 for _name in "stddev", "stddev_samp", "stddev_pop", "variance", "var_samp", "var_pop":
     _over_rows(_name, "float8", "T")
     _add(_name, f"{_INT}|numeric", None)
+_add("corr", "float8 float8", _correlation, "aggregate")
 _add("array_agg", "any", _array_agg, "aggregate")
 _add("json_agg", "any", _json_agg, "aggregate")
 _add("string_agg", "text text", _string_agg, "aggregate")
@@ -438,7 +470,7 @@ def _score(signature: Signature, kinds: Sequence[str]) -> tuple[int, int] | None
         if wanted in (kind, "any", "untyped") or (wanted == "array" and kind.startswith("_")):
             exact_count += 1
         elif (kind == UNKNOWN and wanted != "array") or widens(kind, wanted):
-            if set(kinds) == {"float4"}:  # PostgreSQL may have a form for real.
+            if set(kinds) - {UNKNOWN} == {"float4"}:  # PostgreSQL may have a form for real.
                 return None
             preferred_count += wanted in _PREFERRED
         else:

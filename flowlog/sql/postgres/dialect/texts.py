@@ -40,6 +40,18 @@ def format_text(pattern: Value, *values: Value) -> Value:
     return Value(f"concat({', '.join(parts)})", "text")
 
 
+def pretty_size(size: Value) -> Value:
+    """The first unit in which it is below 10,240, as `pg_size_pretty` chooses it."""
+    exact = convert(size, "numeric")
+    choices = [
+        f"when abs(trunc(@0))::hugeint // {2 ** (10 * n - 1)} < 20479 or {unit == 'PB'}"
+        f" then (trunc(@0)::hugeint // {2 ** (10 * n - 1)} + sign(@0)) // 2 || ' {unit}'"
+        for n, unit in enumerate(("kB", "MB", "GB", "TB", "PB"), 1)
+    ]
+    template = f"case when abs(@0) < 10240 then @1 || ' bytes' {' '.join(choices)} end"
+    return Value(fill(template, exact.sql, shown(exact)), "text")
+
+
 def json_text(value: Value) -> str:
     """The JSON as text, which is NULL for NULL."""
     value = known(value)
@@ -94,4 +106,4 @@ def json_at(value: Value, path: Sequence[str | int], *, as_text: bool) -> Value:
         else:
             steps.append(f'."{step}"')
     function, kind = ("json_extract_string", "text") if as_text else ("json_extract", "json")
-    return Value(fill(f"{function}(@0, @1)", value.sql, string("".join(steps))), kind)
+    return Value(f"{function}({value.sql}, {string(''.join(steps))})", kind)

@@ -122,6 +122,17 @@ def date_bin(stride: Value, value: Value, origin: Value) -> Value:
     return value.with_sql(fill(f"make_{value.type}(epoch_us(@0) - {past})", value.sql, origin.sql))
 
 
+def shifted(operator: str, moment: Value, span: Value) -> Value:
+    """Months first, then days, then hours. DuckDB's order varies, which shows where clocks change."""
+    if span.constant is None:
+        parts = f"to_months({MONTHS}::int)", f"to_days({DAYS}::int)", f"to_microseconds({MICROS})"
+        steps = [fill(one, span.sql) for one in parts]
+    else:
+        sizes = zip(interval_parts(span.constant), ("months", "days", "microseconds"), strict=True)
+        steps = [f"'{size} {unit}'::interval" for size, unit in sizes if size]
+    return moment.with_sql(f"({f' {operator} '.join([moment.sql, *steps])})")
+
+
 def difference(left: Value, right: Value) -> Value:
     """In days of 24 hours. DuckDB would count the days of the calendar."""
     template = f"to_days((@0 // {DAY_US})::int) + to_microseconds(@0 % {DAY_US})"

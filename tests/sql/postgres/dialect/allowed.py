@@ -62,7 +62,22 @@ _TEXTS = {
     "bool": ("TRUE", " f", "1"),
     "uuid": SAMPLES["uuid"][:1],
 }
-_OPERATORS = {"+", "-", "*", "/", "%", "^", "||", "~", "~*", "LIKE", "ILIKE", "SIMILAR TO"}
+_OPERATORS = {
+    "+",
+    "-",
+    "*",
+    "/",
+    "%",
+    "^",
+    "||",
+    "~",
+    "~*",
+    "LIKE",
+    "ILIKE",
+    "SIMILAR TO",
+    "@>",
+    "&&",
+}
 
 
 def _arguments(name, kinds, place):
@@ -109,6 +124,8 @@ def _arguments(name, kinds, place):
             return ["to_json({_text})"]
         case "percentile_cont" | "percentile_disc", 0:
             return ["0", "0.5", "0.34", "1"]
+        case "pg_size_pretty", 0:
+            return [f"{{{kind}}}", f"{{{kind}}} * 1048523", f"{{{kind}}} * 123456789012"]
         case "ntile", 0:
             return ["3"]
         case "lag" | "lead", 1:
@@ -130,7 +147,9 @@ def _arguments(name, kinds, place):
         case "generate_series", 1:
             return [f"a.{kind}_ + 5"]
         case "generate_series", 2:
-            return ["interval '1 day'", "interval '7 hours'"] if kind == "interval" else [f"2::{kind}"]
+            return (
+                ["interval '1 day'", "interval '7 hours'"] if kind == "interval" else [f"2::{kind}"]
+            )
         case "coalesce" | "greatest" | "least" | "nullif", _:
             return ["{int4}", "{int8}", "{numeric}", "{float8}"]
         case "lag" | "lead", 0 | 2 if len(kinds) == 3:
@@ -165,7 +184,9 @@ def calls_of(signature):
         else:
             is_ordered = name in ("array_agg", "json_agg", "string_agg")
             call = f"{name}({', '.join(values) or '*' * (name == 'count')}{' order by a.n' * is_ordered})"
-            yield call + " over (order by a.n)" * (signature.role == "window")
+            yield call + f" over (order by a.n{', c.n' * (len(kinds) == 3)})" * (
+                signature.role == "window"
+            )
 
 
 def casts():
@@ -181,7 +202,9 @@ def on_samples(expressions, role="scalar"):
     kinds = [kind for kind in SAMPLES if f".{kind}_" in text]
     types = {kind: f"{kind[1:]}[]" if kind[0] == "_" else kind for kind in kinds}
     rows = [
-        ", ".join([str(n), *(f"'{SAMPLES[one][n]}'::{types[one]}" if n < 6 else "null" for one in kinds)])
+        ", ".join(
+            [str(n), *(f"'{SAMPLES[one][n]}'::{types[one]}" if n < 6 else "null" for one in kinds)]
+        )
         for n in range(7)
     ]
     tables = [one for one in "abc" if one == "a" or any(f"{one}.{kind}_" in text for kind in kinds)]
@@ -234,6 +257,16 @@ SYNTAX = [
     "select host from hosts except select host from requests intersect all select 'db_1' order by 1",
     "(select id from requests order by id desc limit 2) union all (select '7') order by 1",
     "select percentile_cont(0.5) within group (order by cores), '{1,2}'::int[] from hosts",
+    "select sum(cores) > 62.5, sum(cores) = 63.4, avg(cores) < sum(cores) - 52, sum(cores) in (63.4, avg(cores)),"
+    " sum(cores) in (select 63.4), max(cores) = any(array[32.4, avg(cores)]), max(cores) between avg(cores) and 31.6,"
+    " greatest(sum(cores), avg(cores) * 6.01), array['a'] @> '{a}', array[1] && array[2] from hosts",
+    "select j->>'a.b', j->'a'->>'b', j #>> '{a,b}', j->>'0', j->>'é', j->>'a[0]', j->>'$' from (select json_build_object("
+    "'a', json_build_object('b', 1), '0', 2, 'é', 'ü', 'a[0]', 3, '$', 4) j) x",
+    "select region, cores / 8, coalesce(region, 'all'), count(*) from hosts group by rollup (region, 2) order by 1, 2, 4",
+    "select a.host, c.cores, d.cores from ((hosts a join hosts b using (region)) left join"
+    " (hosts c join hosts d on c.cores = 2 * d.cores) on b.host = c.host) order by 1, 2",
+    "select t - interval '1 mon 2 days 03:04', t + interval '-1 day 2 hours', t + interval '0 s'"
+    " from (values (timestamptz '2024-10-27 01:30:00Z'), ('2024-10-28 01:30:00Z')) v(t)",
     "values (1, 'a'), (2.5, null)",
     "select distinct on (region) region, host from hosts order by region, cores desc fetch first 2 rows only",
     "select status / 100 as status, count(distinct host) from requests group by status having count(*) > 1 order by 1, 2",

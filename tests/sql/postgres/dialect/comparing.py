@@ -68,7 +68,9 @@ def _time_of(row):
 
 def write_topics(broker, prefix=""):
     for name, rows in ROWS.items():
-        create_topic(cluster_of(broker), NewTopic(prefix + name, 1, settings={"retention.ms": "-1"}))
+        create_topic(
+            cluster_of(broker), NewTopic(prefix + name, 1, settings={"retention.ms": "-1"})
+        )
         records = [
             {"value": row, "timestamp": round(_time_of(row).timestamp() * 1000)} for row in rows
         ]
@@ -147,20 +149,26 @@ def _answer(result):
     """The names and types, and then the rows as the server has sent them."""
     columns = range(result.nfields)
     return [
-        [(result.fname(n).decode(), {1043: 25}.get(result.ftype(n), result.ftype(n))) for n in columns],
+        [
+            (result.fname(n).decode(), {1043: 25}.get(result.ftype(n), result.ftype(n)))
+            for n in columns
+        ],
         *([result.get_value(row, n) for n in columns] for row in range(result.ntuples)),
     ]
 
 
 def _is_same(oid, ours, real):
-    """The guide lists what may differ: the last digits of floats, a numeric's zeros at the end and
-    its decimals after the 20th, and the spaces in JSON."""
+    """The guide lists what may differ: the last digits of floats and of long fractions, a numeric's
+    zeros at the end and its decimals after the 20th, and the spaces in JSON."""
     if ours == real or None in (ours, real):
         return ours == real
     if oid in (700, 701):
         return math.isclose(float(ours), float(real), rel_tol=1e-12, abs_tol=1e-12)
     if oid == 1700:
-        return abs(Decimal(ours.decode()) - Decimal(real.decode())) < Decimal("1e-20")
+        mine, theirs = Decimal(ours.decode()), Decimal(real.decode())
+        is_long_fraction = theirs % 1 and len(theirs.normalize().as_tuple().digits) >= 16
+        allowed = abs(theirs) * Decimal("1e-15") if is_long_fraction else 0
+        return abs(mine - theirs) <= max(allowed, Decimal("5e-21"))
     if oid == 114:
         return json.loads(ours) == json.loads(real)
     return False

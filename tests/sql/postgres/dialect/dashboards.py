@@ -35,7 +35,9 @@ class _Panel:
         return [make() for _ in range(self.rng.randint(1, most))]
 
     def ends(self):
-        return [f"'{one.isoformat(timespec='milliseconds')[:-6]}Z'" for one in (self.start, self.end)]
+        return [
+            f"'{one.isoformat(timespec='milliseconds')[:-6]}Z'" for one in (self.start, self.end)
+        ]
 
     def time_filter(self):
         t, (start, end) = self.time, self.ends()
@@ -65,7 +67,8 @@ class _Panel:
             + self.pick(r"'db\_%'", "'db_%'", "'web%'", "'%1'"),
             r"path LIKE '%\%%'",
             "host SIMILAR TO '(db|web)%[12]'",
-            f"host {self.pick('~', '~*', '!~')} " + self.pick("'^(db_1|web-2)$'", "'.*'", r"'^\w+$'"),
+            f"host {self.pick('~', '~*', '!~')} "
+            + self.pick("'^(db_1|web-2)$'", "'.*'", r"'^\w+$'"),
             r"path ~ '/v\d+/'",
             f"ms {self.pick('>', '<=')} {self.pick(100, 250.5, '1e3')}",
             f"{self.pick('host', 'ms', 'bytes')} IS {self.pick('', 'NOT ')}NULL",
@@ -133,7 +136,8 @@ class _Panel:
         x, t, digits = self.number(), self.time, self.pick(0, 1, 2)
         plain = f"{self.pick('sum', 'avg', 'avg', 'min', 'max')}({x})"
         errors = self.pick(
-            "count(*) FILTER (WHERE status >= 500)", "sum(CASE WHEN status >= 500 THEN 1 ELSE 0 END)"
+            "count(*) FILTER (WHERE status >= 500)",
+            "sum(CASE WHEN status >= 500 THEN 1 ELSE 0 END)",
         )
         return self.pick(
             *["count(*)", plain] * 5,
@@ -149,7 +153,9 @@ class _Panel:
             f"{errors}::float / nullif(count(*), 0) * 100",
             f"percentile_{self.pick('cont', 'disc')}({self.pick(0.5, 0.95, 0.99)})"
             f" WITHIN GROUP (ORDER BY {x})",
-            self.pick(f"max({t})", f"max({t}) - min({t})", f"extract(epoch from max({t}) - min({t}))"),
+            self.pick(
+                f"max({t})", f"max({t}) - min({t})", f"extract(epoch from max({t}) - min({t}))"
+            ),
             self.pick("bool_and(ok)", "avg(ok::int)", "max(host)", "max(ms) - min(ms)"),
             self.pick(
                 "string_agg(DISTINCT host, ', ' ORDER BY host)",
@@ -167,7 +173,9 @@ class _Panel:
     def measures(self):
         names = ["", "", " AS value", ' AS "Avg (ms)"', " Total"]
         self.rng.shuffle(names)
-        return ", ".join(one + name for one, name in zip(self.some(self.measure, 2), names, strict=False))
+        return ", ".join(
+            one + name for one, name in zip(self.some(self.measure, 2), names, strict=False)
+        )
 
     def direction(self):
         return self.pick("", " DESC", " DESC", " DESC NULLS LAST", " ASC NULLS FIRST")
@@ -191,7 +199,9 @@ class _Panel:
         return f"SELECT {self.measures()} FROM {self.source} {self.where()}"
 
     def table(self):
-        time = self.pick(f'{self.time} AS "time"', f'extract(epoch from {self.time}) as "time"', "id")
+        time = self.pick(
+            f'{self.time} AS "time"', f'extract(epoch from {self.time}) as "time"', "id"
+        )
         columns = [*self.some(self.dimension, 2), *self.some(self.number, 2)]
         columns += self.pick([], [], ["meta", "tags"], ["round(price::numeric, 1)", "ms::int"])
         order = self.pick(self.time, "requests.ms", "requests.bytes", "requests.host")
@@ -218,7 +228,7 @@ class _Panel:
         )
 
     def joined(self):
-        join = self.pick("JOIN", "LEFT JOIN", "FULL JOIN")
+        join, self.time = self.pick("JOIN", "LEFT JOIN", "FULL JOIN"), f"r.{self.time}"
         return (
             f"SELECT h.region, {self.measures()}, max(h.cores) FROM requests r {join} hosts h"
             f" USING (host) {self.where()} GROUP BY h.region ORDER BY h.region{self.direction()}"

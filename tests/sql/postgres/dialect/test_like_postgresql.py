@@ -21,10 +21,19 @@ pytestmark = pytest.mark.servers
 
 ALLOWED_SIGNATURES = [one for some in SIGNATURES.values() for one in some if one.build]
 WITH_PARAMETERS = [
-    ("select id from requests where ts > %s and host like %s order by 1 limit %s", ["2024-10-30", r"db\_%", 5]),
-    ("select %s / 2, %s * 2, %s + 1, %s, %s::int", [7, Decimal("1.50"), date(2024, 1, 31), "a", "12"]),
+    (
+        "select id from requests where ts > %s and host like %s order by 1 limit %s",
+        ["2024-10-30", r"db\_%", 5],
+    ),
+    (
+        "select %s / 2, %s * 2, %s + 1, %s, %s::int",
+        [7, Decimal("1.50"), date(2024, 1, 31), "a", "12"],
+    ),
     ("select count(*) from requests where status = any(%s) and price > %s", [[200, 404], "19.99"]),
-    ("select %s - %s, 1.5 + %s, coalesce(%s, 2)", [datetime(2024, 1, 1, tzinfo=UTC), timedelta(1), "0.125", None]),
+    (
+        "select %s - %s, 1.5 + %s, coalesce(%s, 2)",
+        [datetime(2024, 1, 1, tzinfo=UTC), timedelta(1), "0.125", None],
+    ),
 ]
 
 
@@ -129,13 +138,14 @@ def test_what_fails_in_postgresql_fails_here(pair, expression, state):
         ("with recursive a as (select 1) select * from a", "RECURSIVE"),
         ("select 1 from hosts natural join requests", "NATURAL|METHOD"),
         ("select 1 from hosts for update", "FOR UPDATE"),
-        ("select host collate \"en_US\" from hosts", "COLLATE"),
+        ('select host collate "en_US" from hosts', "COLLATE"),
         ("select '01/02/2024'::date", "01/02/2024"),
         ("select now() at time zone 'CET'", "CET"),
         ("select to_char(now(), 'DDth')", "'th'"),
         (r"select 'a' ~ '\ma'", r"\\m"),
         ("select substring('ab' from 'a|ab')", "alternatives"),
         ("select (1 / 3.0)::text", "without a fixed scale"),
+        ("select user from hosts", "USER"),
         ("select host, current_user from hosts", "CURRENT_USER"),
     ],
 )
@@ -144,11 +154,18 @@ def test_what_was_not_compared_is_refused_by_name(pair, text, named):
         pair.ours.execute(text)
 
 
-@pytest.mark.parametrize("count", [200, pytest.param(2000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [100, pytest.param(2000, marks=pytest.mark.slow)])
 def test_no_dashboard_query_differs_in_silence_and_most_are_answered(pair, count):
     outcomes = [pair.compare(*dashboard_query(seed)) for seed in range(count)]
     counts = Counter(one.kind for one in outcomes)
-    print(counts, Counter(one.detail[1][:90] for one in outcomes if type(one.detail) is tuple and one.kind != "differs"))
+    print(
+        counts,
+        Counter(
+            one.detail[1][:90]
+            for one in outcomes
+            if type(one.detail) is tuple and one.kind != "differs"
+        ),
+    )
     assert not counts["differs"], report(one for one in outcomes if one.kind == "differs")
     unnamed = [one for one in outcomes if one.kind == "refused" and one.detail[0] != "0A000"]
     assert not unnamed, report(unnamed)

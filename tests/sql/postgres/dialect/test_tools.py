@@ -69,11 +69,17 @@ def test_the_query_builder_of_grafana_lists_tables_and_columns(server):
         assert repr(version) == "1500"
         assert rows("select extversion from pg_extension where extname = 'timescaledb'") == []
         own = "not in ('information_schema', 'pg_catalog')"
-        assert rows(f"select schema_name from information_schema.schemata where schema_name {own}") == [("public",)]
+        assert rows(
+            f"select schema_name from information_schema.schemata where schema_name {own}"
+        ) == [("public",)]
         assert rows(f"""select case when {IS_SEARCHED} then quote_ident(table_name)
                 else quote_ident(table_schema) || '.' || quote_ident(table_name) end as "table"
             from information_schema.tables where quote_ident(table_schema) {own}
-            order by case when {IS_SEARCHED} then 0 else 1 end, 1""") == [('"page-views"',), ("hosts",), ("requests",)]
+            order by case when {IS_SEARCHED} then 0 else 1 end, 1""") == [
+            ('"page-views"',),
+            ("hosts",),
+            ("requests",),
+        ]
         assert list(columns('"page-views"')) == ["url", *OWN_COLUMNS]
         found = columns("public.requests")
         assert found == columns("requests")
@@ -165,7 +171,7 @@ def test_pandas_reads_what_it_reads_from_postgresql(server, real, request):
     for read in (
         lambda engine: pd.read_sql(PLAIN, engine),
         lambda engine: pd.read_sql(mean, engine, params={"h": r"db\_%"}),
-        lambda engine: pd.read_sql("requests", engine)[FIELDS],
+        lambda engine: pd.read_sql("requests", engine)[FIELDS].set_index("id").sort_index(),
         lambda engine: pd.read_sql_table("hosts", engine, schema="public")[["host", "cores"]],
     ):
         pd.testing.assert_frame_equal(*map(read, engines))
