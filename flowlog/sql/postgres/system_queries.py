@@ -135,10 +135,11 @@ def _keep_meaning(tree: Any) -> None:
     if similar := tree.find(exp.SimilarTo):
         message = f"{similar.sql('postgres')} in a query of the catalogue is not supported"
         raise PgError(SqlState.NOT_SUPPORTED, message)
-    for select in tree.find_all(exp.Select):
-        for column in list(select.expressions):
-            if isinstance(column, exp.AggFunc):
-                column.replace(exp.alias_(column, column.sql_name().lower(), quoted=True))
+    for column in [one for select in tree.find_all(exp.Select) for one in select.expressions]:
+        if isinstance(column, exp.AggFunc):
+            column.replace(exp.alias_(column, column.sql_name().lower(), quoted=True))
+        elif isinstance(column, exp.Binary | exp.Literal) and column.parent is tree:
+            column.replace(exp.alias_(column, "?column?", quoted=True))
 
 
 def _is_empty(source: Any) -> bool:

@@ -163,6 +163,8 @@ def comparable(values: Sequence[Value], place: str) -> list[str]:
     """
     kind = common_type(values, place)
     if kind == "float4" and any(one.type not in (kind, UNKNOWN) for one in values):
+        if len(values) > 2:  # There PostgreSQL rounds the others to real, or not.
+            raise unsupported(f"{place} on a real and other numbers", "cast the real to float8")
         kind = "float8"
     if kind == "json" or kind.startswith("_") or kind == "timetz":
         hint = "->> gives the text of a field" if kind == "json" else ""

@@ -383,6 +383,8 @@ class Expressions:
             order, operands[-1] = f" order by {self._order(last)}", last.this
         if is_distinct := bool(operands) and isinstance(operands[0], exp.Distinct):
             operands[:1] = operands[0].expressions
+        if name == "count" and not operands:
+            raise PgError(SqlState.SYNTAX, "count needs an argument, or *")
         if name == "count" and [type(one) for one in operands] == [exp.Star]:
             operands = []
         values = [self.value(one) for one in [*operands, *(one.this for one in ordered or ())]]

@@ -34,7 +34,13 @@ def from_units(sql: str, scale: int = 0) -> Value:
 
 def from_float(value: Value) -> Value:
     """PostgreSQL keeps 15 digits."""
-    return decimal(f"printf('%.15g', {value.sql})", SCALE_MAX, is_varying=True)
+    template = checked(
+        "printf('%.15g', @0)",
+        f"@0 != 0 and abs(@0) < 1e-{SCALE_MAX}",
+        SqlState.OUT_OF_RANGE,
+        f"a float below 1e-{SCALE_MAX} is too small for a numeric here",
+    )
+    return decimal(fill(template, value.sql), SCALE_MAX, is_varying=True)
 
 
 def to_float(value: Value) -> Value:

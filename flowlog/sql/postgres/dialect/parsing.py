@@ -189,7 +189,7 @@ def _check(node: Any) -> None:
     for name, value in node.args.items():
         if name not in allowed and name not in _NOTES and value not in (None, False, []):
             part = value[0] if isinstance(value, list) else value
-            what = shown(part) if isinstance(part, exp.Expr) else ""
+            what = shown(part) if isinstance(part, exp.Expr) and part.key != "var" else ""
             raise unsupported(what.strip() or f"{name.strip('_').upper()} in {shown(node)}")
     is_nested_join = node.args.get("joins") and not isinstance(node, exp.Select)
     if is_nested_join and (not isinstance(node.parent, exp.Subquery) or node.parent.alias):

@@ -126,7 +126,7 @@ class Translator:
         if not columns:
             raise unsupported("a query without columns")
         if group := part("group"):
-            keys = [_group_key(one, scope, columns, expressions) for one in group.expressions]
+            keys = [_grouping(one, scope, columns, expressions) for one in group.expressions]
             clauses += f" group by {', '.join(keys)}"
         if having := part("having"):
             clauses += f" having {expressions.condition(having.this)}"
@@ -284,8 +284,8 @@ def _bare_name(node: Any) -> str | None:
 def _position(node: Any, columns: list[NamedValue]) -> int | None:
     """From 1, if the node is the number or the name of an output."""
     node = node.unnest() if isinstance(node, exp.Paren) else node
-    if isinstance(node, exp.Literal):
-        if node.is_string or not node.name.isdecimal() or not 0 < int(node.name) <= len(columns):
+    if node.is_string or node.is_number:
+        if not node.sql().isdecimal() or not 0 < int(node.name) <= len(columns):
             raise PgError(SqlState.BAD_QUERY, f"{shown(node)} is not the position of a column")
         return int(node.name)
     found = {one.value.sql: n for n, one in enumerate(columns, 1) if one.name == _bare_name(node)}
@@ -299,25 +299,34 @@ def _sort_key(node: Any, columns: list[NamedValue], expressions: Expressions | N
     if (position := _position(node, columns)) is None:
         if expressions is None:
             raise unsupported(f"ordering a set operation by {shown(node)}")
-        key = sort_key(expressions.value(node))
-        return next((str(n) for n, one in enumerate(columns, 1) if one.value.sql == key), key)
+        return _position_or_sql(sort_key(expressions.value(node)), columns)
     sort_key(columns[position - 1].value)
     return str(position)
 
 
-def _group_key(node: Any, scope: Scope, columns: list[NamedValue], expressions: Expressions) -> str:
-    """An input comes before an output of the same name."""
-    node = node.unnest() if isinstance(node, exp.Paren) else node
+def _grouping(node: Any, scope: Scope, columns: list[NamedValue], expressions: Expressions) -> str:
+    """An item of GROUP BY."""
+    if isinstance(node, exp.Tuple) and node.expressions:
+        return ", ".join(_grouping(one, scope, columns, expressions) for one in node.expressions)
     if isinstance(node, exp.Rollup) and node.expressions:
         keys = [_group_key(one, scope, columns, expressions) for one in node.expressions]
-        if not any(isinstance(one, exp.Tuple) for one in node.expressions):
-            keys = [columns[int(one) - 1].value.sql if one.isdecimal() else one for one in keys]
-            return f"rollup ({', '.join(keys)})"
-    if isinstance(node, exp.Tuple) and node.expressions:
-        return ", ".join(_group_key(one, scope, columns, expressions) for one in node.expressions)
-    if (name := _bare_name(node)) and find_column(scope.columns, name):
-        return sort_key(expressions.value(node))
-    return _sort_key(node, columns, expressions)
+        return f"rollup ({', '.join(map(sort_key, keys))})"
+    value = _group_key(node, scope, columns, expressions)
+    key = _position_or_sql(sort_key(value), columns)
+    return f"{key}, {value.units}" if value.units else key  # An output may be made of the units.
+
+
+def _group_key(
+    node: Any, scope: Scope, columns: list[NamedValue], expressions: Expressions
+) -> Value:
+    """An input comes before an output of the same name."""
+    is_input = (name := _bare_name(node.unnest())) and find_column(scope.columns, name)
+    position = None if is_input else _position(node, columns)
+    return expressions.value(node) if position is None else columns[position - 1].value
+
+
+def _position_or_sql(key: str, columns: list[NamedValue]) -> str:
+    return next((str(n) for n, one in enumerate(columns, 1) if one.value.sql == key), key)
 
 
 def _order_by(

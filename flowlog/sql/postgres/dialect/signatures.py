@@ -85,8 +85,9 @@ for _operator in "+-*":
     _scalar(_operator, f"{_INT} T", "T", f"@0 {_operator} @1")
 _scalar("/", f"{_INT} T", "T", "@0 // @1")
 _scalar("%, mod", f"{_INT} T", "T", "@0 % @1")
-_scalar("-", f"{_INT}|numeric|float8|interval", "T", "- @0")
-_scalar("abs", f"{_INT}|numeric|float8", "T", "abs(@0)")
+_add("+, -, *, /", "float4 float4", None)
+_scalar("-", f"{_INT}|numeric|float4|float8|interval", "T", "- @0")
+_scalar("abs", f"{_INT}|numeric|float4|float8", "T", "abs(@0)")
 for _operator in "+-":
     _add(_operator, "numeric numeric", partial(numbers.add, _operator))
     _scalar(_operator, "float8 float8", "T", finite(f"@0 {_operator} @1"))
@@ -366,13 +367,21 @@ def _percentile(name: str, call: Aggregate, fraction: Value, value: Value) -> Va
     template = checked(
         "@0", "@0 not between 0 and 1", SqlState.OUT_OF_RANGE, "a percentile is not between 0 and 1"
     )
-    return value.with_sql(call(name, f"{value.sql}, {fill(template, fraction.sql)}"))
+    share = fill(template, fraction.sql)
+    if name == "quantile_cont":
+        return value.with_sql(call(name, f"{value.sql}, {share}"))
+    # Where the product is a rounding error above a whole number, DuckDB's own picks another row.
+    place = fill("if(@0 < 1, 1, ceil(@0))::bigint", f"({share} * {call('count', value.sql)})")
+    return value.with_sql(
+        f"list_sort({call('array_agg', value.sql)}, 'asc', 'nulls last')[{place}]"
+    )
 
 
 _over_rows("count", "", "int8")
 _over_rows("count", "any", "int8")
 _over_rows("sum", "int2|int4", "int8")
 _over_rows("sum", "float8", "T")
+_add("sum", "float4", None)
 _add("sum", "int8|numeric|interval", _sum, "aggregate")
 _over_rows("avg", "float4|float8", "float8")
 _add("avg", f"{_INT}|numeric|interval", _average, "aggregate")
@@ -433,10 +442,12 @@ def choose(name: str, values: Sequence[Value]) -> tuple[Signature, list[Value]]:
         [other] = set(kinds) - {UNKNOWN}  # An operator first tries the type of the other operand.
         if any(one.parameters == (other, other) for one in SIGNATURES[name]):
             kinds = [other, other]
+    if not name[0].isalpha() and len({*kinds}) == 2:  # A real and another type make a float8.
+        kinds = ["float8" if one == "float4" else one for one in kinds]
     scores = {one: score for one in SIGNATURES[name] if (score := _score(one, kinds))}
     best = [one for one, score in scores.items() if score == max(scores.values())]
     if len(best) != 1 or best[0].build is None:
-        is_numeric = best and {"numeric", *INTEGERS} & {*kinds}
+        is_numeric = best and {"numeric", "float4", *INTEGERS} & {*kinds}
         call = f"{name}({', '.join(type_name(one.type) for one in values)})"
         if name == "round" and len(kinds) == 2:
             raise PgError(SqlState.NO_FUNCTION, f"there is no {call}", "cast the number to numeric")
@@ -470,8 +481,6 @@ def _score(signature: Signature, kinds: Sequence[str]) -> tuple[int, int] | None
         if wanted in (kind, "any", "untyped") or (wanted == "array" and kind.startswith("_")):
             exact_count += 1
         elif (kind == UNKNOWN and wanted != "array") or widens(kind, wanted):
-            if set(kinds) - {UNKNOWN} == {"float4"}:  # PostgreSQL may have a form for real.
-                return None
             preferred_count += wanted in _PREFERRED
         else:
             return None

@@ -79,7 +79,7 @@ def extract(field: Value, value: Value) -> Value:
         "interval": ("year", "month", "day", *CLOCK_FIELDS),
     }.get(value.type, (*DATE_FIELDS, *CLOCK_FIELDS))
     if name not in fields:
-        raise unsupported(f"the field {name} of a {type_name(value.type)}")
+        raise unsupported(f"the field {name} of the type {type_name(value.type)}")
     scale = CLOCK_FIELDS.get(name, 0)
     return numbers.from_units(
         f"datepart('{'microseconds' if scale else name}', {value.sql})", scale

@@ -267,6 +267,11 @@ SYNTAX = [
     " (hosts c join hosts d on c.cores = 2 * d.cores) on b.host = c.host) order by 1, 2",
     "select t - interval '1 mon 2 days 03:04', t + interval '-1 day 2 hours', t + interval '0 s'"
     " from (values (timestamptz '2024-10-27 01:30:00Z'), ('2024-10-28 01:30:00Z')) v(t)",
+    "select percentile_disc(0.07) within group (order by id), percentile_disc(0.57) within group (order by id) from requests where id < 100",
+    "select extract(hour from ts) / 6, 'a' from requests group by extract(hour from ts), 2 order by 1",
+    "select 0.1::real = 0.1, 0.1::real + 1, 2 * 0.1::real, 1.5 / 0.1::real, 0.1::real in (0.1), round(2.5::real)",
+    r"select e'a\n' ~ 'a$', e'a\nb' ~ '^b', e'\n' ~ '[^a]', '-' ~ '[a-]', 'a.b' ~ 'a\.b', 'a' ~ '(?i)A', 'ab' similar to 'a|b'",
+    "select case when cores > 1 then 1.0 / (cores - 1) end, case when cores > 1 then ln(cores - 1) end from hosts order by cores",
     "values (1, 'a'), (2.5, null)",
     "select distinct on (region) region, host from hosts order by region, cores desc fetch first 2 rows only",
     "select status / 100 as status, count(distinct host) from requests group by status having count(*) > 1 order by 1, 2",

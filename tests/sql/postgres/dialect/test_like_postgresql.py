@@ -145,6 +145,7 @@ def test_what_fails_in_postgresql_fails_here(pair, expression, state):
         (r"select 'a' ~ '\ma'", r"\\m"),
         ("select substring('ab' from 'a|ab')", "alternatives"),
         ("select (1 / 3.0)::text", "without a fixed scale"),
+        ("select sum(1::real)", r"sum\(real\)"),
         ("select user from hosts", "USER"),
         ("select host, current_user from hosts", "CURRENT_USER"),
     ],
@@ -158,14 +159,8 @@ def test_what_was_not_compared_is_refused_by_name(pair, text, named):
 def test_no_dashboard_query_differs_in_silence_and_most_are_answered(pair, count):
     outcomes = [pair.compare(*dashboard_query(seed)) for seed in range(count)]
     counts = Counter(one.kind for one in outcomes)
-    print(
-        counts,
-        Counter(
-            one.detail[1][:90]
-            for one in outcomes
-            if type(one.detail) is tuple and one.kind != "differs"
-        ),
-    )
+    reasons = [one.detail[1].split("\n")[0] for one in outcomes if one.kind == "refused"]
+    print(counts, Counter(reasons))
     assert not counts["differs"], report(one for one in outcomes if one.kind == "differs")
     unnamed = [one for one in outcomes if one.kind == "refused" and one.detail[0] != "0A000"]
     assert not unnamed, report(unnamed)
