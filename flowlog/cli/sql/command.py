@@ -176,7 +176,7 @@ def _listen(given: dict[str, Any]) -> None:
     chosen = options.current()
     settings = chosen.settings(serves_people=True)
     limits = ServerLimits(seconds, memory_bytes, given["max_connections"], given["max_queries"])
-    dialect = given["dialect"] or "duckdb"
+    dialect: Any = given["dialect"] or "duckdb"
     with closing(SqlServer(given["listen"], settings, _decoding(given), limits, dialect)) as server:
         if not settings.lacks_user:
             Cluster(settings, on_wait=chosen.note).connect()  # A wrong address fails at once.

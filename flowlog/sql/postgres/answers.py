@@ -149,7 +149,7 @@ class _RowWriter:
         # Formats for another number of columns are from before a change, which the server reports.
         fits = len(self._formats) in (1, len(names))
         binary = are_binary(self._formats if fits else (), len(names))
-        self.columns, self._forms, parts = [], [], []
+        self.columns, self._forms, parts = [], [], list[str]()
         outputs = self._outputs() if self._outputs else self._own_outputs(names, types)
         for (name, sent, column), kind, is_binary in zip(outputs, types, binary, strict=True):
             modifier = -1 if self._outputs else type_modifier(kind)

@@ -19,7 +19,7 @@ from .messages import MessageFields
 from .portals import PortalResult, Replies
 from .requests import ResultHeading, StatementRequest, are_binary
 from .tokens import parameter_count, split_statements, unquoted
-from .transfers import CopyWriter, read_copy, read_declare, read_fetch
+from .transfers import CopyOut, CopyWriter, read_copy, read_declare, read_fetch
 from .variables import SessionVariables, is_postgres
 
 PARAMETERS_MAX: Final = 65_535
@@ -219,15 +219,7 @@ class PgConversation:
         text, words = portal.statement.text, portal.statement.words
         match words if is_postgres(self._variables.lasting) else []:
             case ["copy", *_]:
-                copy = read_copy(text)
-                with closing(
-                    self._start(_inner_portal(portal, copy.query, copy.formats))
-                ) as result:
-                    writer = CopyWriter(copy, result.heading.columns)
-                    self._client.send(writer.start)
-                    count = result.send_rows(self._client.send, 0, writer.row)
-                self._client.send(writer.end())
-                return f"COPY {count}"
+                return f"COPY {self._copy(portal, read_copy(text))}"
             case ["declare", *_]:
                 self._declare(portal, *read_declare(text, words))
                 return "DECLARE CURSOR"
@@ -240,6 +232,29 @@ class PgConversation:
                 self._close_portal(unquoted(name))
                 return "CLOSE CURSOR"
         return None
+
+    def _copy(self, portal: _Portal, copy: CopyOut) -> int:
+        """Returns the number of rows.
+
+        A binary COPY has no types. Its client has asked for them before, perhaps on another
+        connection, and would misread the rows if the records gave other types than a sample.
+        """
+        inner, described = _inner_portal(portal, copy.query, copy.formats), None
+        if copy.form == "binary":
+            with closing(self._start(_Portal(inner.statement, values=None))) as result:
+                described = _names_and_types(result.heading)
+        with closing(self._start(inner)) as result:
+            if described not in (None, _names_and_types(result.heading)):
+                raise PgError(
+                    SqlState.BAD_DATA,
+                    "the records have other columns or types than their sample",
+                    "cast the columns, declare their types, or start the server with --sample all",
+                )
+            writer = CopyWriter(copy, result.heading.columns)
+            self._client.send(writer.start)
+            count = result.send_rows(self._client.send, 0, writer.row)
+        self._client.send(writer.end())
+        return count
 
     def _declare(self, portal: _Portal, name: str, query: str) -> None:
         if not self._commands.is_in_transaction:

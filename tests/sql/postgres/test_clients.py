@@ -56,27 +56,35 @@ VALUES = Decimal("0.001"), datetime(1970, 1, 1, tzinfo=UTC), date(1999, 1, 1)
 
 
 @pytest.fixture(scope="module")
-def shop(flowlog_broker, tmp_path_factory):
-    """The server's `url`, and the `rows` that the session of `flowlog sql` gives for `QUERY`."""
+def app(flowlog_broker, tmp_path_factory):
+    """The `rows` that the session of `flowlog sql` gives for `QUERY`."""
     cluster, folder = cluster_of(flowlog_broker), tmp_path_factory.mktemp("shop")
     create_topic(cluster, NewTopic("orders", 1))
     write(flowlog_broker, "orders", ORDERS)
     worker = WorkerProcess(f"{HERE}/shop.py:app", flowlog_broker.bootstrap, folder, "w", {})
-    command = [sys.executable, "-m", "flowlog", "sql", "-b", flowlog_broker.bootstrap]
-    command += ["--listen", ":0", "--statement-timeout", f"{WAIT_S}s", "--max-queries", "1"]
-    with (
-        subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process,
-        asking(cluster) as ask,
-    ):
+    with asking(cluster) as ask:
         try:
             worker.start()
             wait_until(lambda: worker.running() and ("shop", "counts") in find_tables(cluster)[0])
             wait_until(lambda: len(ask(PLAIN)) == len(ORDERS))
+            yield SimpleNamespace(rows=ask(PLAIN), ask=ask)
+        finally:
+            worker.stop()
+
+
+@pytest.fixture(scope="module", params=["postgres", "duckdb"])
+def shop(flowlog_broker, app, request):
+    """Also the server's `url`, and the `schema` of its topics."""
+    command = [sys.executable, "-m", "flowlog", "sql", "-b", flowlog_broker.bootstrap]
+    command += ["--listen", ":0", "--statement-timeout", f"{WAIT_S}s", "--max-queries", "1"]
+    command += ["--dialect", request.param]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
             url = process.stdout.readline().split()[-1]
-            yield SimpleNamespace(url=url, rows=ask(PLAIN), ask=ask)
+            schema = "public" if request.param == "postgres" else "main"
+            yield SimpleNamespace(url=url, schema=schema, **vars(app))
         finally:
             process.terminate()
-            worker.stop()
     assert process.returncode == 0
 
 
@@ -120,7 +128,7 @@ def test_psql_queries_lists_and_describes(shop, folder):
         *("uuid", "bigint[]", "json"),
     ]
     assert psql(r"\d+ shop.counts")[0][:2] == ["value", "bigint"]
-    assert [row[0] for row in psql(r"\dn")] == ["main", "shop"]
+    assert [row[0] for row in psql(r"\dn")] == [shop.schema, "shop"]
     assert [row[0] for row in psql(r"\l")] == ["flowlog"]
 
 
@@ -192,11 +200,12 @@ def test_the_jdbc_driver_lists_and_reads(shop):
         label, _, text = line.partition(" ")
         found.setdefault(label, []).append(text)
     assert [from_text(row.split("|")) for row in found["row"]] == shop.rows * 2
-    assert {"main", "shop", "orders", "counts"} <= {*found["schema"], *found["table"]}
+    assert {shop.schema, "shop", "orders", "counts"} <= {*found["schema"], *found["table"]}
     assert (found["column"], found.get("key")) == (COLUMNS, None)
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("shop", ["duckdb"], indirect=True)
 def test_superset_makes_a_dataset_and_the_query_of_a_chart(shop, tmp_path):
     """The variable names a Python with apache-superset 6.1, psycopg2, rich, cachetools and flask-caching 2.3."""
     python = os.environ.get("FLOWLOG_TEST_SUPERSET") or pytest.skip("set FLOWLOG_TEST_SUPERSET")

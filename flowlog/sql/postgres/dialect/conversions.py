@@ -10,7 +10,17 @@ from typing import Final
 from ..errors import PgError, SqlState
 from . import numbers
 from .literals import NUMBER, typed_literal
-from .values import INTEGERS, UNKNOWN, Value, checked, duckdb_type, fill, type_name, unsupported
+from .values import (
+    INTEGERS,
+    UNKNOWN,
+    UnsupportedTypesError,
+    Value,
+    checked,
+    duckdb_type,
+    fill,
+    type_name,
+    unsupported,
+)
 
 _LADDERS: Final = ((*INTEGERS, "numeric", "float4", "float8"), ("date", "timestamp", "timestamptz"))
 """PostgreSQL converts a type to the later ones of its ladder without being asked."""
@@ -114,7 +124,9 @@ def _cast_integer(value: Value, kind: str) -> Value:
 def _cast(value: Value, kind: str) -> Value:
     if (cast := CASTS.get((value.type, kind))) is None:
         hint = "x #>> '{}' gives the text of a JSON value" if value.type == "json" else ""
-        raise unsupported(f"a cast from {type_name(value.type)} to {type_name(kind)}", hint)
+        raise UnsupportedTypesError(
+            f"a cast from {type_name(value.type)} to {type_name(kind)}", hint
+        )
     return cast(value)
 
 

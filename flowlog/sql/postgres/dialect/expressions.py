@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from typing import Any, Final, Protocol
 
 from sqlglot import exp
@@ -353,12 +352,12 @@ class Expressions:
         if value.type != "json":
             message = f"{shown(node.this)} is of type {type_name(value.type)}, and not json"
             raise PgError(SqlState.NO_FUNCTION, message)
-        path: Sequence[Any]
+        path: list[Any]
         if isinstance(key, exp.JSONPath):
             path = [one.this for one in key.expressions[1:]]
         elif isinstance(node, exp.JSONBExtract | exp.JSONBExtractScalar) and key.is_string:
             try:
-                path = forms.read_array(key.name)
+                path = list[Any](forms.read_array(key.name))
             except ValueError:
                 path = [None]
             if any(one is None or re.fullmatch(r"[-+]?\d+", one) for one in path):

@@ -145,7 +145,7 @@ def interval_parts(text: str) -> IntervalParts:
             total[2] += clock_s * int(f"{sign}1000000")
         elif unit in _UNITS and not (_UNITS[unit][0] and "." in count):
             months, days, micros = (Fraction(count) * size for size in _UNITS[unit])
-            amounts = months, int(days), micros + (days - int(days)) * DAY_US
+            amounts = months, Fraction(int(days)), micros + (days - int(days)) * DAY_US
             total = [one + more for one, more in zip(total, amounts, strict=True)]
         else:
             break

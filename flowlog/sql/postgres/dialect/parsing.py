@@ -78,29 +78,24 @@ ALLOWED: Final[dict[type, frozenset[str]]] = {
 """The arguments that each kind of node may have."""
 _NOTES: Final = {"uses_session_timezone", "zero_based_dow", "source_offset"}
 """SQLGlot's notes on what PostgreSQL means, which no syntax stands for."""
-_LEVELS: Final = {
-    kind: level
-    for level, kinds in enumerate(
-        (
-            [exp.Or],
-            [exp.And],
-            [exp.Is, exp.NullSafeEQ, exp.NullSafeNEQ],
-            [exp.EQ, exp.NEQ, exp.LT, exp.LTE, exp.GT, exp.GTE],
-            [exp.Between, exp.In, exp.Like, exp.ILike, exp.SimilarTo],
-            [
-                *(exp.DPipe, exp.RegexpLike, exp.RegexpILike, exp.JSONExtract),
-                *(exp.JSONExtractScalar, exp.JSONBExtract, exp.JSONBExtractScalar),
-                *(exp.ArrayContainsAll, exp.ArrayOverlaps),
-            ],
-            [exp.Add, exp.Sub],
-            [exp.Mul, exp.Div, exp.Mod],
-            [exp.Pow],
-            [exp.AtTimeZone],
-        )
-    )
-    for kind in kinds
-}
-"""How tightly PostgreSQL's operators bind."""
+_BY_BINDING: Final[tuple[list[type], ...]] = (
+    [exp.Or],
+    [exp.And],
+    [exp.Is, exp.NullSafeEQ, exp.NullSafeNEQ],
+    [exp.EQ, exp.NEQ, exp.LT, exp.LTE, exp.GT, exp.GTE],
+    [exp.Between, exp.In, exp.Like, exp.ILike, exp.SimilarTo],
+    [
+        *(exp.DPipe, exp.RegexpLike, exp.RegexpILike, exp.JSONExtract),
+        *(exp.JSONExtractScalar, exp.JSONBExtract, exp.JSONBExtractScalar),
+        *(exp.ArrayContainsAll, exp.ArrayOverlaps),
+    ],
+    [exp.Add, exp.Sub],
+    [exp.Mul, exp.Div, exp.Mod],
+    [exp.Pow],
+    [exp.AtTimeZone],
+)
+"""PostgreSQL's operators, from those that bind least."""
+_LEVELS: Final = {kind: level for level, kinds in enumerate(_BY_BINDING) for kind in kinds}
 _SYNTAX_WORDS: Final = frozenset(
     """all and any array as asymmetric between both by case cast char character cube dec decimal
     distinct else escape except exists extract filter first float for from group having ilike in
@@ -191,6 +186,9 @@ def _check(node: Any) -> None:
             part = value[0] if isinstance(value, list) else value
             what = shown(part) if isinstance(part, exp.Expr) and part.key != "var" else ""
             raise unsupported(what.strip() or f"{name.strip('_').upper()} in {shown(node)}")
+    is_in_call = isinstance(node, exp.Order) and isinstance(node.parent, exp.Anonymous)
+    if node.this is None and (is_in_call or isinstance(node, exp.TableAlias)):
+        raise PgError(SqlState.SYNTAX, f"syntax error before {shown(node)}")
     is_nested_join = node.args.get("joins") and not isinstance(node, exp.Select)
     if is_nested_join and (not isinstance(node.parent, exp.Subquery) or node.parent.alias):
         raise unsupported(f"the nested join {shown(node)}", "put it in parentheses")

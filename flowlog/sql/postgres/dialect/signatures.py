@@ -16,7 +16,17 @@ from ..errors import PgError, SqlState
 from . import numbers, patterns, texts, times
 from .conversions import comparable, convert, known, unify, widens
 from .numbers import finite
-from .values import INTEGERS, UNKNOWN, Value, checked, duckdb_type, fill, type_name, unsupported
+from .values import (
+    INTEGERS,
+    UNKNOWN,
+    UnsupportedTypesError,
+    Value,
+    checked,
+    duckdb_type,
+    fill,
+    type_name,
+    unsupported,
+)
 
 Role = Literal["scalar", "aggregate", "ordered", "window", "rows"]
 """An ordered aggregate has WITHIN GROUP. A function of rows returns a list of them."""
@@ -451,7 +461,9 @@ def choose(name: str, values: Sequence[Value]) -> tuple[Signature, list[Value]]:
         call = f"{name}({', '.join(type_name(one.type) for one in values)})"
         if name == "round" and len(kinds) == 2:
             raise PgError(SqlState.NO_FUNCTION, f"there is no {call}", "cast the number to numeric")
-        raise unsupported(call, "cast the argument to float8" if is_numeric else "a cast may help")
+        raise UnsupportedTypesError(
+            call, "cast the argument to float8" if is_numeric else "a cast may help"
+        )
     return best[0], [
         _argument(value, kind)
         for value, kind in zip(values, _expanded(best[0], len(values)), strict=True)

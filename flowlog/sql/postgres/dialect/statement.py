@@ -26,13 +26,11 @@ from .parsing import parse
 from .queries import Table, TableName, Translator
 from .scopes import NamedValue, Scope
 from .texts import without_zeros
-from .values import FAILED_CHECK, Value, duckdb_type, unsupported
+from .values import FAILED_CHECK, UnsupportedTypesError, Value, duckdb_type, unsupported
 
 CACHED_MAX: Final = 256
 _CACHED_TEXT_MAX: Final = 20_000  # characters of a translation
-_MISFITS: Final = (
-    *(SqlState.NO_COLUMN, SqlState.NO_FUNCTION, SqlState.TYPE_MISMATCH, SqlState.NOT_SUPPORTED),
-)
+_MISFITS: Final = (SqlState.NO_COLUMN, SqlState.NO_FUNCTION, SqlState.TYPE_MISMATCH)
 """The errors that columns from a sample can cause."""
 _DUCKDB_STATES: Final = {
     "(?i)division by zero": (SqlState.DIVISION_BY_ZERO, "division by zero"),
@@ -102,7 +100,8 @@ class TranslatedStatement:
             try:
                 found = self._translation()
             except PgError as error:
-                if error.state in _MISFITS and self._query.widen():
+                is_misfit = error.state in _MISFITS or isinstance(error, UnsupportedTypesError)
+                if is_misfit and self._query.widen():
                     continue
                 raise
             except RecursionError:
@@ -143,30 +142,17 @@ class TranslatedStatement:
         while True:
             for place, source in catalog.sources.items():
                 if [part.lower() for part in place] == wanted:
-                    return _table_of(place, _SchemaKey(source.schema, self._connection))
+                    return _table_of(place, source.schema.serialize().to_pybytes())
             catalog.open(schema, name[1], self._text)
 
 
-class _SchemaKey:
-    """An Arrow schema as the key of a cache, with a connection that can tell its types."""
-
-    def __init__(self, schema: Any, connection: Any) -> None:
-        self.schema, self.connection = schema, connection
-        self._bytes = schema.serialize().to_pybytes()
-
-    def __hash__(self) -> int:
-        return hash(self._bytes)
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, _SchemaKey) and other._bytes == self._bytes
-
-
 @lru_cache(CACHED_MAX)
-def _table_of(place: Place, key: _SchemaKey) -> Table:
-    kinds = key.connection.from_arrow(pa.Table.from_batches([], key.schema)).types
-    key.connection = None  # The cache must not keep it.
+def _table_of(place: Place, serialized_schema: bytes) -> Table:
+    schema = pa.ipc.read_schema(pa.py_buffer(serialized_schema))
+    with duckdb.connect() as connection:
+        kinds = connection.from_arrow(pa.Table.from_batches([], schema)).types
     columns = []
-    for field, kind in zip(key.schema, kinds, strict=True):
+    for field, kind in zip(schema, kinds, strict=True):
         sql = f"ALIAS.{quoted(field.name)}"
         columns.append(
             NamedValue(field.name, Value(sql, "json") if is_json(field) else _typed(sql, kind))

@@ -55,6 +55,13 @@ def unsupported(what: str, hint: str = "") -> PgError:
     return PgError(SqlState.NOT_SUPPORTED, f"{what} is not supported", hint)
 
 
+class UnsupportedTypesError(PgError):
+    """A function or a cast is not supported for these types, which may be those of a sample."""
+
+    def __init__(self, what: str, hint: str) -> None:
+        super().__init__(SqlState.NOT_SUPPORTED, f"{what} is not supported", hint)
+
+
 def type_name(kind: str) -> str:
     return BY_NAME[kind].sql_name if kind in BY_NAME else kind
 

@@ -135,6 +135,8 @@ def test_a_translation_is_kept_until_the_types_change(flowlog_broker, monkeypatc
 
 
 def test_a_field_or_a_type_that_the_sample_lacks_is_found(server, flowlog_broker):
+    import polars as pl
+
     create_topic(cluster_of(flowlog_broker), NewTopic("_rare", 1))
     values = [{"n": 7}] * 6000
     values[3000] = {"n": 7.5, "cores": 1}
@@ -146,6 +148,11 @@ def test_a_field_or_a_type_that_the_sample_lacks_is_found(server, flowlog_broker
             "select min((select count(cores) from _rare)) from hosts": 1,
         }.items():
             assert connection.execute(text).fetchall() == [(answer,)]
+    # It has asked for the type before, and would read the floats as integers.
+    with pytest.raises(RuntimeError, match="other columns or types than their sample"):
+        pl.read_database_uri("select n from _rare", url_of(server))
+    cast = pl.read_database_uri("select n::float8 from _rare", url_of(server))
+    assert cast["n"].max() == 7.5
 
 
 @pytest.mark.parametrize("engine", ["connectorx", "adbc"])
