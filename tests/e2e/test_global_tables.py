@@ -27,7 +27,8 @@ pytestmark = pytest.mark.e2e
 
 def reader_of(cluster: Cluster, rows: global_tables.GlobalRows) -> global_tables.GlobalReader:
     transport = KafkaTransport(cluster.settings)
-    return global_tables.GlobalReader(transport, transport.open_admin(), rows)
+    admin = transport.open_admin()
+    return global_tables.GlobalReader(transport, admin, admin, rows)
 
 
 def test_a_global_table_follows_its_topic_when_that_is_deleted_and_made_anew(
@@ -137,3 +138,26 @@ def test_of_a_key_in_several_partitions_the_newest_row_counts(
     with RunningWorker(app, bootstrap, tmp_path):
         assert dict(rates.items()) == dict.fromkeys("ab01234567", "new")
     assert caplog.text.count("has keys in several partitions") == 1
+
+
+def test_no_record_misses_a_rule_that_was_written_before_it(
+    flowlog_broker: Any, tmp_path: Path
+) -> None:
+    bootstrap, name = flowlog_broker.bootstrap, f"app-{uuid4().hex[:8]}"
+    app = fl.App(name, partitions=2)
+    rules, events = app.global_table(f"{name}-rules", value=int), app.topic(name, value=int)
+    found = {}
+
+    @app.join(events, rules, history="1d")
+    def note(number: int, rules: Any) -> None:
+        found[number] = sum(rules.values())
+
+    with RunningWorker(app, bootstrap, tmp_path) as running, producing(bootstrap) as producer:
+        for number in range(40):
+            for _ in range(200):  # Their reader needs longer than the record's.
+                producer.produce(rules.name, str(number), key="limit", timestamp=number + 1)
+            producer.flush()
+            producer.produce(name, str(number), timestamp=number + 1)
+        producer.flush()
+        running.wait_until(lambda: len(found) == 40, "joined")
+    assert found == {number: number for number in range(40)}

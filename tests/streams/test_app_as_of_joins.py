@@ -142,8 +142,8 @@ def test_options_that_do_not_fit_are_refused(options: Any, said: str) -> None:
         Joined(history="1s", **options)
 
 
-def test_a_computed_table_has_no_history() -> None:
+def test_a_table_that_changes_once_per_commit_has_no_history() -> None:
     app = fl.App("shop")
-    records = app.topic("records", value=str)
-    with pytest.raises(ConfigError, match="the table of a topic"):
-        app.join(records, records.count(name="counts"), history="1s")
+    counts = app.table("rows", value=str).by(str, name="by", key=str).count(name="counts")
+    with pytest.raises(ConfigError, match="counts, but they are computed only once per commit"):
+        app.join(app.topic("records", value=str), counts.filter(bool), history="1s")

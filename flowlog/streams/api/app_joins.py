@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Literal, TypeVar, overload
 
 from flowlog.streams import on_error as policies
@@ -127,6 +127,7 @@ class JoinMethods(AppCore):
         *,
         on: Callable[[V], K2 | None],
         how: Literal["inner"] = "inner",
+        history: Duration | None = None,
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
@@ -139,10 +140,22 @@ class JoinMethods(AppCore):
         *,
         on: Callable[[V], K2 | None],
         how: Literal["left"],
+        history: Duration | None = None,
         to: str | Topic[Any, Any] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W | None]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: GlobalTable[K2, W],
+        *,
+        history: Duration,
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K, V, Mapping[K2, W]]: ...
     @overload
     def join(
         self,
@@ -214,6 +227,7 @@ class JoinMethods(AppCore):
           "outer" emit an unmatched record once no match can arrive any more.
         - Two tables: a table that is updated when either changes.
         - A stream and a global table: like a stream and a table, but by any key from the record.
+          With `history` and no `on`, the second value is a mapping of all rows at the record's time.
 
         Args:
             on: the key in a global table, from the record's value.

@@ -446,6 +446,7 @@ def add_latest(app: AppCore, source: StreamLike[Any, Any], name: str) -> FoldNod
     node = _fold_node(app, parent, checked_name(name, "table"), TableOptions())
     node.state_serde = node.value_serde = serde
     node.function, node.init, node.takes_deletes = _latest, type(None), True
+    node.keeps_latest = True
     return node
 
 

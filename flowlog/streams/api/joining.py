@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
@@ -35,9 +35,9 @@ from flowlog.streams.topology.nodes import (
     SubscribeNode,
     SubscriptionsNode,
     TableJoinNode,
-    TableSourceNode,
     connect_join,
 )
+from flowlog.streams.topology.nodes.as_of import base_tables, holds_input
 from flowlog.streams.windows.kinds import SpanWindow, have_same_bounds
 
 from .decorators import known_value_serde, late_topic, result_serde
@@ -187,12 +187,27 @@ def _check_window_rows(left: Node, right: Node, options: JoinOptions) -> None:
 
 
 def _check_history(left: StreamLike[Any, Any], right: Node, options: JoinOptions) -> None:
-    if isinstance(left, Table) or not isinstance(right, TableSourceNode):
+    is_global = isinstance(right, GlobalTableNode)
+    if isinstance(left, Table) or not (
+        is_global or (isinstance(right, StoreNode) and right.is_table)
+    ):
         raise ConfigError(
-            "history= joins a stream with the table of a topic",
+            "history= joins a stream with a table",
             hint='app.join(orders, app.table("rates", value=float), history="1d")',
         )
-    others = options.within, options.on, options.foreign_key
+    for table in base_tables(right) if isinstance(right, StoreNode) else ():
+        if reason := _why_no_versions(table):
+            raise ConfigError(
+                f"history= needs each version of the rows of {table.name}, but {reason}",
+                hint="join a topic's table, a fold of a stream, or a stream's to_table(), or a filter,"
+                " map or join by key of those",
+            )
+    if is_global and (options.grace or options.late is not None or options.idle_close is not None):
+        raise ConfigError(
+            "a join with a global table never waits",
+            hint='let the records wait before it: stream.in_order(grace="10s", name="...")',
+        )
+    others = options.within, None if is_global else options.on, options.foreign_key
     if options.how == "outer" or others != (None, None, None):
         raise ConfigError(
             "a join with history= is an inner or left join by key",
@@ -203,6 +218,16 @@ def _check_history(left: StreamLike[Any, Any], right: Node, options: JoinOptions
             f"grace={options.grace!r} is longer than history={options.history!r}",
             hint="keep the versions for at least as long as records wait",
         )
+
+
+def _why_no_versions(table: StoreNode) -> str:
+    if table.window or table.window_of_rows:
+        return "they are windows"
+    if table.ttl_ms is not None:
+        return "they expire"
+    if table.mirrors_topic or (isinstance(table, FoldNode) and not table.folds_rows):
+        return ""
+    return "they are computed only once per commit"
 
 
 class JoinDecorator(Generic[K, A, B]):
@@ -246,9 +271,10 @@ class JoinDecorator(Generic[K, A, B]):
         read = read_function(function, caller_locals(1))
         name = checked_name(self._options.name or step_name(function), "step")
         left, right = self._left._as_node(), self._right._as_node()
-        if self._options.on is None:
+        is_global = isinstance(right, GlobalTableNode)
+        if not is_global:
             _check_keys(left, right)
-        is_lookup = self._options.within is None and self._options.history is None
+        is_lookup = is_global or (self._options.within is None and self._options.history is None)
         _check_function(read, left, right, self._options, has_context=is_lookup)
         node: MapNode | StreamJoinNode
         if is_lookup:
@@ -260,19 +286,23 @@ class JoinDecorator(Generic[K, A, B]):
         return StreamFunction(self._app, node)
 
     def _look_up(self, name: str, read: Function, left: Node, table: Node) -> MapNode:
+        keys = left if isinstance(table, GlobalTableNode) else table
         node = MapNode(
             name=name,
-            key_serde=_key_serde(read, left, left if self._options.on else table),
+            key_serde=_key_serde(read, left, keys),
             value_serde=result_serde(read),
             on_error=self._options.on_error,
             function=read,
-            input_key_serde=left.key_serde or (None if self._options.on else table.key_serde),
+            input_key_serde=left.key_serde or keys.key_serde,
             is_inner=self._options.how == "inner",
         )
         if isinstance(table, GlobalTableNode):
             node.global_table = table
-            assert self._options.on is not None
-            node.global_key = _lookup_key(self._options.on, table)
+            if self._options.on is not None:
+                node.global_key = _lookup_key(self._options.on, table)
+            if self._options.history is not None:
+                node.is_as_of = True
+                table.history_ms = max(table.history_ms or 0, to_ms(self._options.history))
         else:
             assert isinstance(table, StoreNode), table
             node.table = table
@@ -307,9 +337,15 @@ class JoinDecorator(Generic[K, A, B]):
             node = StreamJoinNode(**common, before_ms=before_ms, after_ms=after_ms)
             connect_join(node, left, right)
         else:
-            node = AsOfJoinNode(**common, history_ms=to_ms(options.history))
+            assert isinstance(right, StoreNode), right
+            tables = base_tables(right)
+            if any(map(holds_input, tables)):  # A record must wait for the rows of its own time.
+                common["grace_ms"] = max(1, common["grace_ms"])
+            history_ms = max(to_ms(options.history), common["grace_ms"])
+            node = AsOfJoinNode(**common, table=right, history_ms=history_ms)
             connect_join(node, left)
-            right.add(node)
+            for table in tables:
+                table.add(node)
         return node
 
 
@@ -476,7 +512,9 @@ def _check_function(
 ) -> None:
     """Check that the function accepts the join's arguments, including None."""
     given = [given_by(left), given_by(right)]
-    if options.how != "inner":
+    if isinstance(right, GlobalTableNode) and options.on is None:
+        given[1] = f"all of {right.name}", Mapping
+    elif options.how != "inner":
         given[1] = or_none(given[1])
     if options.how == "outer":
         given[0] = or_none(given[0])

@@ -1,6 +1,8 @@
 """Joins each record of a stream with the version that a table's row had at the record's time.
 
-The join stores the versions itself, because the table's topic is compacted.
+The join stores the versions itself, because a table keeps only its latest rows. For a table that is
+computed row by row from other tables, it stores the versions of those, and computes the row when a
+record needs it.
 
 - A record waits until stream time is `grace` past it, so that a version that arrives late counts.
   Without a grace it does not wait, also where stream time lags behind it.
@@ -12,19 +14,25 @@ One store holds both. The changelog's keys are the same.
     b"r" | timestamp ms, int64 | sequence, uint64 | key …      a waiting record
     b"v" | key length, uint32 | key … | timestamp ms, int64    a version: b"+" and the value, or b"-"
 
+The versions of a second table begin with b"w", and so on.
+
 Source: KIP-889 and KIP-923.
 """
 
 from __future__ import annotations
 
+import logging
 import struct
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
+from functools import partial
 from heapq import heappop, heappush
 from math import inf
 from operator import itemgetter
 from typing import Any, Final
 
+from flowlog.base.logs import RARELY
+from flowlog.streams.losses import note_loss
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, PendingWrites, unpack_value
 from flowlog.streams.state.layout import Expiry, KeyAfter, RowKind, StoreLayout
@@ -33,20 +41,33 @@ from flowlog.streams.state.store import Store, prefix_end
 from .operator import Operator
 from .rows import LEFT, Joined, OnFailure, Row
 
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+MISSED_VERSION: Final = (
+    "%s: a row of key %.80r came %d ms too late, so records were joined with the row before it. %s"
+)
+_MORE_GRACE: Final = "Give the join a longer grace="
+_UNSORTED: Final = (
+    "%s: the table is folded from records that are out of order, so its earlier rows are wrong. Put"
+    " .in_order(...) before the fold"
+)
 _WAITING_BYTES: Final = 400  # a record that waits, beside its value and its message's
 _RECORD: Final = struct.Struct(">cqQ")
-_VERSIONS: Final = struct.Struct(">cI")
+_VERSIONS: Final = struct.Struct(">BI")
 _TIME: Final = struct.Struct(">q")
 _DELETED: Final = b"-"
 _time_of: Final = itemgetter(0)
 
 AS_OF_LAYOUT: Final = StoreLayout(
-    RowKind("version", lambda at: at[_VERSIONS.size : -_TIME.size], Expiry.NEVER, b"v", b"w"),
+    RowKind("version", lambda at: at[_VERSIONS.size : -_TIME.size], Expiry.NEVER, b"v", b"\xff"),
     others=(RowKind("waiting record", KeyAfter(_RECORD.size), Expiry.WHEN_DUE, b"r", b"s"),),
 )
 
 Version = tuple[int, bytes]
 """The time in ms from which the version is valid, and its stored form."""
+
+RowReader = Callable[[Callable[[int], bytes | None]], Any]
+"""Returns the row to join, or None. It gets a function from a table's number to its stored row."""
 
 Waiting = tuple[int, int, bytes, bytes, Any]
 """Timestamp in ms, sequence, key, encoded value, and the message (None after a restart)."""
@@ -57,28 +78,36 @@ class AsOfJoin(Operator):
 
     def __init__(
         self,
+        name: str,
         store: Store,
         left: Serde[Any],
-        right: Serde[Any],
+        right: RowReader,
         join: Callable[[Any, Any], Any],
         *,
+        table_count: int,
         is_inner: bool,
         history_ms: int,
         grace_ms: int,
         on_failure: OnFailure,
+        input_time: Callable[[], int],
         cache_entries: int = CACHE_ENTRIES,
     ) -> None:
+        """`input_time`: the time that its records have reached, if stream time waits for its results."""
         assert grace_ms <= history_ms, "a waiting record would lose its version"
         super().__init__(cache_entries)
+        self._name = name
         self._store = store
+        self._input_time = input_time
         self._left, self._right = left, right
         self._join = join
         self._is_inner = is_inner
         self._history_ms, self._grace_ms = history_ms, grace_ms
         self._on_failure = on_failure
         self._writes = PendingWrites()
-        self._versions: dict[bytes, list[Version]] = {}
+        self._versions: list[dict[bytes, list[Version]]] = [{} for _ in range(table_count)]
+        self._joined_ms: dict[bytes, int] = {}  # the latest record of each cached key
         self._cached_count = 0
+        self._now_ms = -1
         self._used: list[tuple[int, bytes]] = []  # a heap: when to look for old versions of a key
         self._waiting: list[Waiting] = []  # a heap; the store gives them in order
         for stored_key, stored in store.scan(b"r", b"s"):
@@ -88,42 +117,53 @@ class AsOfJoin(Operator):
         self._sequence = max((waiting[1] for waiting in self._waiting), default=0)
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Joined]:
-        """Take records (left) or versions (right); late records are added to `late`."""
+        """Take records (side 0) or the versions of a table; late records are added to `late`."""
         results: list[Joined] = []
         for row in rows:
             key, value, timestamp_ms, _, stream_time_ms = row
             if key is None:
                 if side == LEFT and not self._is_inner:
-                    self._emit(row, _DELETED, results)
+                    self._emit(row, None, results)
                 else:
                     self.dropped_count += 1
                 continue
             if side != LEFT:
-                self._add_version(key, max(0, timestamp_ms), value)
+                self._add_version(side - 1, key, max(0, timestamp_ms), value)
             elif timestamp_ms < max(0, stream_time_ms - self._history_ms):
                 self.late.append(row)
             else:
                 self._add_record(key, row)
-            results += self.advance(stream_time_ms)
+            results += self._release(stream_time_ms, stream_time_ms)
             if side != LEFT:
                 self._drop_versions(key, before_ms=stream_time_ms - self._history_ms)
         return results
 
     def advance(self, stream_time_ms: int) -> list[Joined]:
         """Join, in order of time, the records that have waited for long enough."""
+        return self._release(max(stream_time_ms, self._input_time()), stream_time_ms)
+
+    def add_row(
+        self, table: int, key: bytes, timestamp_ms: int, value: bytes | None, *, is_sum: bool
+    ) -> None:
+        """Take a row that a fold has just computed. `is_sum`: it includes the fold's earlier records."""
+        versions, timestamp_ms = self._versions_of(table, key), max(0, timestamp_ms)
+        if is_sum and versions and timestamp_ms < versions[-1][0]:
+            note_loss("joined_rows")
+            log.warning(_UNSORTED, self._name, extra=RARELY)
+            timestamp_ms = versions[-1][0]
+        self._add_version(table, key, timestamp_ms, value)
+        self._drop_versions(key, before_ms=self._now_ms - self._history_ms)
+
+    def _release(self, input_ms: int, stream_time_ms: int) -> list[Joined]:
         results: list[Joined] = []
-        until_ms = stream_time_ms - self._grace_ms if self._grace_ms else inf
+        self._now_ms = stream_time_ms
+        until_ms = input_ms - self._grace_ms if self._grace_ms else inf
         while self._waiting and self._waiting[0][0] <= until_ms:
             timestamp_ms, sequence, key, encoded, message = heappop(self._waiting)
             self._writes.delete(_RECORD.pack(b"r", timestamp_ms, sequence) + key, timestamp_ms)
-            versions = self._versions_of(key)
-            at = bisect_right(versions, timestamp_ms, key=_time_of)
-            version = versions[at - 1][1] if at else _DELETED
-            if version != _DELETED or not self._is_inner:
-                row = key, self._left.decode(encoded), timestamp_ms, message, stream_time_ms
-                self._emit(row, version, results)
-            else:
-                self.unmatched_count += 1
+            row = key, self._left.decode(encoded), timestamp_ms, message, stream_time_ms
+            self._emit(row, partial(self._row_at, key, timestamp_ms), results)
+            self._joined_ms[key] = max(timestamp_ms, self._joined_ms.get(key, -1))
             heappush(self._used, (timestamp_ms, key))
         while self._used and self._used[0][0] <= stream_time_ms:
             timestamp_ms, key = heappop(self._used)
@@ -151,7 +191,8 @@ class AsOfJoin(Operator):
     def written(self, stream_time_ms: int) -> None:
         """Called once the flushed changes are stored: empty the cache if it is too large."""
         if self._cached_count > self.cache_entries and not self._writes:
-            self._versions.clear()
+            self._versions = [{} for _ in self._versions]
+            self._joined_ms.clear()
             self._cached_count = 0
 
     def _add_record(self, key: bytes, row: Row) -> None:
@@ -167,41 +208,57 @@ class AsOfJoin(Operator):
         stored_key = _RECORD.pack(b"r", timestamp_ms, self._sequence) + key
         self._writes.put(stored_key, encoded, timestamp_ms, is_new=True)
 
-    def _emit(self, row: Row, version: bytes, results: list[Joined]) -> None:
+    def _row_at(self, key: bytes, timestamp_ms: int, table: int) -> bytes | None:
+        versions = self._versions_of(table, key)
+        at = bisect_right(versions, timestamp_ms, key=_time_of)
+        return versions[at - 1][1][1:] if at and versions[at - 1][1] != _DELETED else None
+
+    def _emit(
+        self, row: Row, stored: Callable[[int], bytes | None] | None, results: list[Joined]
+    ) -> None:
         key, value, timestamp_ms, message, stream_time_ms = row
         try:
-            other = None if version == _DELETED else self._right.decode(version[1:])
+            other = None if stored is None else self._right(stored)
+            if other is None and self._is_inner:
+                self.unmatched_count += 1
+                return
             result = self._join(value, other)
         except Exception as error:
             self._on_failure(error, row)
         else:
             results.append((key, result, timestamp_ms, message, stream_time_ms, None))
 
-    def _add_version(self, key: bytes, timestamp_ms: int, value: bytes | None) -> None:
+    def _add_version(self, table: int, key: bytes, timestamp_ms: int, value: bytes | None) -> None:
         """Add a version, replacing any with the same timestamp."""
-        versions = self._versions_of(key)
+        versions = self._versions_of(table, key)
         stored = _DELETED if value is None else b"+" + value
         at = bisect_right(versions, timestamp_ms, key=_time_of)
         is_new = not at or versions[at - 1][0] != timestamp_ms
+        late_ms = self._joined_ms.get(key, -1) - timestamp_ms
+        if late_ms > 0 and stored != (versions[at - 1][1] if at else _DELETED):
+            note_loss("joined_rows")
+            log.warning(MISSED_VERSION, self._name, key, late_ms, _MORE_GRACE, extra=RARELY)
         versions[at if is_new else at - 1 : at] = [(timestamp_ms, stored)]
         self._cached_count += is_new
-        self._writes.put(_version_key(key, timestamp_ms), stored, timestamp_ms, is_new=is_new)
+        stored_key = _version_key(table, key, timestamp_ms)
+        self._writes.put(stored_key, stored, timestamp_ms, is_new=is_new)
 
     def _drop_versions(self, key: bytes, *, before_ms: int) -> None:
         """Drop the versions that had been superseded by `before_ms`."""
-        versions = self._versions_of(key)
-        count = max(0, bisect_right(versions, before_ms, key=_time_of) - 1)
-        for timestamp_ms, _ in versions[:count]:
-            self._writes.delete(_version_key(key, timestamp_ms), timestamp_ms)
-        del versions[:count]
-        self._cached_count -= count
+        for table in range(len(self._versions)):
+            versions = self._versions_of(table, key)
+            count = max(0, bisect_right(versions, before_ms, key=_time_of) - 1)
+            for timestamp_ms, _ in versions[:count]:
+                self._writes.delete(_version_key(table, key, timestamp_ms), timestamp_ms)
+            del versions[:count]
+            self._cached_count -= count
 
-    def _versions_of(self, key: bytes) -> list[Version]:
+    def _versions_of(self, table: int, key: bytes) -> list[Version]:
         """The key's versions, oldest first."""
-        versions = self._versions.get(key)
+        versions = self._versions[table].get(key)
         if versions is None:
-            prefix = _version_key(key, 0)[: -_TIME.size]
-            versions = self._versions[key] = [
+            prefix = _version_key(table, key, 0)[: -_TIME.size]
+            versions = self._versions[table][key] = [
                 (_TIME.unpack_from(stored_key, len(prefix))[0], unpack_value(stored)[1])
                 for stored_key, stored in self._store.scan(prefix, prefix_end(prefix))
             ]
@@ -209,5 +266,5 @@ class AsOfJoin(Operator):
         return versions
 
 
-def _version_key(key: bytes, timestamp_ms: int) -> bytes:
-    return _VERSIONS.pack(b"v", len(key)) + key + _TIME.pack(timestamp_ms)
+def _version_key(table: int, key: bytes, timestamp_ms: int) -> bytes:
+    return _VERSIONS.pack(ord("v") + table, len(key)) + key + _TIME.pack(timestamp_ms)

@@ -53,8 +53,8 @@ class Operator:
         """Whether all that `emit=fl.every(...)` holds back is due at once. The task sets it."""
         self.fired_ms = -1
         """The time of its last wall-clock timer, if that moves stream time."""
-        self.before_process: Callable[[Sequence[Row]], Iterable[Row]] | None = None
-        """Passes the rows on, for another step that must see each before this one does."""
+        self.watchers: dict[str, Callable[[Iterable[Row]], Iterable[Row]]] = {}
+        """By the name of a step that must act before or after each row. Each passes the rows on."""
         self.after_flush: Callable[[Flushed, int], None] | None = None
         """Changes what was flushed, given the step's time in ms."""
 

@@ -11,7 +11,7 @@ import heapq
 import logging
 import sys
 from bisect import bisect_right
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator
 from operator import itemgetter
 from typing import Any, Final
 
@@ -61,11 +61,11 @@ class TableHistory(Operator):
         for stored_key, stored in store.scan(b"", None):
             self._add(*unpack_value(stored_key), unpack_value(stored)[1])
 
-    def watch(self, rows: Sequence[Row]) -> Iterable[Row]:
-        """The table's `before_process`."""
+    def watch(self, rows: Iterable[Row]) -> Iterable[Row]:
+        """One of the table's `watchers`."""
         return self._keeping(rows) if self._is_needed() else rows
 
-    def _keeping(self, rows: Sequence[Row]) -> Iterator[Row]:
+    def _keeping(self, rows: Iterable[Row]) -> Iterator[Row]:
         for row in rows:
             if row[0] is not None:
                 self.keep(row[0], row[2])

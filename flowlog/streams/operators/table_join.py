@@ -21,6 +21,16 @@ from .operator import Table
 from .rows import LEFT, How, Lookup, OnFailure
 
 
+def joined_row(join: Callable[[Any, Any], Any], how: How, left: Any, right: Any) -> Any:
+    """The result for the rows that two tables have for a key. None stands for no row."""
+    if left is None and (right is None or how != "outer"):
+        return None
+    if right is None and how == "inner":
+        return None
+    result = join(left, right)
+    return None if result is Tombstone else result
+
+
 class TableJoin(Table):
     """One partition of a table-table join.
 
@@ -47,8 +57,7 @@ class TableJoin(Table):
         self._join = join
         self._left = left
         self._right = right
-        self._needs_left = how != "outer"
-        self._needs_right = how == "inner"
+        self._how = how
         self._on_failure = on_failure
         self._changed: dict[bytes, None] = {}
 
@@ -62,13 +71,7 @@ class TableJoin(Table):
         """The result for a key as both tables are now, and its timestamp; see `Lookup`."""
         left, left_ms = self._left(key)
         right, right_ms = self._right(key)
-        timestamp_ms = max(left_ms, right_ms)
-        if left is None and (right is None or self._needs_left):
-            return None, timestamp_ms
-        if right is None and self._needs_right:
-            return None, timestamp_ms
-        result = self._join(left, right)
-        return None if result is Tombstone else result, timestamp_ms
+        return joined_row(self._join, self._how, left, right), max(left_ms, right_ms)
 
     def dirty_count(self) -> int:
         return len(self._changed)

@@ -86,9 +86,9 @@ class WindowTable(WindowedFold):
         for noted_key, (since_ms, _) in self._noted.items():
             self._waiting.note(unflagged(noted_key), since_ms)
         if fold.folds_rows:
-            self.before_process = self._correct_closed
+            self.watchers[fold.name] = self._correct_closed
 
-    def _correct_closed(self, rows: Sequence[Row]) -> Iterator[Row]:
+    def _correct_closed(self, rows: Iterable[Row]) -> Iterator[Row]:
         """Take the changes of rows in windows that are closed and still kept, and yield the others.
 
         An erasure makes such changes. The window stays closed.

@@ -66,8 +66,13 @@ class Idleness:
                         alerts.append(Alert(_WAITS, (table, step)))
                     elif idle_ms > plan.total_ms + TIMING.patience_s * 1000:
                         alerts.append(Alert(_WAITS_LONG, (table, idle_ms / 1000)))
-                    return []
+                    return [one for one in tables if self._closes_alone(one)]
         return tables
+
+    def _closes_alone(self, table: str) -> bool:
+        """Whether it has all its input, and closing it leaves the time of other steps as it is."""
+        is_waiting = any(map(self._upstream.is_holding, self._plan.holders[table]))
+        return table in self._plan.own_clocks and not is_waiting
 
     def next_due_ms(self, now_ms: float) -> float:
         """The next time at which a table will have been idle for long enough; inf if none."""

@@ -134,6 +134,15 @@ class MarkWriter:
         self._batch_count += 1
         return True
 
+    def clocks_of(self, step: Any) -> list[StreamTime]:
+        """The times by which a step releases records into loops; none if it goes by stream time."""
+        writes = (one for one in self._plan.writes if one.has_own_clock and step in one.holders)
+        return [self._loops[one.name].time for one in writes]
+
+    def time_before_loop(self, step: Any) -> int:
+        """The latest of its `clocks_of`; else -1."""
+        return max((clock.now_ms for clock in self.clocks_of(step)), default=-1)
+
     def settle(self) -> bool:
         """Advance the times reported to loops; return whether a mark is due."""
         is_due = False
@@ -181,7 +190,8 @@ class MarkWriter:
             time_ms = processed_ms = max(-1, now_ms - written.delay_ms)
             state, batch_count = IDLE if self.is_idle else BEHIND, 0
             if loop := self._loops.get(topic):
-                time_ms = processed_ms = self.sent[topic].time_ms = loop.time.now_ms
+                now_ms = self.sent[topic].time_ms = loop.time.now_ms
+                time_ms = processed_ms = max(-1, now_ms - written.delay_ms * written.has_own_clock)
                 state = IDLE if loop.is_idle else BEHIND
             elif written.reports_progress:
                 batch_count = self._batch_count  # newly started readers wait for a fresh mark
@@ -245,7 +255,8 @@ class MarkWriter:
     def _holds_results(self, written: WrittenTopic, is_holding: Callable[[Any], bool]) -> bool:
         """Whether results for a topic are held until time advances, here or upstream."""
         if loop := self._loops.get(written.name):
-            return loop.time.are_writers_holding
+            holders = written.holders if written.has_own_clock else ()
+            return loop.time.are_writers_holding or any(map(is_holding, holders))
         if self._upstream.time is not None and self._upstream.time.are_writers_holding:
             return True
         return any(map(is_holding, written.holders))

@@ -52,6 +52,7 @@ class WrittenTopic:
     wakes_readers: they must hear that the task has input again before it processes any.
     loop_inputs: the inputs that its marks must not wait for, as they may wait for these marks.
     is_in_loop: readers expect a new mark of a writer that is behind them, so they need its exact time.
+    has_own_clock: its holders go by the time without `loop_inputs`, and its readers wait for them.
     """
 
     name: str
@@ -65,6 +66,7 @@ class WrittenTopic:
     wakes_readers: bool
     loop_inputs: Collection[str]
     is_in_loop: bool = False
+    has_own_clock: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,12 +78,14 @@ class IdleClose:
     holders: for each, the topics whose writers may hold results back, with the name of a step that
         holds them and has no `idle_close`, or "".
     total_ms: by then every `idle_close` of the app is due, even one after the other.
+    own_clocks: those that do not go by stream time; see `WrittenTopic.has_own_clock`.
     """
 
     waits_ms: Mapping[str, int]
     lookups: frozenset[str]
     holders: Mapping[str, Mapping[str, str]]
     total_ms: int
+    own_clocks: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +116,9 @@ class Saved(Protocol):
 
     @property
     def stream_time_ms(self) -> int: ...
+
+    @property
+    def seen_ms(self) -> int: ...
 
     @property
     def writers(self) -> Mapping[str, str]: ...

@@ -21,27 +21,32 @@ class StreamTime:
     """
 
     def __init__(
-        self, now_ms: int, writers: Mapping[str, Writers], tables: Collection[str] = ()
+        self,
+        now_ms: int,
+        writers: Mapping[str, Writers],
+        tables: Collection[str] = (),
+        seen_ms: int = -1,
     ) -> None:
         """Follow the marks that the task has processed.
 
         Args:
             writers: by repartition topic.
             tables: the topics whose writers are waited for, but do not advance stream time.
+            seen_ms: the `unreached_ms` of the last commit.
         """
         self.now_ms = now_ms
         self._writers = writers
         self._tables = tables
         self._streams = [one for topic, one in writers.items() if topic not in tables]
         self._parts: list[StreamTime] = []
-        self._seen_ms = now_ms
+        self._seen_ms = max(now_ms, seen_ms)
         self._reached_ms = self._settled_ms = now_ms
         """What the busy writers had reached at the last call of `settle`, and at the one before."""
 
     def without(self, topics: Collection[str], now_ms: int) -> StreamTime:
         """A stream time that ignores these topics; it advances along with this one."""
         writers = {name: one for name, one in self._writers.items() if name not in topics}
-        self._parts.append(StreamTime(now_ms, writers, self._tables))
+        self._parts.append(StreamTime(now_ms, writers, self._tables, self.unreached_ms))
         return self._parts[-1]
 
     def follow_marks(self) -> int:
@@ -81,6 +86,11 @@ class StreamTime:
     def are_writers_holding(self) -> bool:
         """Whether an idle writer holds results back."""
         return any(writers.has_holding for writers in self._writers.values())
+
+    @property
+    def unreached_ms(self) -> int:
+        """The greatest timestamp from other topics, if stream time is behind it; else -1."""
+        return self._seen_ms if self._seen_ms > self.now_ms else -1
 
     @property
     def lag_ms(self) -> int:

@@ -412,6 +412,13 @@ class TaskProgress:
             if self.upstream.time is not None:
                 self.upstream.time.now_ms = time_ms
 
+    def advance_step_to(self, step: Any, time_ms: int) -> None:
+        """Like `advance_to`, for the time that a step goes by."""
+        if not (clocks := self.marks.clocks_of(step)):
+            self.advance_to(time_ms)
+        for clock in (one for one in clocks if one.now_ms < time_ms):
+            clock.now_ms, self.needs_commit = time_ms, True
+
     def note_commit(self, polls: Polls, now_s: float) -> None:
         """A commit begins: its marks say how old the task's view of its input is."""
         self._note_processed()

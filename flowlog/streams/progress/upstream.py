@@ -51,7 +51,7 @@ class Upstream:
         for name, writers in self._timed.items():
             writers.restore_times(b64decode(saved.writers.get(name, "")), saved.stream_time_ms)
         if plan.follows_marks:
-            self.time = StreamTime(saved.stream_time_ms, self.writers, plan.tables)
+            self.time = StreamTime(saved.stream_time_ms, self.writers, plan.tables, saved.seen_ms)
         self.orders = {name: self._order(name) for name, r in plan.reads.items() if r.is_sorted}
         self._stalled_at_ms: int | None = None
         self._stalled_since_s = inf
@@ -159,7 +159,7 @@ class Upstream:
             if time_ms > max(self.time.now_ms, writers.latest_ms):
                 for loop in loops:
                     self.writers[loop].wake(time_ms)
-        writers.note(mark)
+        writers.note(mark, is_sorted=topic in self.orders)
         return now_ms if self.time is None else self.time.follow_marks()
 
     def doubt(self, behind: Collection[TaskName], end_offsets: Mapping[str, int]) -> None:

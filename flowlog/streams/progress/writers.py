@@ -70,6 +70,7 @@ class Writer(Struct, eq=False, gc=False):
     mark_offset: that of its last mark, if it is to send another even without input.
     passed_ms: if it is `NEAR_END`, the time up to which live records need not wait for it.
     awaited_since_s: since when the task has waited for its next mark.
+    noted_offset: that of the last mark that was applied.
     """
 
     members: int
@@ -83,6 +84,7 @@ class Writer(Struct, eq=False, gc=False):
     mark_offset: int | None = None
     passed_ms: int | None = None
     awaited_since_s: float = inf
+    noted_offset: int = -1
 
 
 class Writers:
@@ -170,15 +172,21 @@ class Writers:
 
     # Changes
 
-    def note(self, message: Any, *, now_s: float = -inf, old_ms: int = -1) -> Mark:
+    def note(
+        self, message: Any, *, now_s: float = -inf, old_ms: int = -1, is_sorted: bool = False
+    ) -> Mark:
         """Apply a mark, and return it.
 
         `old_ms`: live records up to this time wait for no writer that is `NEAR_END`.
+        `is_sorted`: marks come by time, so a writer's next mark may have overtaken a joint one.
         """
         mark, offset, processed_ms = mark_in(message), message.offset(), message.timestamp()[1]
         self.latest_ms = max(self.latest_ms, mark.latest_ms)
         same: Writer | None = None
         for row in self._split(mark.writers):
+            if is_sorted and offset < row.noted_offset:
+                continue
+            row.noted_offset = offset
             is_stale, is_absent = offset < row.stale_below, row.members & self._absent
             if not (is_stale or is_absent) and row.time_ms <= mark.time_ms:
                 if same is not None:

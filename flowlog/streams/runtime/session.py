@@ -173,7 +173,7 @@ class Session:
 
     def _start_tasks(self, stack: ExitStack, transport: Transport, options: SessionOptions) -> None:
         links, topology, clock = self.links, self.topology, transport.clock
-        global_reader = GlobalReader(transport, links.admin, self.global_rows)
+        global_reader = GlobalReader(transport, links.admin, links.quick_admin, self.global_rows)
         stack.enter_context(closing(global_reader)).start()
         pulse = Pulse()
         runner = self.pool = stack.enter_context(closing(options.open_calls(clock)))
@@ -233,6 +233,7 @@ class Session:
             links,
             tasks,
             restorer=restorer,
+            global_reader=global_reader,
             membership=self.membership,
             intake=intake,
             steps=steps,

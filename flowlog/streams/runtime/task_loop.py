@@ -10,6 +10,7 @@ from flowlog.streams.errors import TableMovingError
 from flowlog.streams.ports import BATCH_RECORDS, Polled
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runtime.jobs.scheduler import Scheduler
+from flowlog.streams.runtime.restoring.global_tables import GlobalReader
 from flowlog.streams.runtime.restoring.restorer import Restorer
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
@@ -53,6 +54,7 @@ class TaskLoop:
         tasks: TaskSet,
         *,
         restorer: Restorer,
+        global_reader: GlobalReader,
         membership: Membership,
         intake: Intake,
         steps: StepRunner,
@@ -65,6 +67,9 @@ class TaskLoop:
         self._clock = links.clock
         self._tasks = tasks
         self._restorer = restorer
+        self._global_reader = global_reader
+        self._has_global_rows = True
+        """Whether the global tables have all rows that the polled records may be joined with."""
         self._membership = membership
         self._intake = intake
         self._steps = steps
@@ -110,7 +115,8 @@ class TaskLoop:
         polled, is_behind = self._poll()
         try:
             self._take(polled)
-            self._work()
+            if self._has_global_rows:
+                self._work()
             self._maintain()
             self._maybe_commit(is_behind=is_behind)
         except REDONE as error:
@@ -153,6 +159,8 @@ class TaskLoop:
         self._membership.raise_restart()
         self._committer.maybe_announce()
         self._intake.deliver(polled, self._clock.monotonic_s())
+        if polled.batches or not self._has_global_rows:
+            self._has_global_rows = self._global_reader.catch_up()
         self._scheduler.poll(self._tasks.running.values())
         self._timekeeper.maybe_tick(self._clock.monotonic_s(), self._interval_s)
 

@@ -133,6 +133,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     """A task's position besides its offsets.
 
     stream_time_ms: -1 before any record.
+    seen_ms: the latest time of its external inputs, while stream time waits for a repartition topic.
     writers: the times of the tasks that write its repartition topics; see `stream_time`.
     progress: which of these tasks have sent everything; see `Progress`.
     done: repartition records processed beyond the committed offset; see `merged_input`.
@@ -172,6 +173,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     """
 
     stream_time_ms: int = msgspec.field(default=-1, name="t")
+    seen_ms: int = msgspec.field(default=-1, name="sn")
     writers: dict[str, str] = msgspec.field(default_factory=dict, name="w")
     progress: dict[str, str] = msgspec.field(default_factory=dict, name="g")
     done: dict[str, str] = msgspec.field(default_factory=dict, name="d")

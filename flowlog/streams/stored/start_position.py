@@ -28,6 +28,7 @@ def start_position(
     return replace(
         oldest_first[-1],
         stream_time_ms=time_ms,
+        seen_ms=-1,
         erasure=min(one.erasure for one in oldest_first),
         writers={  # Their times count from the stream time.
             topic: one.writers[topic]

@@ -122,10 +122,10 @@ def _comes_in_batches(node: Node, repartitions: Container[Node]) -> bool:
 
 
 def _parents(node: Node, repartitions: Container[Node]) -> list[Node]:
-    """The step's parents in the same task, except the table whose versions a join keeps."""
+    """The step's parents in the same task. A join with a history gets its tables' input at once."""
+    if node.keeps_versions:
+        left, *tables = node.parents
+        return [left, *(one for table in tables for one in _parents(table, repartitions))]
     return [
-        parent
-        for parent in node.parents
-        if not (parent in repartitions and leads_to_state(node))
-        and not (node.keeps_versions and isinstance(parent, TableSourceNode))
+        parent for parent in node.parents if not (parent in repartitions and leads_to_state(node))
     ]

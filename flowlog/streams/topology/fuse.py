@@ -19,7 +19,6 @@ from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions import Form
 from flowlog.streams.operators.command_records import is_replayed
-from flowlog.streams.operators.rows import RIGHT
 from flowlog.streams.progress.marks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.copying import copy_value
@@ -377,7 +376,9 @@ class Fuser(CodeWriter):
             other, key = self._name_for("other"), cursor.key
             if node.global_key is not None:
                 key = f"{self._constant('global_key', node.global_key)}({cursor.value})"
-            if node.history is not None:
+            elif node.is_as_of:
+                key = "..."
+            if node.history is not None or node.is_as_of:
                 key += f", {cursor.time}"
             elif node.table is not None and node.table.expiring_tables:
                 key += f", max({cursor.time}, {self._late_at})"
@@ -593,7 +594,8 @@ class Fuser(CodeWriter):
             self._source_time(self._decode(cursor), None, table)
             self._close()
         for join in table.as_of_joins:
-            self._line(f"{self._stage(join, RIGHT)}((key, raw, time, message, stream_time))")
+            append = self._stage(join, join.parents.index(table))
+            self._line(f"{append}((key, raw, time, message, stream_time))")
 
     def _with_migration(self, sink: SinkNode, cursor: Cursor) -> Cursor:
         """Tell a table's sink which type a row has."""

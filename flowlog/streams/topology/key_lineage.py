@@ -105,7 +105,7 @@ def is_traceable(node: Node, erased: Container[str], rewritten: Container[str]) 
         same_key = () if _sets_keys(parent) else erased
         if parent.has_store and parent.name in same_key:
             continue
-        gives_versions = parent.mirrors_topic and node.keeps_versions
+        gives_versions = parent.has_store and node.keeps_versions
         if _emits_without_record(parent) and not gives_versions:
             return False
         if not is_traceable(parent, same_key, rewritten):

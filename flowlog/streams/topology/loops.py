@@ -5,6 +5,8 @@ one task, with a repartition topic between them. Such a task must not wait for i
 
 - The marks that it writes into a loop follow the inputs upstream of that topic, not stream time.
 - A table does not wait for records that are in the loop. It keeps its earlier rows for them.
+- A join with a history releases its records by the time in those marks, so steps that wait for stream
+  time may follow it in the loop.
 """
 
 from __future__ import annotations
@@ -88,18 +90,25 @@ def check_loops(topology: Topology) -> None:
     for sub_topology in topology.sub_topologies:
         for written in sub_topology.writes:
             _check_order(topology, written)
-            if not inputs_behind(topology, sub_topology, written):
-                continue
-            own = [n for n in (written.node, *_before(written.node)) if n in sub_topology.stores]
-            first = next((one for one in own if one.waits_for_time), None)
-            second = next((one for one in _after(written.node) if one.waits_for_time), None)
-            if first is not None and second is not None:
-                raise TopologyError(
-                    f"{first.name} and {second.name} would wait for each other's time: a topic"
-                    f" or table is joined both before and after the new key of {written.node.name}",
-                    code="WINDOWS_IN_LOOP",
-                    hint=_JOIN_A_COPY,
-                )
+            for first, second in waiting_pairs(topology, sub_topology, written):
+                if not first.keeps_versions:
+                    raise TopologyError(
+                        f"{first.name} and {second.name} would wait for each other's time: a topic or"
+                        f" table is joined both before and after the new key of {written.node.name}",
+                        code="WINDOWS_IN_LOOP",
+                        hint=_JOIN_A_COPY,
+                    )
+
+
+def waiting_pairs(
+    topology: Topology, sub_topology: SubTopology, written: Repartition
+) -> list[tuple[Node, Node]]:
+    """The task's steps before a loop that wait for stream time, each with such a step behind it."""
+    second = next((one for one in _after(written.node) if one.waits_for_time), None)
+    if second is None or not inputs_behind(topology, sub_topology, written):
+        return []
+    own = [one for one in (written.node, *_before(written.node)) if one in sub_topology.stores]
+    return [(first, second) for first in own if first.waits_for_time]
 
 
 def _check_order(topology: Topology, written: Repartition) -> None:

@@ -15,7 +15,7 @@ from flowlog.streams.progress.writers import SORTED_WRITERS_MAX, WRITERS_MAX
 from flowlog.streams.serdes.stand_ins import partial_decoder
 
 from .delays import holders, is_awaited, reaches
-from .loops import inputs_behind, loops_fed
+from .loops import inputs_behind, loops_fed, waiting_pairs
 from .nodes import Node, StatefulNode, TableSourceNode
 from .topology import NO_TASK, Repartition, Source, SubTopology, TaskId, Topology
 from .used_fields import time_fields
@@ -96,6 +96,7 @@ def _written(
     writers = topology.writer_tasks(name, counts)
     grace_ms = written.grace_ms if len(writers) > 1 else None
     reports_progress = topology.reports_progress(name)
+    sub_topology = topology.sub_topologies[task_id.sub_topology]
     return WrittenTopic(
         name=name,
         number=writers.index(task_id),
@@ -106,7 +107,8 @@ def _written(
         is_awaited=written.is_awaited,
         reports_progress=reports_progress,
         wakes_readers=reports_progress or (len(writers) > 1 and written.is_awaited),
-        loop_inputs=inputs_behind(topology, topology.sub_topologies[task_id.sub_topology], written),
+        loop_inputs=inputs_behind(topology, sub_topology, written),
+        has_own_clock=bool(waiting_pairs(topology, sub_topology, written)),
         is_in_loop=topology.is_in_loop(name),
     )
 
@@ -133,6 +135,11 @@ def _idle_close(topology: Topology, sub_topology: SubTopology) -> IdleClose:
         lookups=frozenset(sub_topology.topics_only_looked_up(waits)),
         holders=holding,
         total_ms=sum(sum(_idle_waits_ms(one).values()) for one in topology.sub_topologies),
+        own_clocks=frozenset(
+            first.name
+            for written in sub_topology.writes
+            for first, _ in waiting_pairs(topology, sub_topology, written)
+        ),
     )
 
 

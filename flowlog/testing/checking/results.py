@@ -168,7 +168,7 @@ def _topics_of_updates(topology: Topology) -> set[str]:
     left: list[Node] = [node for _, node in topology.stores() if _emits_updates(node)]
     seen = set(left)
     while left:
-        left += (new := set(left.pop().children) - seen)
+        left += (new := {x for x in left.pop().children if not x.keeps_versions} - seen)
         seen |= new
     return {node.topic.name for node in seen if isinstance(node, SinkNode)}
 

@@ -321,6 +321,25 @@ def as_of_join(kit):
     yield kit.app.join(kit.events, rows, history="2d", grace="5h", how="left", name="as-of")(pair)
 
 
+@case
+def as_of_join_of_derived_tables(kit):
+    both = kit.app.join(kit.table(), kit.table("more"), how="outer", name="both")(pair)
+    options = {"history": "2d", "grace": "5h", "how": "left"}
+
+    @kit.app.join(kit.events, both, name="as-of", **options)
+    def as_of(event: Event, row: object) -> str:
+        return f"{event.n} {row}"
+
+    yield as_of
+
+
+@case(by=BOTH)
+def as_of_join_of_folds(kit):
+    options = {"history": "2d", "grace": "5h", "how": "left"}
+    latest = kit.events.filter(lambda event: event.n % 3 == 0).to_table(name="latest")
+    yield kit.app.join(kit.events, latest, name="as-of-latest", **options)(pair)
+
+
 @case(keeps_erased_key=("referring",))
 def foreign_key_join(kit):
     rows, more = kit.table(), kit.table("more")

@@ -18,7 +18,12 @@ INT = serde_for(int)
 
 def join_on(store: Any, **options: Any) -> AsOfJoin:
     usual: Any = {"is_inner": False, "history_ms": 10, "grace_ms": 0, "on_failure": None}
-    return AsOfJoin(store, INT, INT, lambda *pair: pair, **usual | options)
+    usual |= {"table_count": 1, "input_time": lambda: -1}
+
+    def read(stored):
+        return None if (row := stored(0)) is None else INT.decode(row)
+
+    return AsOfJoin("join", store, INT, read, lambda *pair: pair, **usual | options)
 
 
 def give(

@@ -105,3 +105,11 @@ def test_a_doubt_ends_with_the_first_newer_mark(state: int) -> None:
         assert writers.rows[0].is_doubted
         writers.note(mark(0, 5, state, offset))
     assert (writers.has_busy, writers.rows[0].is_doubted) == (False, False)
+
+
+@pytest.mark.parametrize(("older", "newer"), [(AT_END, IDLE), (IDLE, BEHIND)])
+def test_a_mark_that_was_overtaken_does_not_replace_the_newer_one(older: int, newer: int) -> None:
+    writers = Writers(1)
+    writers.note(mark(0, 5, newer, offset=2), is_sorted=True)
+    writers.note(mark(0, 5, older, offset=1), is_sorted=True)
+    assert writers.has_busy == (newer == BEHIND)

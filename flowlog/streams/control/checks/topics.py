@@ -64,13 +64,16 @@ def prepare_declared_topics(
     existing = admin.partition_counts()
     tables = topology.table_topics() | {table.topic.name for table in topology.global_tables}
     streams = set(topology.source_topics()) - topology.table_topics()
-    joined = topology.joined_table_topics()
+    lags_ms = dict.fromkeys(topology.joined_table_topics(), 0)
+    histories_ms = {x.topic.name: x.history_ms for x in topology.global_tables if x.history_ms}
+    lags_ms |= histories_ms
     for topic in topology.external_topics:
         if topic.name not in existing:
             is_table = topic.name in tables - streams
             config = _TABLE_CONFIG if is_table else {}
-            if is_table and topic.name in joined:
-                config = {**config, "min.compaction.lag.ms": _DOWN_MS}
+            if is_table and topic.name in lags_ms:
+                lag_ms = lags_ms[topic.name] + int(_DOWN_MS)
+                config = {**config, "min.compaction.lag.ms": str(lag_ms)}
             count = (
                 topic.partitions
                 or _joined_count(topology, topic.name, existing)
@@ -85,6 +88,8 @@ def prepare_declared_topics(
     existing = wait_for_partitions(admin, dict.fromkeys(names, 1))
     for name in tables:
         _warn_of_retention(admin, name)
+    for name, history_ms in histories_ms.items():
+        _warn_of_short_lag(admin, name, history_ms)
     for topic in topology.external_topics:
         if topic.name in topology.irreplaceable_topics():
             _check_settings(admin, topic.name, topic.config)
@@ -165,6 +170,20 @@ def _warn_of_retention(admin: Admin, topic: str) -> None:
             topic,
             kept_ms,
             topic,
+            admin.settings.option,
+        )
+
+
+def _warn_of_short_lag(admin: Admin, topic: str, history_ms: int) -> None:
+    settings = admin.topic_settings(topic)
+    is_compacted = "compact" in settings.get("cleanup.policy", "")
+    if is_compacted and int(settings.get("min.compaction.lag.ms", 0)) < history_ms:
+        log.warning(
+            "global table %s has its history only in its topic, which may be compacted too soon: "
+            "flowlog topics alter %s -s min.compaction.lag.ms=%d%s",
+            topic,
+            topic,
+            history_ms + int(_DOWN_MS),
             admin.settings.option,
         )
 

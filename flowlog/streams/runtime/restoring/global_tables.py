@@ -6,6 +6,7 @@ import logging
 import threading
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import closing
+from math import inf
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
@@ -17,9 +18,12 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.key_warnings import MissedKeys, SpellingCheck
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.ports import Admin, Background, Polled, TopicPart, Transport, Work
+from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.serdes.serde import rewriter_of
 from flowlog.streams.topology.nodes import GlobalTableNode
 from flowlog.streams.topology.topics import Topic
+
+from .global_history import DecodedRows, GlobalHistory
 
 log: Final = logging.getLogger("flowlog.streams.global")
 
@@ -28,6 +32,10 @@ POLL_S: Final = 0.2
 LOAD_WAIT_S: Final = 600.0
 POLL_INTERVAL_S: Final = 5.0
 RECHECK_AFTER_S: Final = 1.0
+CATCH_UP_S: Final = 0.2
+RELOAD_VERSIONS: Final = 10_000
+"""A history is read again when it has doubled and grown by so many rows, to forget compacted ones."""
+_WAITS: Final = "joins wait for %s: is a transaction open there? See flowlog txn list"
 _SEVERAL_PARTITIONS: Final = (
     "%s has keys in several partitions, such as %r. The global table takes the row with the latest"
     " timestamp, which may not be the last one written"
@@ -43,36 +51,53 @@ class GlobalRows:
         self._spellings = {table.name: SpellingCheck(table.topic) for table in tables}
         self._topics = {table.name: table.topic for table in tables}
         self._missed = {table.name: MissedKeys("a join", table.name) for table in tables}
+        self.histories = {x.name: GlobalHistory(x) for x in tables if x.history_ms is not None}
 
     def of(self, table: str) -> Mapping[bytes, bytes]:
         """The rows of a table."""
         return self._rows[table]
 
-    def reader_of(self, table: GlobalTableNode) -> Callable[[bytes | None], Any]:
-        """A function that returns a key's value, or None if the key is absent."""
-        assert table.value_serde is not None, table.name
-        rows, name, decode = self._rows, table.name, table.value_serde.decode
+    def reader_of(self, table: GlobalTableNode) -> Callable[..., Any]:
+        """A function that returns a key's value, or None if the key is absent.
+
+        If the table has a history, the function may be given a time, and `...` for all keys.
+        """
+        keys, values = table.key_serde, table.value_serde
+        assert keys is not None, table.name
+        assert values is not None, table.name
+        rows, histories, name, decode = self._rows, self.histories, table.name, values.decode
         missed = self._missed[name]
 
-        def value_of(key: bytes | None) -> Any:
-            found = None if key is None else rows[name].get(key)
+        def value_of(key: Any, time_ms: int | None = None) -> Any:
+            if time_ms is None or key is None:
+                found = rows[name].get(key)
+            elif key is ...:
+                return DecodedRows(histories[name].rows_at(time_ms), keys, values)
+            else:
+                found = histories[name].row_at(key, time_ms)
             if found is not None:
                 return decode(found)
-            if key is not None:
+            if key is not None and key not in rows[name]:
                 missed.add(key, rows[name])
             return None
 
         return value_of
 
-    def apply(self, table: str, messages: Iterable[Any]) -> None:
-        """Apply messages from a table's topic."""
-        rows, topic = self._rows[table], self._topics[table]
+    def apply(
+        self, table: str, messages: Iterable[Any], is_newest: Callable[[Any], bool] | None = None
+    ) -> None:
+        """Apply messages from a table's topic. `is_newest`: whether one replaces its key's row."""
+        rows, topic, history = self._rows[table], self._topics[table], self.histories.get(table)
         is_rewritten = rewriter_of(topic.key_serde) or rewriter_of(topic.value_serde)
         for message in messages:
             key, value = message.key(), message.value()
             if is_rewritten and key is not None:
                 key, value = _plain_row(topic, key, value)
             if key is None:
+                continue
+            if history is not None:
+                history.add(key, value, message)
+            if is_newest is not None and not is_newest(message):
                 continue
             if value is None:
                 rows.pop(key, None)
@@ -83,6 +108,12 @@ class GlobalRows:
     def become(self, other: GlobalRows) -> None:
         """Replace the rows with those of `other`."""
         self._rows.update(other._rows)
+        self.histories.update(other.histories)
+
+    @property
+    def version_count(self) -> int:
+        """The size of all histories."""
+        return sum(map(len, self.histories.values()))
 
 
 def _plain_row(
@@ -134,11 +165,17 @@ class _Newest:
 class GlobalReader:
     """Keeps a worker's global tables up to date between `start` and `close`."""
 
-    def __init__(self, transport: Transport, admin: Admin, rows: GlobalRows) -> None:
+    def __init__(
+        self, transport: Transport, admin: Admin, quick_admin: Admin, rows: GlobalRows
+    ) -> None:
         self._transport = transport
-        self._admin = admin
+        self._admin, self._quick_admin = admin, quick_admin
+        self._reached: dict[Partition, int] = {}
+        """How far it has read each partition of the tables that have a history."""
+        self._has_read = threading.Event()
         self._rows = rows
         self._loaded = threading.Event()
+        self._behind_since_s = inf
         self._is_closed = False
         self._error: Exception | None = None
         self._background: Background | None = None
@@ -163,6 +200,35 @@ class GlobalReader:
                 f"global tables cannot be read: {self._error or 'no response'}",
                 hint="an open transaction in their topics also holds this up: flowlog txn list",
             )
+
+    def catch_up(self) -> bool:
+        """Wait briefly for the rows that have been written to the tables with a history.
+
+        Returns whether they are all applied, so that no record that the worker has can miss its row.
+        """
+        if not self._rows.histories or self._background is None:
+            return True
+        try:
+            ends = self._quick_admin.end_offsets(list(self._reached))
+        except ClientError as error:
+            log.warning("joins wait for their global tables: %s", error, extra=RARELY)
+            return False
+        clock = self._transport.clock
+        end_s = clock.monotonic_s() + CATCH_UP_S
+        while True:
+            self._has_read.clear()
+            behind = [part for part, end in ends.items() if self._reached.get(part, 0) < end]
+            if not behind:
+                self._behind_since_s = inf
+                return True
+            if not self._background.wait_for(self._has_read, max(0, end_s - clock.monotonic_s())):
+                break
+            if clock.monotonic_s() >= end_s:
+                break
+        self._behind_since_s = min(self._behind_since_s, end_s)
+        if end_s - self._behind_since_s > TIMING.patience_s:
+            log.warning(_WAITS, behind[0], extra=RARELY)
+        return False
 
     def close(self) -> None:
         """End the thread."""
@@ -195,18 +261,30 @@ class GlobalReader:
         loading = {(p.topic, p.number): end for p, end in self._admin.end_offsets(parts).items()}
         rows = GlobalRows(self._rows.tables)
         newest = _Newest(topics)
+        reached = {part: 0 for part in parts if names[part.topic] in rows.histories}
+        most_versions = inf
         next_poll_s = clock.monotonic_s() + POLL_INTERVAL_S
         with closing(self._admin.open_reader()) as reader:
             reader.assign(dict.fromkeys(loading, 0))
             while not self._is_closed:
                 for polled in reader.poll(POLL_S, limit=1), reader.poll(0, limit=BATCH_RECORDS):
                     for (topic, _), batch in polled.batches.items():
-                        rows.apply(names[topic], filter(newest.takes, batch) if loading else batch)
-                    _forget_loaded(loading, polled)
+                        rows.apply(names[topic], batch, newest.takes if loading else None)
+                    for part, offset in _offsets_reached(polled):
+                        if offset >= loading.get(part, 0):
+                            loading.pop(part, None)
+                        if (one := Partition(*part)) in reached:
+                            reached[one] = max(reached[one], offset)
                 if not loading and rows is not self._rows:
+                    for one in reached:
+                        rows.histories[names[one.topic]].check_topic(self._admin, one)
                     self._rows.become(rows)
-                    rows, newest = self._rows, _Newest(topics)
+                    rows, newest, self._reached = self._rows, _Newest(topics), reached
+                    most_versions = 2 * rows.version_count + RELOAD_VERSIONS
                     self._loaded.set()
+                self._has_read.set()
+                if rows.version_count > most_versions:
+                    return
                 if clock.monotonic_s() >= next_poll_s:
                     if (yield from self._have_changed(topics)):
                         return
@@ -237,9 +315,7 @@ class GlobalReader:
         return True
 
 
-def _forget_loaded(loading: dict[TopicPart, int], polled: Polled) -> None:
+def _offsets_reached(polled: Polled) -> list[tuple[TopicPart, int]]:
     """A busy partition reports no end, and one with an open transaction too early an end."""
     reached = [(part, batch[-1].offset() + 1) for part, batch in polled.batches.items()]
-    for part, offset in [*reached, *polled.ends.items()]:
-        if offset >= loading.get(part, 0):
-            loading.pop(part, None)
+    return [*reached, *polled.ends.items()]

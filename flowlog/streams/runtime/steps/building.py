@@ -88,6 +88,7 @@ class OperatorStages:
             goes_on=(node.on_error or pipeline.writer.failures.default) != STOP,
             on_failure=pipeline.writer.on_failure(node),
             send=partial(pipeline.writer.send, node),
+            time_before_loop=lambda: pipeline.time_before_loop(node),
             new_ctx=partial(pipeline.new_ctx, node),
             resource=lambda parameter: pipeline.pool.resources.get(parameter),
         )

@@ -69,6 +69,8 @@ class Pipeline:
         self.stream_time_ms = stream_time_ms
         """Records advance it. The task may too."""
         self._held_times, self._end_times = held_times, end_times
+        self.time_before_loop: Callable[[Node], int] = lambda step: -1
+        """The task sets it; see `MarkWriter.time_before_loop`."""
         self.tally = Tally()
         """What it has counted since the last commit."""
         self.writer = StepWriter(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice
 from typing import Any, Protocol
@@ -111,7 +111,9 @@ class OperatorStage:
                 if len(kept := self._old_records.without_old(self.node, rows)) < len(rows):
                     self._counts["dropped"] += len(rows) - len(kept)
                     rows[:] = kept
-                given = rows if operator.before_process is None else operator.before_process(rows)
+                given: Iterable[Row] = rows
+                for watch in operator.watchers.values():
+                    given = watch(given)
                 if results := operator.process(given, side):
                     self._then(results)
                 if operator.late or operator.partly_late:

@@ -108,6 +108,7 @@ class Task:
             outbox=self.outputs,
             next_offsets=self.next_offsets,
         )
+        self.pipeline.time_before_loop = self.progress.marks.time_before_loop
         self.times = TimeChecks(self, topology.time_rules, tasks, position.first_times)
         self.external_topics = [topic for topic in topics if topic not in plan.reads]
         """Its inputs, except repartition topics."""
@@ -211,7 +212,7 @@ class Task:
             if step.node.name in tables and not self.shares.held_times:
                 time_ms = self.pipeline.held_until_ms(step.node)
                 if time_ms is not None and self.times.may_close(step.node, time_ms):
-                    self.progress.advance_to(time_ms + (step.delay_ms or 0))
+                    self.progress.advance_step_to(step.node, time_ms + (step.delay_ms or 0))
         self.pipeline.process_stages()
 
     # Commit
@@ -255,6 +256,7 @@ class Task:
         progress = self.progress
         position = TaskPosition(
             stream_time_ms=self.stream_time_ms,
+            seen_ms=-1 if progress.upstream.time is None else progress.upstream.time.unreached_ms,
             writers=progress.upstream.pack_times(),
             progress=progress.upstream.pack_finished(),
             done={name: one.pack_done() for name, one in self._merged.items()},

@@ -2,6 +2,7 @@
 
 from flowlog.streams.operators.rows import How
 
+from .as_of import AsOfJoinNode
 from .base import (
     FunctionNode,
     Node,
@@ -26,7 +27,6 @@ from .folds import (
 from .frames import FrameNode
 from .joins import (
     HOLDS_FOR,
-    AsOfJoinNode,
     ForeignKeyJoinNode,
     HistoryNode,
     JoinInputNode,

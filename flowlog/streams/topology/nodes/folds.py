@@ -64,6 +64,7 @@ class FoldNode(UserStateNode):
 
     merge: the user's function that merges two states; sessions need it.
     folds_rows: the input is a table's rows, which may be retracted; `undo` subtracts them.
+    keeps_latest: each row is the value of a record, as in `to_table`.
     takes_windows: its records are hopping windows like its own; see `regrouped_windows`.
     """
 
@@ -75,6 +76,7 @@ class FoldNode(UserStateNode):
     merge: Callable[[Any, Any], Any] | None = None
     emit: Emit = ON_UPDATE
     folds_rows: bool = False
+    keeps_latest: bool = False
     takes_windows: bool = False
     undo: Callable[..., Any] | None = None
     undo_takes_context: bool = False
@@ -152,6 +154,8 @@ class FoldNode(UserStateNode):
     @property
     def group_fold(self) -> GroupFold | None:
         if self.function is not None or self.folds_rows or self.measures_gaps:
+            return None
+        if any(child.keeps_versions for child in self.children):
             return None
         return COUNT_GROUPS if self.aggregation is None else self.aggregation.in_groups
 

@@ -1,4 +1,4 @@
-"""The steps of joins, except the lookup of a stream in a table, which is a `MapNode`."""
+"""The steps of joins. A lookup in a table is a `MapNode`, and `as_of` has the join with a history."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from typing import Any, Final, Literal
 
 from flowlog.streams.column_functions import fields_read
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators.as_of_join import AS_OF_LAYOUT, AsOfJoin
 from flowlog.streams.operators.expiring_table import ExpiringTable, read_at
 from flowlog.streams.operators.foreign_key_join import (
     RESULTS_LAYOUT,
@@ -33,7 +32,7 @@ from flowlog.streams.windows.layout import rows_layout
 
 from .base import FunctionNode, Node, OperatorNode, StoreNode
 from .folds import without_expired_rows
-from .sources import TableSourceNode, key_origins, source_topics
+from .sources import key_origins, source_topics
 from .step_context import StepContext
 
 HOLDS_FOR: Final = "records held for "
@@ -95,7 +94,8 @@ class StreamJoinNode(FunctionNode, StoreNode):
         if self.keeps_versions or self.how != "inner":
             grace_ms = self.grace_ms + delay_ms
             yield f"{HOLDS_FOR}{self.after_ms + grace_ms} and {self.before_ms + grace_ms} ms"
-        for side, parent in zip(("left", "right"), self.parents, strict=True):
+        for parent in self.parents:
+            side = "left" if parent is self.parents[0] else "right"
             yield from (f"{topic} on the {side}" for topic in source_topics(parent))
             yield from (f"{keys} on the {side}" for keys in key_origins(parent))
 
@@ -132,43 +132,6 @@ class StreamJoinNode(FunctionNode, StoreNode):
             f"{self.name} is new, and would report records as unmatched because the app has already"
             f" read their matches in {topic}",
             code="JOIN_ADDED",
-        )
-
-
-@dataclass(eq=False, kw_only=True)
-class AsOfJoinNode(StreamJoinNode):
-    """Pairs a record with the last record before it in a table's topic.
-
-    The table is its parent, without a `JoinInputNode`.
-    """
-
-    history_ms: int
-    before_ms: int = 0
-    after_ms: int = 0
-
-    keeps_versions = True
-
-    def declare_rows(self) -> StoreLayout:
-        return AS_OF_LAYOUT
-
-    @property
-    def derived_from(self) -> list[StoreNode]:
-        return [table for table in self.parents if isinstance(table, TableSourceNode)]
-
-    def build(self, context: StepContext) -> Operator:
-        left, right = (
-            self.checked_serde(context, one, keeps_shapes=True) for one in self.side_serdes
-        )
-        return AsOfJoin(
-            context.stores[self.name],
-            left,
-            right,
-            context.pulse.before(self.function.call),
-            is_inner=self.how == "inner",
-            history_ms=self.history_ms,
-            grace_ms=self.grace_ms,
-            on_failure=context.on_failure,
-            cache_entries=context.cache_entries,
         )
 
 
@@ -344,7 +307,7 @@ class HistoryNode(StoreNode):
         table, serde = context.operator_of(self.table, Table), self.table.result_serde
         store = context.stores[self.name]
         history = TableHistory(self.name, store, serde, table.value_of, context.expects_records)
-        table.before_process = history.watch
+        table.watchers[self.name] = history.watch
         return history
 
 

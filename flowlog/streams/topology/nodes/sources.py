@@ -42,9 +42,13 @@ class RouterNode(SourceNode):
 
 @dataclass(eq=False, kw_only=True)
 class GlobalTableNode(Node):
-    """Keeps the latest value of each key of a whole topic in every worker."""
+    """Keeps the latest value of each key of a whole topic in every worker.
+
+    history_ms: the longest `history=` of its joins. With one, it also keeps the earlier values.
+    """
 
     topic: Topic[Any, Any]
+    history_ms: int | None = None
 
 
 @dataclass(eq=False, kw_only=True)

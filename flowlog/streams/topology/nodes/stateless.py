@@ -28,6 +28,7 @@ class MapNode(FunctionNode):
     table: the function also gets the value that the record's key has there.
     history: the earlier rows of that table, where the compiler finds that they are needed.
     global_table: like `table`, for a global table; `global_key` returns the encoded key.
+    is_as_of: it gets the global table's row as of the record's time; without `global_key`, all rows.
     is_inner: records without such a value are left out.
     """
 
@@ -37,6 +38,7 @@ class MapNode(FunctionNode):
     history: StoreNode | None = None
     global_table: GlobalTableNode | None = None
     global_key: Callable[[Any], bytes | None] | None = None
+    is_as_of: bool = False
     is_inner: bool = False
 
     takes_replays = True

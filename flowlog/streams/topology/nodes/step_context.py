@@ -43,6 +43,8 @@ class StepContext:
     goes_on: whether the step goes on after a record has failed.
     expects_records: whether records in flight may still need the current rows of the task's tables.
     may_split_causes: whether a commit may come between the results of one record; `ctx.id` may count them.
+    time_before_loop: the time that its records have reached, if the task's time waits for its
+        results; else -1. See `topology.loops`.
     partition_of: returns the partition of a key in a topic.
     is_repartitioned: whether `flowlog app repartition` may have moved keys.
     new_ctx: makes an `fl.Ctx` that shows keys of this serde.
@@ -70,6 +72,7 @@ class StepContext:
     keyring: Callable[[str, str], Keyring]
     operators: Callable[[OperatorNode], Operator]
     is_repartitioned: bool = False
+    time_before_loop: Callable[[], int] = lambda: -1
     may_split_causes: Callable[[], bool] = lambda: True
 
     def operator_of(self, node: OperatorNode, kind: type[OperatorT]) -> OperatorT:
