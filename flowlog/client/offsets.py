@@ -9,10 +9,11 @@ from typing import Any, Final
 from .cluster import Cluster
 from .direct.brokers import TopicPart
 from .direct.rows import list_offsets_request
-from .errors import ClientError
+from .errors import UNSUPPORTED, ClientError
 from .wire_client import without_errors
 
 EARLIEST, LATEST = -2, -1
+_EARLIEST_LOCAL: Final = -4
 NOT_AVAILABLE: Final = "OFFSET_NOT_AVAILABLE"
 """A new leader does not know yet which records are committed."""
 
@@ -64,6 +65,16 @@ def start_offsets(cluster: Cluster, partitions: Iterable[Partition]) -> dict[Par
     return _list_offsets(cluster, partitions, EARLIEST)
 
 
+def local_start_offsets(cluster: Cluster, partitions: Iterable[Partition]) -> dict[Partition, int]:
+    """The first offsets that the leaders have on their own disks; none if a broker is too old to say."""
+    try:
+        return _list_offsets(cluster, partitions, _EARLIEST_LOCAL, versions=(8, 8))
+    except ClientError as error:
+        if error.code != UNSUPPORTED:
+            raise
+        return {}
+
+
 def end_offsets(cluster: Cluster, partitions: Iterable[Partition]) -> dict[Partition, int]:
     """The high watermarks: where the next record will be readable."""
     return _list_offsets(cluster, partitions, LATEST)
@@ -109,6 +120,7 @@ def _list_offsets(
     *,
     is_committed: bool = False,
     skipped: str = "",
+    versions: tuple[int, int] = (2, 7),
 ) -> dict[Partition, int]:
     """`skipped`: partitions with this error are left out."""
 
@@ -116,6 +128,6 @@ def _list_offsets(
         return list_offsets_request([(*p, timestamp, -1) for p in parts], is_committed=is_committed)
 
     asked = {(one.topic, one.number): one for one in partitions}
-    found = cluster.wire.ask_leaders(asked, request, (2, 7), "find offsets of", "Describe")
+    found = cluster.wire.ask_leaders(asked, request, versions, "find offsets of", "Describe")
     rows = {asked[p]: found[p] for p in asked if getattr(found[p], "code", None) != skipped}
     return {partition: row.offset for partition, row in without_errors(rows).items()}

@@ -10,9 +10,11 @@ import threading
 from collections import Counter
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack, suppress
+from itertools import chain
 from typing import Any, Final
 
 from flowlog.schema.inference import FieldPath
+from flowlog.streams.queries.retention import expired_error, incomplete_text
 from flowlog.streams.queries.row_filter import ColumnPath, RowFilter
 
 from .caveats import Caveat
@@ -68,6 +70,28 @@ class AppTable(Source):
                 self.read_whole()
         if not self.schema.equals(before, check_metadata=True):
             raise ColumnsChangedError(f"a row of {self.name} needs other columns", lambda: None)
+
+    def check_retention(self, *, start_ms: int, since_ms: int, until_ms: int) -> None:
+        """A use of the table asks for the windows that start from one time on, and overlap the others.
+
+        The first two are 0 if it names none. It warns if some of those windows are past their retention.
+
+        Raises:
+            StateError: WINDOWS_EXPIRED, all of them are.
+        """
+        last_start_ms, kept_ms = self._requests.expired["start"], self._requests.expired["end"]
+        if start_ms > last_start_ms or since_ms >= kept_ms:
+            return
+        oldest: dict[int, int] = {}  # A partition's sample begins with its oldest window.
+        for entry in chain.from_iterable(self._sample.entries()):
+            oldest.setdefault(entry["partition"], entry["start"])
+        if until_ms <= min([kept_ms, *oldest.values()]):
+            raise expired_error(self.name, kept_ms)
+        if asked_ms := max(start_ms, since_ms):
+            text = self._watch.warnings[f"expired {self.name}"] = incomplete_text(self.name, kept_ms)
+            # A young table lacks old windows too, but it has none that are about to expire.
+            is_sure = any(asked_ms < one <= kept_ms for one in oldest.values())
+            self._watch.gaps[text] = is_sure or self._watch.gaps.get(text, False)
 
     def read_whole(self) -> None:
         if not self.is_whole:

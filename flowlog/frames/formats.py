@@ -112,10 +112,14 @@ class Formats:
     """The decoders, which share the registry's schemas."""
 
     def __init__(self, schemas: Decoder) -> None:
-        self._schemas = schemas
+        self.schemas = schemas
         self._unknown: dict[int, str] = {}
         self._types: dict[int, DataType] = {}
         self._asking = threading.Lock()
+
+    def use(self, schemas: Decoder) -> None:
+        """Go on with another decoder, because the last one is closed."""
+        self.schemas, self._unknown = schemas, {}
 
     def value_reading(
         self, sample: Sequence[bytes], asked: Format, declared: PartType = UNDECLARED
@@ -274,7 +278,7 @@ class Formats:
         if schema_id not in self._unknown:
             try:
                 with self._asking:
-                    return self._schemas.schema(schema_id)
+                    return self.schemas.schema(schema_id)
             except ValueError as error:
                 if len(self._unknown) >= UNKNOWN_IDS_MAX:
                     self._unknown.clear()

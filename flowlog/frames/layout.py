@@ -24,6 +24,7 @@ from flowlog.schema.value_reading import (
 )
 
 from .caveats import Caveat, caveats_of, unfilled_caveat
+from .fine_times import cutting_nanoseconds, without_nanoseconds
 from .value_arrays import column_type, field_values, map_keys, value_array
 
 COLUMNS_MAX: Final = 2000
@@ -67,7 +68,7 @@ class Layout:
     ) -> None:
         """`reserved`: the names of the record's own columns. `declared` is from `for_columns`.
 
-        Without `keeps_text`, see `with_times_in_text`.
+        Without `keeps_text`, see `with_times_in_text` and `fine_times`.
         """
         self._keeps_text = keeps_text
         self._source, self._declared, self._columns_max = source, declared, columns_max
@@ -82,6 +83,8 @@ class Layout:
         self._finders: dict[str, TypeFinder] = {}
         self._names: dict[str, str] = {}
         self._as_stored: set[str] = set()
+        self._cut_keys: set[str] = set()
+        """The fields that have had times with nanoseconds."""
         self._taken = set(reserved)
         self.columns: dict[str, ValueColumn] = {}
         """As of the last `settle`, which replaces it."""
@@ -144,8 +147,43 @@ class Layout:
         return [self._names[key] for key, finder in self._finders.items() if finder.is_final]
 
     def _add_values(self, key: str, values: list[Any]) -> None:
+        if self._cuts_times(key) and (cut := without_nanoseconds(values)) != values:
+            self._cut_keys.add(key)
+            values = cut
         for value in values:
             self._finders[key].add(value)
+
+    def _cuts_times(self, key: str) -> bool:
+        return not self._keeps_text and self._names[key] not in self._as_stored
+
+    def forget_mixed(self) -> bool:
+        """Forget the values of the fields that mixed values have made text or JSON, if there are any."""
+        mixed = [key for key in self._finders if self._mixed_paths(key)]
+        for key in mixed:
+            self._finders[key] = self._new_finder(key)
+        self.settle()
+        return bool(mixed)
+
+    def presume_unmixed(self, rows: Sequence[Fields]) -> None:
+        """Give each mixed field the type that it has in these rows, apart from its words."""
+        for key in self._finders:
+            if paths := self._mixed_paths(key):
+                mixed, typed = self._finders[key], []
+                for value in (one for one in field_values(rows, key) if one is not None):
+                    self._finders[key] = self._new_finder(key)
+                    self._add_values(key, [value])
+                    leaves = self._finders[key].leaves(self._names[key])
+                    if not any(at in paths and _is_text(leaf) for at, leaf in leaves):
+                        typed.append(value)
+                    if len(typed) == _STUDIED:
+                        break
+                self._finders[key] = self._new_finder(key) if typed else mixed
+                self._add_values(key, typed)
+        self.settle()
+
+    def _mixed_paths(self, key: str) -> set[FieldPath]:
+        caveats = caveats_of(self._finders[key], self._names[key])
+        return {one.path for one in caveats if one.kind in ("text", "json")}
 
     def _add_field(self, key: str) -> None:
         if len(self._finders) == self._columns_max:
@@ -176,6 +214,8 @@ class Layout:
 
     def _column(self, key: str) -> ValueColumn:
         described = self._finders[key].data_type()
+        if self._cuts_times(key):
+            described = cutting_nanoseconds(described)
         mark = _JSON_MARK if described.kind == "json" else None
         field = pa.field(self._names[key], column_type(described), metadata=mark)
         return ValueColumn(field, key, described, key in self._defaults)
@@ -212,6 +252,9 @@ class Layout:
         """About all that was learned."""
         for key, finder in self._finders.items():
             yield from caveats_of(finder, self._names[key])
+        for name in sorted(self._names[key] for key in self._cut_keys if self._cuts_times(key)):
+            if any(one.kind == "datetime" for one in self.columns[name].type.walk()):
+                yield Caveat((name,), "has nanoseconds, which are cut to microseconds")
         for path in sorted(self._unfilled):
             yield unfilled_caveat(("value", *path) if self._declared.kind == "list" else path)
 
@@ -250,6 +293,10 @@ class Layout:
         except MISFITS as error:
             message = f"a value of {old.key!r} in {self._source} fits no column: {error}"
             raise FlowlogError(message, code="INVALID_RECORD") from error
+
+
+def _is_text(finder: TypeFinder) -> bool:
+    return finder.data_type().kind in ("text", "json")
 
 
 def _awaits_evidence(finder: TypeFinder) -> bool:

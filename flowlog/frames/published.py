@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import NOT_ALLOWED
+from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.topics import describe_topics, ids_differ
 from flowlog.errors import FlowlogError
 from flowlog.schema.declarations import combined, for_columns
@@ -20,6 +21,7 @@ from flowlog.streams.serdes.published import UNDECLARED, PartType
 from flowlog.streams.topology.names import LOADED_TYPES_TOPIC, TYPES_SUFFIX
 
 from .caveats import Caveat
+from .known import KnownTopics
 
 _THREADS: Final = 8
 _OPAQUE: Final = ("", "other", "serde")
@@ -39,8 +41,8 @@ class SourceTypes:
 class PublishedTypes:
     """Reads the type logs of all apps once, when it is first asked."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: Cluster, known: KnownTopics | None = None) -> None:
+        self._cluster, self._known = cluster, known
 
     def of_topic(self, topic: str) -> SourceTypes:
         """Raises ClientError if the cluster does not respond. A log that cannot be read is a warning."""
@@ -113,6 +115,19 @@ class PublishedTypes:
         names = sorted(one for one in self._cluster.topic_names() if one.endswith(TYPES_SUFFIX))
         if not names:
             return {}
+        if self._known is None:
+            return self._read_logs(names)
+        try:
+            ids = [one.topic_id for one in describe_topics(self._cluster, names).values()]
+            ends = end_offsets(self._cluster, [Partition(name, 0) for name in names])
+        except FlowlogError:
+            return self._read_logs(names)
+        logs = self._known.recent(key := (*ids, *ends.items()), lambda: self._read_logs(names))
+        if any(isinstance(one, FlowlogError) for one in logs.values()):
+            self._known.forget(key)
+        return logs
+
+    def _read_logs(self, names: Sequence[str]) -> dict[str, Any]:
         from flowlog.streams.control.logs.type_log import TypeLog
         from flowlog.streams.transports.direct.transport import admin_of
 

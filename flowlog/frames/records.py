@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import pickle
 import threading
 from base64 import b64encode
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from copy import deepcopy
+from copy import copy, deepcopy
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
@@ -116,6 +117,19 @@ class RecordColumns:
         return pa.schema(
             [*(one.field for one in self.layout.columns.values()), self._key.field, *_OWN.items()]
         )
+
+    def copy(self) -> RecordColumns:
+        """One that learns on its own."""
+        other = copy(self)
+        other.layout = pickle.loads(pickle.dumps(self.layout))  # Much faster than `deepcopy`.
+        other._key = deepcopy(self._key)
+        return other
+
+    def presume_unmixed(self, sample: Sequence[Any]) -> None:
+        """See `Layout.presume_unmixed`."""
+        if any(one.kind for one in self.layout.caveats()):
+            plan = self.plan(None, True, "null")
+            self.layout.presume_unmixed([x for raw in sample for x in self._rows(raw, plan, {})])
 
     def plan(self, names: Sequence[str] | None, finds_new_fields: bool, on_error: OnError) -> Plan:
         """For a scan of these columns, or all."""

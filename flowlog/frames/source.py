@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 
@@ -21,16 +21,26 @@ Batches = Generator[Any, None, None]
 """Of `pyarrow.RecordBatch`. Close it to release its connections."""
 
 
+class FieldRange(NamedTuple):
+    """Values of a column of times, dates or integers, as Arrow stores them. Both ends are inclusive."""
+
+    column: str
+    low: int
+    high: int
+
+
 @dataclass(frozen=True, slots=True)
 class Selection:
     """Which records to read. Times are in ms since 1970; `until_ms` is exclusive.
 
     offsets: by partition number; the other partitions are left out.
+    field: only the records whose field has such a value.
     """
 
     offsets: Mapping[int, OffsetRange] | None = None
     since_ms: int | None = None
     until_ms: int | None = None
+    field: FieldRange | None = None
 
 
 EVERYTHING: Final = Selection()
@@ -49,6 +59,8 @@ class Watch:
     total_count: int = 0
     warnings: dict[str, str] = field(default_factory=dict)
     """By subject, so that a later one replaces an earlier one."""
+    gaps: dict[str, bool] = field(default_factory=dict)
+    """The warnings that say that rows may be missing, and whether some surely are."""
 
 
 class ColumnsChangedError(FlowlogError):

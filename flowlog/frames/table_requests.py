@@ -39,6 +39,8 @@ class TableRequests:
         self.table = table
         self._cluster, self._address, self._watch = cluster, address, watch
         self._request_count = 0
+        self.expired: Fields = {"start": -1, "end": 0}
+        """Of the latest window that may be past its retention, in any answer so far."""
         tables = self._ask("/v1/tables?types=true")["tables"]
         self.listed: Fields = next((one for one in tables if one["name"] == table), {})
         """The table's entry in the worker's list."""
@@ -77,7 +79,9 @@ class TableRequests:
 
     def _batches(self, request: BatchRequest) -> list[Fields]:
         path = f"/v1/batches/{quote(self.table, safe='')}"
-        batches: list[Fields] = self._ask(path, msgspec.msgpack.encode(request))["batches"]
+        answer = self._ask(path, msgspec.msgpack.encode(request))
+        self.expired = max(self.expired, answer.get("expired", self.expired), key=itemgetter("end"))
+        batches: list[Fields] = answer["batches"]
         return batches
 
     def _scan(self) -> Iterator[list[Fields]]:

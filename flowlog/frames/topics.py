@@ -15,17 +15,20 @@ import pyarrow.compute as pc
 from flowlog.client import offsets
 from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.topics import describe_topics
 from flowlog.registry.display import Decoder
 from flowlog.registry.schemas import is_framed
 from flowlog.schema.inference import FieldPath
 
 from .caveats import Caveat
+from .field_index import IndexedScan, as_integers
 from .formats import Formats
+from .known import KnownTopics
 from .layout import MisfitError
 from .published import PublishedTypes, SourceTypes
 from .raw import read_raw
 from .records import Plan, RecordColumns, TopicOptions
-from .source import EVERYTHING, Batches, ColumnsChangedError, Selection, Source, Watch
+from .source import EVERYTHING, Batches, ColumnsChangedError, FieldRange, Selection, Source, Watch
 
 SAMPLE_RECORDS: Final = 1000
 """From the start of a topic, and as many from its end."""
@@ -40,8 +43,11 @@ def open_topics(
     schemas: Decoder,
     watch: Watch,
     published: PublishedTypes | None = None,
+    known: KnownTopics | None = None,
 ) -> dict[str, TopicSource]:
     """The topics with what is committed now. `schemas` is from `registry.display.open_decoder`.
+
+    With `known`, the topics are expected to be asked for their recent records; see `TopicSource`.
 
     Raises:
         ClientError: TOPIC_NOT_FOUND, or the cluster does not respond.
@@ -50,7 +56,7 @@ def open_topics(
     published = published or PublishedTypes(cluster)
     return {
         topic: TopicSource(
-            cluster, topic, ranges[topic], options, published.of_topic(topic), formats, watch
+            cluster, topic, ranges[topic], options, published.of_topic(topic), formats, watch, known
         )
         for topic, options in topics.items()
     }
@@ -75,7 +81,11 @@ def committed_ranges(
 
 
 class TopicSource(Source):
-    """The committed records within `ranges`. A record without a value is a row with `_deleted`."""
+    """The committed records within `ranges`. A record without a value is a row with `_deleted`.
+
+    If it is given what is `known`, its columns are at first those of its last records, and each field
+    has its type apart from a few words. A scan of selected records widens them as far as those need.
+    """
 
     def __init__(
         self,
@@ -86,6 +96,7 @@ class TopicSource(Source):
         types: SourceTypes,
         formats: Formats,
         watch: Watch,
+        known: KnownTopics | None = None,
     ) -> None:
         self.name = topic
         self.ranges = ranges
@@ -94,6 +105,10 @@ class TopicSource(Source):
         self._types, self._has_values = types, False
         self.is_sampled = not options.samples_all
         """Whether some records have had no say in the columns."""
+        self._known, self._has_learned = known, False
+        self._as_stored: set[str] = set()
+        self._starts = {number: one.start for number, one in ranges.items()}
+        self._is_from_end = known is not None and self.is_sampled
         watch.warnings |= {text: text for text in types.warnings}
 
     @property
@@ -104,7 +119,42 @@ class TopicSource(Source):
     @cached_property
     def columns(self) -> RecordColumns:
         """The converter of its raw batches."""
+        if self._known is None or not self._is_from_end:
+            return self._columns_of(self._sample())
+        key = *self._identity, repr((self._types.key, self._types.value, self._types.caveats))
+        columns, formats, self._has_values = self._known.recent(key, self._last_columns)
+        if not self._has_values or columns.reading.format == "bytes":
+            self._known.forget(key)
+        formats.use(self._formats.schemas)
+        self._warn_of_names(columns)
+        return columns.copy()
+
+    @cached_property
+    def _identity(self) -> tuple[str, str, TopicOptions]:
+        found = describe_topics(self._cluster, [self.name]).get(self.name)
+        return self.name, found.topic_id if found else "", self.options
+
+    def _last_columns(self) -> tuple[RecordColumns, Formats, bool]:
         sample = self._sample()
+        columns = self._columns_of(sample)
+        columns.presume_unmixed(sample)
+        return columns, self._formats, self._has_values
+
+    def sample_both_ends(self) -> bool:
+        """Take the columns from both ends of the topic. Returns whether they were only from its end."""
+        was_from_end, self._is_from_end = self._is_from_end, False
+        if was_from_end and vars(self).pop("columns", None) and self._as_stored:
+            self.read_as_stored(self._as_stored)
+        return was_from_end
+
+    def check_sample(self, selection: Selection) -> None:
+        """Raises ColumnsChangedError if the selection needs `sample_both_ends`, which it then calls."""
+        asked = self.ranges if selection.offsets is None else selection.offsets
+        skips_some = any(one.start > self._starts.get(n, 0) for n, one in asked.items())
+        if not (skips_some or selection.since_ms or selection.field) and self.sample_both_ends():
+            raise ColumnsChangedError(f"{self.name} is read from its start", lambda: None)
+
+    def _columns_of(self, sample: list[Any]) -> RecordColumns:
         columns = RecordColumns(self.name, self._formats, self.options, self._types, sample)
         values = [one for raw in sample for one in raw["value"].drop_null().to_pylist()]
         self._has_values = bool(values)
@@ -140,13 +190,14 @@ class TopicSource(Source):
         return self.columns.map_keys()
 
     def read_as_stored(self, names: Collection[str]) -> None:
+        self._as_stored = set(names)
         self.columns.read_as_stored(names)
         self._learn_first(self.columns, self._sample())
 
     def move_to(self, ranges: Mapping[int, OffsetRange]) -> None:
         """Stand for other records from now on. The columns stay, if there are any."""
         if self.is_blank:
-            del self.columns
+            vars(self).pop("columns", None)
         self.ranges = ranges
 
     def learn_from(self, read: Callable[[], Iterable[Any]]) -> None:
@@ -155,12 +206,15 @@ class TopicSource(Source):
 
     def learn_all(self) -> None:
         """Widen the columns to hold every record, not only the sample."""
+        self.sample_both_ends()
         self.learn_from(self.raw)
         self.is_sampled = False
 
     def _sample(self) -> list[Any]:
         """Compaction and aborted transactions leave holes, so the window grows until it has values."""
         count = max(SAMPLE_RECORDS // max(1, len(self.ranges)), _LEAST_PER_PARTITION)
+        if self._is_from_end and (sample := self._last_records(count)):
+            return sample
         while True:
             heads, tails = {}, {}
             for number, one in self.ranges.items():
@@ -171,6 +225,17 @@ class TopicSource(Source):
             if is_whole or any(raw["value"].null_count < len(raw) for raw in sample):
                 return sample
             count *= 16
+
+    def _last_records(self, count: int) -> list[Any]:
+        """Only those that the brokers have themselves: an object store may be slow, or away."""
+        parts = [Partition(self.name, number) for number in self.ranges]
+        local, tails = offsets.local_start_offsets(self._cluster, parts), {}
+        for part in parts:
+            one = self.ranges[part.number]
+            start = max(one.start, local.get(part, 0), one.end - count)
+            tails[part.number] = OffsetRange(min(start, one.end), one.end)
+        sample = list(self._some(tails))
+        return sample if any(raw["value"].null_count < len(raw) for raw in sample) else []
 
     def _some(self, ranges: Mapping[int, OffsetRange]) -> Batches:
         size_bytes = 0
@@ -190,6 +255,9 @@ class TopicSource(Source):
                 for name, old in fitted
             ):
                 break
+        self._warn_of_names(columns)
+
+    def _warn_of_names(self, columns: RecordColumns) -> None:
         if renamed := columns.layout.renamed():
             names = ", ".join(f'{key!r} is the column "{name}"' for key, name in renamed.items())
             self._watch.warnings[f"names {self.name}"] = f"in {self.name}, the field {names}"
@@ -214,12 +282,55 @@ class TopicSource(Source):
 
     def raw(self, selection: Selection = EVERYTHING) -> Batches:
         """The selected records as batches of `raw.RAW`, none of them empty."""
-        ranges = self.select(selection)
-        self._watch.total_count += sum(one.record_count for one in ranges.values())
-        with closing(read_raw(self._cluster, self.name, ranges, self._watch)) as batches:
+        ranges, field = self.select(selection), selection.field
+        with closing(self._read(ranges) if field is None else self._by(field, ranges)) as batches:
             for raw in batches:
                 if len(raw := within(raw, selection)):
                     yield raw
+
+    def _read(self, ranges: Mapping[int, OffsetRange]) -> Batches:
+        self._watch.total_count += sum(one.record_count for one in ranges.values())
+        return read_raw(self._cluster, self.name, ranges, self._watch)
+
+    def _by(self, field: FieldRange, ranges: Mapping[int, OffsetRange]) -> Batches:
+        """It decodes only this field of the other records, so those have no say in other columns."""
+        columns = self.columns
+        column = columns.layout.columns[field.column]
+        key = *self._identity, columns.reading.format, column.key, repr(column.type)
+        index = {} if self._known is None else self._known.index(key)
+        scan = IndexedScan(index, ranges, self._starts, field.low)
+        plan = columns.plan([field.column], False, self.options.on_error)
+
+        def with_values(raw: Any) -> tuple[Any, Any]:
+            return raw, as_integers(columns.convert(raw, plan)[0])
+
+        try:
+            with closing(self._read(scan.ranges)) as batches:
+                for raw, values in in_threads(with_values, batches):
+                    scan.note(raw, values)
+                    is_in = pc.greater_equal(values, field.low), pc.less_equal(values, field.high)
+                    yield raw.filter(pc.and_(*is_in))
+            scan.finish()
+        except MisfitError as misfit:
+            raise self._changed(
+                misfit, lambda: self.learn_from(partial(self._read, ranges))
+            ) from None
+        finally:
+            self.warn_of_bad_records(plan)
+
+    def _changed(self, misfit: MisfitError, learn: Callable[[], None]) -> ColumnsChangedError:
+        message = f"the columns of {self.name} were taken from a sample, but {misfit}"
+        return ColumnsChangedError(message, learn)
+
+    def _learn_selected(self, selection: Selection) -> None:
+        """A field that is mixed only together with the sample gets the type of the selected records."""
+        self.learn_from(partial(self.raw, selection))
+        is_first, self._has_learned = (
+            not self._has_learned,
+            True,
+        )  # Else two scans might take turns.
+        if is_first and self._is_from_end and self.columns.layout.forget_mixed():
+            self.learn_from(partial(self.raw, selection))
 
     def scan(
         self,
@@ -228,15 +339,13 @@ class TopicSource(Source):
         *,
         finds_new_fields: bool = True,
     ) -> Batches:
+        self.check_sample(selection)
         plan = self.columns.plan(columns, finds_new_fields, self.options.on_error)
         try:
             with closing(self.raw(selection)) as batches:
                 yield from in_threads(partial(self.columns.convert, plan=plan), batches)
         except MisfitError as misfit:
-            raise ColumnsChangedError(
-                f"the columns of {self.name} were taken from a sample, but {misfit}",
-                lambda: self.learn_from(partial(self.raw, selection)),
-            ) from None
+            raise self._changed(misfit, partial(self._learn_selected, selection)) from None
         finally:
             self.warn_of_bad_records(plan)
 

@@ -26,6 +26,7 @@ from flowlog.schema.model import DECIMAL_PRECISION, DataType
 from flowlog.schema.spellings import PLAIN
 from flowlog.schema.value_reading import INTEGER_PATTERN, MISFITS, as_object, fills_in, read_scalar
 
+from .fine_times import fitted_texts
 from .json_values import as_json, as_text
 
 _TAKEN_BY_ARROW: Final[dict[str, set[type]]] = {
@@ -103,6 +104,7 @@ def text_array(described: DataType, texts: Any) -> Any:
     """From an array of the strings that spell some scalars."""
     if described.kind == "text":
         return texts
+    texts = fitted_texts(described, texts)
     with suppress(*MISFITS):
         if pattern := _plain_pattern(described):
             if pc.all(pc.match_substring_regex(texts, f"^(?:{pattern})$"), min_count=0).as_py():

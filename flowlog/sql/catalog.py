@@ -17,6 +17,7 @@ from flowlog.client.errors import NOT_ALLOWED
 from flowlog.client.people import Actor
 from flowlog.errors import FlowlogError
 from flowlog.frames.app_table import AppTable
+from flowlog.frames.known import KnownTopics
 from flowlog.frames.published import PublishedTypes
 from flowlog.frames.records import TopicOptions
 from flowlog.frames.source import Source, Watch
@@ -35,6 +36,7 @@ _NEEDS_WORKER: Final = (
     "SHOW TABLES lists them; the tables of an app need a running worker, and with ACLs"
     " Describe on its group and its input topics, and after a rebuild Read on its topic of versions"
 )
+_WHERE: Final = re.compile(r"(?i)\bwhere\b")
 _DOTTED: Final = re.compile(r'"([\w-]*\.[\w.-]*)"')
 
 
@@ -79,12 +81,13 @@ class Catalog:
         stack: ExitStack,
         watch: Watch,
         actor: Actor,
+        known: KnownTopics,
     ) -> None:
-        self._actor = actor
+        self._actor, self._known = actor, known
         self.sources: dict[Place, Source] = {}
         self._cluster, self._decoding, self._schemas = cluster, decoding, schemas
         self._stack, self._watch = stack, watch
-        self._published = PublishedTypes(cluster)
+        self._published = PublishedTypes(cluster, known)
         self._copies: dict[Place, AppTable] = {}
 
     @cached_property
@@ -142,6 +145,10 @@ class Catalog:
             table.read_whole()
         return bool(partial)
 
+    def sample_both_ends(self) -> bool:
+        """Returns whether a topic had only the columns of its last records."""
+        return bool([one for one in self.topics if one.sample_both_ends()])
+
     def open_dotted(self, text: str) -> None:
         """Open topics such as "orders.json", which DuckDB would take for files."""
         for name in dict.fromkeys(_DOTTED.findall(text)):
@@ -191,7 +198,10 @@ class Catalog:
                     code="SQL_ERROR",
                 )
         options = {name: self._decoding.by_topic.get(name, self._decoding.common)}
-        opened = open_topics(self._cluster, options, self._schemas, self._watch, self._published)
+        known = self._known if _WHERE.search(text) else None
+        opened = open_topics(
+            self._cluster, options, self._schemas, self._watch, self._published, known
+        )
         if name.endswith("-repartition"):
             self._watch.warnings[f"trimmed {name}"] = (
                 f"{name} is a repartition topic: its app deletes the records that it has processed"

@@ -12,14 +12,15 @@ from flowlog.errors import FlowlogError
 
 from .needs import nodes, syntax_tree
 
-SETTINGS: Final = """
+SETTABLE: Final = ["disabled_optimizers", "TimeZone"]
+SETTINGS: Final = f"""
     set temp_directory = '';
     set allow_persistent_secrets = false;
     set allow_community_extensions = false;
     set autoload_known_extensions = false;
     set enable_external_access = false;
     set disabled_filesystems = 'LocalFileSystem';
-    set allowed_configs = ['disabled_optimizers', 'TimeZone'];
+    set allowed_configs = {SETTABLE};
     set lock_configuration = true;
 """
 _TABLE_FUNCTIONS: Final = {"range", "generate_series", "unnest", "repeat", "json_each", "json_tree"}

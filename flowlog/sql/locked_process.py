@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
-from functools import partial
+from functools import cache, partial
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,7 +26,10 @@ from .loading import load_libraries
 from .locked import STOP, Answer, Failure, Limits
 
 if TYPE_CHECKING:
+    from flowlog.frames.known import KnownTopics
+
     from .catalog import Decoding
+    from .databases import LockedDatabase
     from .session import Session
 
 CELL_MAX: Final = 10_000  # characters
@@ -61,15 +64,25 @@ def _rows(batch: Any) -> Iterator[list[str | None]]:
 def _open_session(
     cluster: Cluster, memory_bytes: int, stack: ExitStack, decoding: Decoding
 ) -> Session:
-    """Each job has a new session, so it finds no data, setting or right of an earlier job."""
+    """Each job has a new session, so it finds no row, setting or right of an earlier job."""
     from .session import Session
 
     actor = UNRESTRICTED
     if cluster.settings.http.has_personal_logins:
         actor = stack.enter_context(closing(Person(cluster.settings)))
+    known, database = _kept_between_jobs(memory_bytes // 2)
     return Session(
-        cluster, stack, decoding, memory_bytes=memory_bytes // 2, is_locked=True, actor=actor
+        cluster, stack, decoding, is_locked=True, actor=actor, known=known, database=database
     )
+
+
+@cache
+def _kept_between_jobs(memory_bytes: int) -> tuple[KnownTopics, LockedDatabase]:
+    from flowlog.frames.known import KnownTopics
+
+    from .databases import LockedDatabase
+
+    return KnownTopics(), LockedDatabase(memory_bytes)
 
 
 def _run_job(pipe: Any, cluster: Cluster, memory_bytes: int) -> None:

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from flowlog.client.offsets import OffsetRange
-from flowlog.frames.source import Selection
+from flowlog.frames.source import FieldRange, Selection
 
-from .conditions import ANYTHING, Conditions, FirstRows, conditions_of, limited_scans
+from .conditions import ANYTHING, LAST, Conditions, FirstRows, conditions_of, limited_scans
 from .conditions import Node as Node
 
 Span = tuple[int, int]
@@ -26,6 +26,9 @@ _OPTIMIZERS: Final = (
     *("cte_inlining", "cte_filter_pusher"),
 )
 """The plan is made on empty tables, so no optimizer that looks at the rows may take part."""
+_LEAST_TIMES: Final = {"TIMESTAMP": 0, "TIMESTAMP WITH TIME ZONE": 0, "DATE": 0, "BIGINT": 10**9}
+"""From such a bound on, an integer may count the seconds or milliseconds since 1970."""
+_OWN_COLUMNS: Final = "_timestamp", "_offset", "_key"
 _ROW_BY_ROW: Final = {"LOGICAL_GET", "LOGICAL_FILTER", "LOGICAL_PROJECTION", "LOGICAL_UNNEST"}
 
 
@@ -44,7 +47,8 @@ class Scan:
                 _ALL[0] if low.value is None else low.value + low.is_after,
                 _ALL[1] if high.value is None else high.value + high.is_after - 1,
             )
-            for low, high in self.conditions.intervals.get((name,), [ANYTHING])
+            for one in self.conditions.intervals.get((name,), [ANYTHING])
+            for low, high in [ANYTHING if one[1] == LAST else one]
         ]
         return [(low, high) for low, high in spans if low <= high]
 
@@ -138,7 +142,19 @@ def selection_of(scans: Sequence[Scan], partitions: Collection[int]) -> Selectio
         offsets,
         since_ms=None if first_us == _ALL[0] else first_us // 1000,
         until_ms=None if last_us == _ALL[1] else last_us // 1000 + 1,
+        field=_time_field(scans),
     )
+
+
+def _time_field(scans: Sequence[Scan]) -> FieldRange | None:
+    """A field with times, of which all scans use only those from some time on."""
+    for (name, *inner), kind in scans[0].conditions.types.items():
+        least = _LEAST_TIMES.get(kind["id"])
+        if least is not None and not inner and name not in _OWN_COLUMNS:
+            low, high = _hull([span for one in scans for span in one.spans(name)] or [_ALL])
+            if low >= least:
+                return FieldRange(name, low, min(high, _ALL[1]))
+    return None
 
 
 def _hull(spans: Sequence[Span]) -> Span:

@@ -52,6 +52,22 @@ def select_rows(
         ]
         has_filters = is_known and needs_rows
         table.select(columns, [_filter_of(table, one) for one in scans] if has_filters else None)
+        for scan in scans if has_filters and "_window_start" in table.schema.names else ():
+            _check_retention(table, scan)
+
+
+def _check_retention(table: AppTable, scan: Scan) -> None:
+    """A window's `_timestamp` lies between its start and its end."""
+    spans = [scan.spans(name) for name in ("_window_start", "_window_end", "_timestamp")]
+    if all(spans):
+        start_ms, *others_ms = (max(0, -(-one[0][0] // 1000)) for one in spans)
+        until_ms = min(
+            spans[0][-1][1] // 1000 + 1, spans[1][-1][1] // 1000, spans[2][-1][1] // 1000 + 1
+        )
+        end_ms, last_ms = others_ms
+        table.check_retention(
+            start_ms=start_ms, since_ms=max(end_ms - 1, last_ms), until_ms=until_ms
+        )
 
 
 def _filter_of(table: AppTable, scan: Scan) -> RowFilter:

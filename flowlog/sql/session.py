@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import re
-import tempfile
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
@@ -17,12 +16,14 @@ import duckdb
 from flowlog.client.cluster import Cluster
 from flowlog.client.people import UNRESTRICTED, Actor
 from flowlog.errors import FlowlogError
+from flowlog.frames.known import KnownTopics
 from flowlog.frames.source import ColumnsChangedError, Source, Watch
 from flowlog.registry.display import open_decoder
 
 from . import lockdown
 from .advice import blob_warnings, text_warning, type_hint, type_warnings, whole_row_warnings
 from .catalog import Catalog, Decoding
+from .databases import LockedDatabase, open_database
 from .hidden_fields import topics_to_search
 from .needs import Needs, describes, syntax_tree
 from .problems import Problem, keyword_hint, quoting_hint
@@ -85,32 +86,25 @@ class Session:
         memory_bytes: int = MEMORY_BYTES,
         is_locked: bool = False,
         actor: Actor = UNRESTRICTED,
+        known: KnownTopics | None = None,
+        database: LockedDatabase | None = None,
     ) -> None:
         """Beyond `memory_bytes`, DuckDB uses temporary files; if it `is_locked`, it fails.
 
         `actor` must have the right to each table, as workers are asked with the shared token.
+        `known` and `database` are from earlier sessions of the same login.
         """
-        self._actor = actor
+        self._actor, self._known = actor, known or KnownTopics()
         self.cluster = cluster
         self._decoding, self._is_locked = decoding, is_locked
         self._schemas = open_decoder(cluster, stack, decoding.registry)
         self._stopping = threading.Event()
-        config = {
-            "memory_limit": f"{memory_bytes}B",
-            "errors_as_json": True,
-            "autoinstall_known_extensions": False,
-        }
-        if not is_locked:
-            folder = tempfile.TemporaryDirectory(prefix="flowlog-sql-")
-            config["temp_directory"] = stack.enter_context(folder)
-        self.connection = stack.enter_context(duckdb.connect(config=config))
         with _keeping_ctrl_c():
-            self.connection.execute(
-                "set TimeZone = 'UTC'; set python_enable_replacements = false;"
-                " set enable_progress_bar = false"
-            )
-        if is_locked:
-            self.connection.execute(lockdown.SETTINGS)
+            if is_locked:
+                database = database or stack.enter_context(closing(LockedDatabase(memory_bytes)))
+                self.connection = database.open(stack)
+            else:
+                self.connection = open_database(stack, memory_bytes)
         self._thread = stack.enter_context(ThreadPoolExecutor(1, "flowlog-sql"))
 
     @_keeping_ctrl_c()
@@ -138,7 +132,7 @@ class Session:
         with _keeping_ctrl_c(), ExitStack() as stack:
             watch = Watch(self._check)
             catalog = Catalog(
-                self.cluster, self._decoding, self._schemas, stack, watch, self._actor
+                self.cluster, self._decoding, self._schemas, stack, watch, self._actor, self._known
             )
             yield Query(self, text, catalog, watch)
 
@@ -287,6 +281,7 @@ class Query:
             if topic.options.samples_all or topic.name in self._described:
                 continue
             self._described.add(topic.name)
+            topic.sample_both_ends()
             if sum(one.record_count for one in topic.ranges.values()) <= SMALL_RECORDS:
                 topic.learn_all()
             else:
@@ -361,7 +356,10 @@ class Query:
         """Remove its cause for the next attempt, or raise."""
         if isinstance(failure, ColumnsChangedError):
             self.watch.read_count = self.watch.total_count = 0
-            return failure.learn()
+            try:
+                return failure.learn()
+            except ColumnsChangedError as other:
+                return self._recover(other)
         if isinstance(failure, duckdb.Error | OSError):
             problem = Problem(failure)
             if missing := problem.missing_table():
@@ -372,6 +370,8 @@ class Query:
             if HAS_MONTHS in problem.message and not self._has_months:
                 self._has_months = True
                 self.watch.warnings["months"] = f"{HAS_MONTHS}, so the intervals are text"
+                return None
+            if problem.kind in _MISFITS and self.catalog.sample_both_ends():
                 return None
             if problem.kind in _MISFITS and self.catalog.read_whole_tables():
                 return None

@@ -41,7 +41,7 @@ class Views:
         """Call it in a transaction. Without `plans`, the views read everything.
 
         Raises:
-            ColumnsChangedError: the rows of a table have changed its columns.
+            ColumnsChangedError: the plan has changed the columns of a source.
         """
         types = {place: self._create_empty(place) for place in self._sources}
         needs = find_needs(self._connection, text) if plans and self._sources else Needs()
@@ -71,6 +71,7 @@ class Views:
             names = [name for name in names if name in used] or ["_partition"]
             if isinstance(source, TopicSource):
                 selection = selection_of(scans, source.ranges)
+                source.check_sample(selection)
         is_open = needs.has_star or len(names) == len(schema)
         scan = partial(source.scan, names, selection, finds_new_fields=is_open)
         read = pa.schema(map(schema.field, names))

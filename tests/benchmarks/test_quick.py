@@ -160,6 +160,11 @@ def test_the_sql_benchmark_gets_the_right_answers_and_prints_its_table() -> None
     assert "| DuckDB, from a file | " in _run("benchmarks.sql")
 
 
+@pytest.mark.slow
+def test_panels():
+    assert "| flowlog | seen | " in _run("benchmarks.panels")
+
+
 @pytest.mark.e2e
 @pytest.mark.slow
 def test_the_benchmark_of_acl_changes_prints_their_time() -> None:

@@ -289,7 +289,7 @@ def test_a_number_that_a_double_would_change_stays_as_written(text, more):
         (["3/25/2026", "1/2/2026"], "date32[day]", ""),
         (["1/2/2026"], "string", "do not settle"),
         (["9/30/16"], "string", "century"),
-        (["2026-01-02T03:04:05.123456789Z"], "string", "nanoseconds"),
+        (["2026-01-02T03:04:05.123456789Z"], "timestamp[us, tz=UTC]", "nanoseconds"),
         (["2026-01-02 03:04", "2026-01-02 03:04Z"], "timestamp[us, tz=UTC]", "without a zone"),
     ],
 )
@@ -350,4 +350,9 @@ def test_googles_messages_are_their_values_at_any_depth():
         "m": {"1": "2"},
     }
     [row] = fields(converted([framed(4, given)]))
-    assert row | {"next": row["next"]["big_n"]} == given | {"big_n": 7, "next": 8, "m": [(1, 2)]}
+    assert row | {"next": row["next"]["big_n"]} == given | {
+        "big_n": 7,
+        "next": 8,
+        "m": [(1, 2)],
+        "at": datetime(1970, 1, 1, tzinfo=UTC),
+    }

@@ -93,11 +93,13 @@ def game(flowlog_broker):
     moves = app.topic("moves", value=int)
     moves.count(name="hops", window=fl.hopping("10s", every="5s", retention="1d")).top(3)
     moves.count(name="stays", window=fl.session("2s", retention="1d"))
+    moves.count(name="brief", window=fl.tumbling("10s", retention="20s"))
     cluster = Cluster(ClientSettings(flowlog_broker.bootstrap))
     with app.test(partitions=2) as t, pytest.MonkeyPatch.context() as patch, asking(cluster) as ask:
         with t.backlog():
             for n in range(ROWS):
                 _write(t, n)
+        t.send("moves", 0, key="p00", timestamp=69_000)  # This commit deletes the expired windows.
         box = t._worker
         worker = SimpleNamespace(
             **{
@@ -367,3 +369,32 @@ def test_abandoned_snapshots_are_closed(game, monkeypatch):
 @pytest.mark.parametrize("body", [1, {"read": {"id": "", "filters": []}, "partition": 2}])
 def test_an_invalid_request_is_refused(game, body):
     assert request(game.address, "/v1/batches/players", body=msgspec.msgpack.encode(body))[0] == 400
+
+
+def stamp(seconds):
+    return f"to_timestamp({seconds})"
+
+
+@pytest.mark.parametrize(
+    ("condition", "gaps"),
+    [
+        ("true", []),
+        (f"_window_start >= {stamp(41)}", []),
+        (f"_window_end > {stamp(50)}", []),
+        (f"_window_start >= {stamp(40)}", [True]),
+        (f"_window_end >= {stamp(50)}", [True]),
+        (f"_timestamp >= {stamp(20)} and _key = 'p01'", [True]),
+    ],
+)
+def test_a_statement_that_reaches_past_the_retention_is_told(game, condition, gaps):
+    """Stream time is 69 s. The window from 40 s on has expired."""
+    game.ask(f"select sum(value) from game.brief where {condition}")
+    watch = game.ask.query.watch
+    assert list(watch.gaps.values()) == gaps
+    assert set(watch.gaps) <= set(watch.warnings.values())
+
+
+def test_a_statement_fails_if_all_its_windows_have_expired(game):
+    with pytest.raises(FlowlogError, match="past their retention") as caught:
+        game.ask(f"from game.brief where _window_start between {stamp(10)} and {stamp(30)}")
+    assert caught.value.code == "WINDOWS_EXPIRED"

@@ -107,7 +107,12 @@ def _read(kind: PgType, data: bytes | None, is_binary: bool) -> Any:
         return None
     if is_binary:
         return kind.read_binary(data)
-    if kind.duckdb_name.startswith(("time", "interval")) and _NANOSECONDS.search(data):
+    is_instant = kind.duckdb_name.startswith("timestamp")  # Those of records are cut too.
+    if (
+        not is_instant
+        and kind.duckdb_name.startswith(("time", "interval"))
+        and _NANOSECONDS.search(data)
+    ):
         raise OverflowError  # DuckDB would drop them.
     return kind.read_text(data.decode())
 

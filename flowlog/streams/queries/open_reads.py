@@ -16,7 +16,8 @@ from flowlog.streams.state.store import Store, StoreSnapshot
 from flowlog.streams.topology.nodes import StoreNode
 
 from .filtered_rows import filtered_rows
-from .query import PAGE_BYTES, Page, Query, Row, read_index_page
+from .query import PAGE_BYTES, Page, Query, Row, read_index_page, window_of
+from .retention import complete_since_ms
 
 IDLE_S: Final = 300.0
 """A reader merges the partitions in order, so one partition may wait long for its turn."""
@@ -58,13 +59,15 @@ class OpenReads:
         with ExitStack() as stack:
             stack.callback(read.snapshot.close)
             rows, has_more = _take(read.rows, query.limit)
+            time_ms, window = read.snapshot.position().stream_time_ms, window_of(node)
+            since_ms = 0 if window is None else complete_since_ms(window, time_ms)
             if not has_more:
-                return Page(rows, snapshot="held")
+                return Page(rows, snapshot="held", complete_since_ms=since_ms)
             stack.pop_all()
         read.page_count += 1
         resume_at = b"%d" % read.page_count
         self._keep((*name, resume_at), read)
-        return Page(rows, resume_at, snapshot="held")
+        return Page(rows, resume_at, snapshot="held", complete_since_ms=since_ms)
 
     def next_index_page(self, store: Store, node: StoreNode, query: Query, partition: int) -> Page:
         """Raises `StoreClosedError`, or as `IndexEntries`."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from flowlog.base.text_values import format_time
 from flowlog.streams.errors import StateError
 from flowlog.streams.windows.kinds import CustomWindow, HoppingWindow, SpanWindow, WindowKind
@@ -21,6 +23,16 @@ def complete_since_ms(window: WindowKind, stream_time_ms: int) -> int:
             return expired_ms + window.size_ms
     every_ms = window.every_ms if isinstance(window, HoppingWindow) else window.size_ms
     return expired_ms - expired_ms % every_ms + window.size_ms
+
+
+def last_expired_start_ms(window: WindowKind, since_ms: int) -> int:
+    """The start of the latest window that may have expired, given `complete_since_ms`."""
+    if isinstance(window, SpanWindow):
+        return since_ms - 1
+    if isinstance(window, CustomWindow):
+        with suppress(Exception):  # as above
+            return window.bounds(since_ms - 1)[0]
+    return since_ms - window.size_ms
 
 
 def incomplete_text(table: str, since_ms: int) -> str:

@@ -9,7 +9,8 @@ import msgspec
 
 from flowlog.errors import ConfigError
 from flowlog.streams.queries.local import LocalTables, ReadOptions
-from flowlog.streams.queries.query import Query, Row
+from flowlog.streams.queries.query import Query, Row, window_of
+from flowlog.streams.queries.retention import last_expired_start_ms
 from flowlog.streams.queries.row_filter import BatchRequest
 
 ROWS_OF_ALL: Final = 40_000
@@ -27,6 +28,7 @@ def read_batches(
     """The next batch of one partition, or the first of each.
 
     `order` has a text for each entry, by which the reader merges the partitions. See `Page` for `snapshot`.
+    `expired` says up to which start and end windows may be past their retention.
 
     Raises:
         ConfigError: the body is no `BatchRequest` for this table.
@@ -40,8 +42,10 @@ def read_batches(
         raise ConfigError(f"table {table} has no partition {request.partition}")
     limit = max(ROWS_MIN, ROWS_OF_ALL // partition_count)
     query, batches = Query(table, begin=request.begin, limit=limit, filtered=request.read), []
+    since_ms = 0
     for partition in range(partition_count) if request.partition is None else [request.partition]:
         page = tables.read_partition(query, partition, ReadOptions())
+        since_ms = max(since_ms, page.complete_since_ms)
         batches.append(
             {
                 "partition": partition,
@@ -51,4 +55,7 @@ def read_batches(
                 "snapshot": page.snapshot,
             }
         )
-    return {"batches": batches}
+    if not since_ms or (window := window_of(tables.node(table)[1])) is None:
+        return {"batches": batches}
+    expired = {"start": last_expired_start_ms(window, since_ms), "end": since_ms}
+    return {"batches": batches, "expired": expired}
