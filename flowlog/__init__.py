@@ -51,6 +51,7 @@ __all__ = [
     "debezium_key",
     "distinct",
     "dlq",
+    "earliest",
     "every",
     "first",
     "float64",
@@ -60,6 +61,7 @@ __all__ = [
     "io",
     "json_schema",
     "last",
+    "latest",
     "max",
     "mean",
     "min",
@@ -93,8 +95,10 @@ if TYPE_CHECKING:
     from flowlog.streams.aggregates import count as count
     from flowlog.streams.aggregates import count_distinct as count_distinct
     from flowlog.streams.aggregates import distinct as distinct
+    from flowlog.streams.aggregates import earliest as earliest
     from flowlog.streams.aggregates import first as first
     from flowlog.streams.aggregates import last as last
+    from flowlog.streams.aggregates import latest as latest
     from flowlog.streams.aggregates import max as max
     from flowlog.streams.aggregates import mean as mean
     from flowlog.streams.aggregates import min as min
@@ -195,6 +199,7 @@ _HOMES = {
     "debezium_key": "streams.serdes.formats.public",
     "distinct": "streams.aggregates",
     "dlq": "streams.on_error",
+    "earliest": "streams.aggregates",
     "every": "streams.windows.emit",
     "first": "streams.aggregates",
     "float64": "streams.serdes.serde",
@@ -203,6 +208,7 @@ _HOMES = {
     "int64": "streams.serdes.serde",
     "json_schema": "streams.serdes.formats.public",
     "last": "streams.aggregates",
+    "latest": "streams.aggregates",
     "max": "streams.aggregates",
     "mean": "streams.aggregates",
     "min": "streams.aggregates",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from decimal import Context, Decimal
 from math import ceil, inf, log, nan
@@ -172,6 +173,29 @@ def one_value_part(which: str, kind: Any) -> Part:
         best=vars(builtins).get(which),
         is_exact=which in ("min", "max"),
     )
+
+
+def timed_part(which: str, kind: Any) -> Part:
+    """earliest, latest: a time and a value. In the lines, `t` is the record's time."""
+    better = "is_before({0}, {1})" if which == "earliest" else "is_before({1}, {0})"
+    new, later = better.format("{p}", "s.{p}"), better.format("b.{p}", "a.{p}")
+    return Part(
+        tuple[int, stored_type(kind)] | None,  # type: ignore[misc]  # made at run time
+        None,
+        compute="{p} = t, {x}\nif s.{p} is not None and not " + new + ": {p} = s.{p}",
+        store="s.{p} = {p}",
+        merge="if b.{p} is not None and (a.{p} is None or " + later + "): a.{p} = b.{p}",
+    )
+
+
+def is_before(one: tuple[int, Any], other: tuple[int, Any]) -> bool:
+    """Compares by time and then by value. Values without an order, such as NaN, go by their text."""
+    if one[0] != other[0]:
+        return one[0] < other[0]
+    with suppress(TypeError, ArithmeticError):
+        if one[1] < other[1] or other[1] < one[1]:
+            return bool(one[1] < other[1])
+    return repr(one[1]) < repr(other[1])
 
 
 def distinct_part(kind: Any) -> Part:

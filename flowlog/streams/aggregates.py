@@ -47,6 +47,7 @@ from .aggregate_parts import (
     collect_part,
     decimal_mean,
     distinct_part,
+    is_before,
     mean_part,
     not_finite_part,
     one_value_part,
@@ -55,6 +56,7 @@ from .aggregate_parts import (
     row_total_lines,
     stored_type,
     sum_part,
+    timed_part,
 )
 from .column_functions import column_function
 from .operators.group_fold import GroupFold, GroupInput
@@ -137,6 +139,16 @@ def first(of: Of) -> Column:
 def last(of: Of) -> Column:
     """The value that came last."""
     return Column("last", of)
+
+
+def earliest(of: Of) -> Column:
+    """The value with the earliest event time, in whatever order they come; among equals, the least."""
+    return Column("earliest", of)
+
+
+def latest(of: Of) -> Column:
+    """The value with the latest event time, in whatever order they come; among equals, the greatest."""
+    return Column("latest", of)
 
 
 def collect(of: Of) -> Column:
@@ -232,6 +244,7 @@ class ReadyAggregation:
     merge: merges a later state into an earlier one in place and returns the earlier.
     formula: a text that changes when `result` gives other rows for the same states.
     merges_exactly: merging in any order gives the same result as updating.
+    needs_time: a column is `earliest` or `latest`, so an update takes the record's time in ms too.
     needs_order: a column is `first`, `last` or `collect`.
     cannot_undo: the columns from which `undo` cannot subtract a value.
     needs_a_value: the columns that the result class cannot hold once all values are subtracted.
@@ -241,12 +254,13 @@ class ReadyAggregation:
     state_serde: Serde[Any]
     result_serde: Serde[Any]
     init: Callable[[], Any]
-    update: Callable[[Any, Any], Any]
+    update: Callable[..., Any]
     checked_update: Callable[[Callable[[Any], object]], Callable[[Any, Any], Any]]
     merge: Callable[[Any, Any], Any]
     result: Callable[[Any], Any]
     formula: str
     merges_exactly: bool
+    needs_time: bool
     needs_order: bool
     cannot_undo: tuple[str, ...]
     needs_a_value: tuple[str, ...]
@@ -329,6 +343,7 @@ class _Generator:
             result=functions["result"],
             formula=repr((literal, [(one.level, one.size, one.scale) for one in columns.values()])),
             merges_exactly=all(part.is_exact for _, part, _ in self._parts.values()),
+            needs_time=self._needs_time,
             needs_order=any(column.kind in _ORDERED for column in columns.values()),
             cannot_undo=tuple(
                 f"{name}=fl.{column.kind}()"
@@ -340,7 +355,13 @@ class _Generator:
             _subtract=functions["subtract"],
         )
 
+    @property
+    def _needs_time(self) -> bool:
+        return any(one.kind in ("earliest", "latest") for one in self._aggregation.columns.values())
+
     def _in_groups(self, update: Callable[..., Any]) -> GroupFold | None:
+        if self._needs_time:
+            return None
         inputs = []
         for of, (x, kind) in self._reads.items():
             if (function := column_function(of, self._value_type)) is None:
@@ -451,6 +472,10 @@ class _Generator:
                 return self._count_distinct(name, known, x, kind)
             case "top":
                 return self._top(name, column.size, known, x, kind)
+            case "earliest" | "latest":
+                self._constants["is_before"] = is_before
+                timed = self._part(f"{column.kind} {known}", x, timed_part(column.kind, kind))
+                return f"s.{timed} and s.{timed}[1]"
             case "collect":
                 return f"list(s.{self._part(f'list {known}', x, collect_part(kind))})"
         return "s." + self._part(f"{column.kind} {known}", x, one_value_part(column.kind, kind))
@@ -540,13 +565,15 @@ class _Generator:
     def _compile(self, result: str) -> dict[str, Callable[..., Any]]:
         check = self._check_line()
         lines = [f"def make({', '.join(self._constants)}):"]
-        lines += _function("update(s, v)", self._update_lines("compute", "store"), "s")
+        lines += _function("update(s, v, t=0)", self._update_lines("compute", "store"), "s")
         lines += _function("subtract(s, v)", self._update_lines("undo_compute", "undo_store"), "s")
         lines += _function("update_group(s, group)", self._group_lines(), "s")
         lines += _function("merge(a, b)", self._merge_lines(), "a")
         lines += _function("result(s)", [], result)
         lines += ["    def checked(init, check):"]
-        checked = _function("call(s, v)", self._update_lines("compute", "store", check=check), "s")
+        checked = _function(
+            "call(s, v, t=0)", self._update_lines("compute", "store", check=check), "s"
+        )
         lines += [f"    {line}" for line in checked] + [
             "        return call",
             "    return locals()",

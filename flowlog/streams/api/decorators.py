@@ -439,11 +439,17 @@ def _is_regrouped_table(node: Node) -> TypeGuard[TableKeyNode]:
     return is_unused and node.parents[0].window_of_rows is None
 
 
-def add_latest(app: AppCore, source: StreamLike[Any, Any], name: str) -> FoldNode:
+def add_latest(
+    app: AppCore,
+    source: StreamLike[Any, Any],
+    name: str,
+    kind: Callable[..., FoldNode] = KeyedFoldNode,
+) -> FoldNode:
     """Add a table of each key's latest value."""
     parent = source._as_node()
     serde = known_value_serde(parent)
-    node = _fold_node(app, parent, checked_name(name, "table"), TableOptions())
+    node = _fold_node(app, parent, checked_name(name, "table"), TableOptions(), kind)
+    node.remedy = "give to_table by_time=True"
     node.state_serde = node.value_serde = serde
     node.function, node.init, node.takes_deletes = _latest, type(None), True
     return node
@@ -542,7 +548,7 @@ def _fold_node(
     parent: Node,
     name: str,
     options: TableOptions,
-    kind: type[FoldNode] = KeyedFoldNode,
+    kind: Callable[..., FoldNode] = KeyedFoldNode,
 ) -> FoldNode:
     """Add a counting table, which the caller may turn into another kind of fold."""
     folds_rows = isinstance(parent, TableKeyNode)

@@ -6,7 +6,17 @@ import inspect
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, ParamSpec, Self, TypeVar, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Generic,
+    Literal,
+    ParamSpec,
+    Self,
+    TypeVar,
+    overload,
+)
 
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration
@@ -59,6 +69,7 @@ from .migrating import add_migration
 if TYPE_CHECKING:
     from datetime import datetime
 
+    from flowlog.streams.aggregates import Aggregation
     from flowlog.streams.connection.feeds import Feed
     from flowlog.streams.connection.records import Record, Sent
     from flowlog.streams.connectors.protocols import Sink
@@ -67,6 +78,7 @@ if TYPE_CHECKING:
     from flowlog.streams.records import Headers, Tombstone
 
     from .app_core import AppCore
+    from .ordering import Ordered
     from .table import Table, WindowedTable
 
 P = ParamSpec("P")
@@ -254,9 +266,140 @@ class Mergeable(StreamLike[K, V]):
         streams = [self._app._stream(one, "stream.merge(other)") for one in (self, *others)]
         return Stream(self._app, add_merge([one._as_node() for one in streams], name))
 
-    def to_table(self, *, name: str) -> Table[K, V]:
-        """A table of each key's latest value; a delete removes the key."""
+    def to_table(
+        self, *, name: str, by_time: bool = False, ties: str | Callable[[V], Any] | None = None
+    ) -> Table[K, V]:
+        """A table of each key's latest value; a delete removes the key.
+
+        Args:
+            by_time: keep the value with the latest event time, and not the one that came last.
+                The time of each deleted key is kept too, so that no older record brings it back.
+            ties: with `by_time`, as in `in_order`. The record that would come last there wins.
+        """
+        from .ordering import latest_by_time
+
+        if by_time:
+            return latest_by_time(self, name, ties)
+        if ties is not None:
+            raise ConfigError(f"{name}: ties= is for a table with by_time=True")
         return self._app._to_table(self, name)
+
+    def in_order(
+        self,
+        *,
+        name: str,
+        grace: Duration,
+        late: str | Topic[Any, V] | None = None,
+        idle_close: Duration | None = None,
+        ties: str | Callable[[V], Any] | None = None,
+        on_error: OnError | None = None,
+    ) -> Stream[K, V]:
+        """Each key's records in the order of event time, with their own times, headers and deletes.
+
+        Args:
+            grace: a record waits until stream time is more than this past it. After that it is late.
+            late: the topic for late records; by default they are dropped with a warning.
+            idle_close: release all records of a partition after this long without a record.
+            ties: orders a key's records of the same time: a field, a function, or "arrival". What
+                is still equal goes by the values' bytes, with deletes last.
+        """
+        ordered = self._ordered(name, grace, late, idle_close, ties, on_error)
+        return Stream(self._app, ordered.in_order())
+
+    def distinct(
+        self,
+        id: str | Callable[[V], Any] | None = None,
+        *,
+        within: Duration | None,
+        name: str,
+        grace: Duration | None = None,
+        late: str | Topic[Any, V] | None = None,
+        idle_close: Duration | None = None,
+        ties: str | Callable[[V], Any] | None = None,
+        on_error: OnError | None = None,
+    ) -> Stream[K, V]:
+        """For each key, only the first record of each id, by event time.
+
+        It sorts its input unless that is sorted; the other arguments are as in `in_order`.
+
+        Args:
+            id: a field or a function; the whole value unless given. Records whose id is None pass.
+            within: how long after a kept record its id counts as a repeat. None keeps all ids forever.
+        """
+        ordered = self._ordered(name, grace, late, idle_close, ties, on_error)
+        return Stream(self._app, ordered.distinct(id, within))
+
+    def lag(
+        self,
+        distance: int = 1,
+        *,
+        name: str,
+        grace: Duration | None = None,
+        late: str | Topic[Any, V] | None = None,
+        idle_close: Duration | None = None,
+        ties: str | Callable[[V], Any] | None = None,
+        on_error: OnError | None = None,
+    ) -> Stream[K, tuple[V, V | None]]:
+        """Each value with its key's value so many records earlier by event time, or with None.
+
+        It sorts its input unless that is sorted; the other arguments are as in `in_order`.
+        """
+        ordered = self._ordered(name, grace, late, idle_close, ties, on_error)
+        return Stream(self._app, ordered.lag(distance))
+
+    def rolling(
+        self,
+        agg: Aggregation[R],
+        *,
+        over: Duration | None = None,
+        rows: int | Literal["all"] | None = None,
+        name: str,
+        grace: Duration | None = None,
+        late: str | Topic[Any, V] | None = None,
+        idle_close: Duration | None = None,
+        ties: str | Callable[[V], Any] | None = None,
+        on_error: OnError | None = None,
+    ) -> Stream[K, tuple[V, R]]:
+        """Each value with the aggregates of its key's records up to it, by event time.
+
+        Without `over` and `rows`, these are all records up to its time, including others of that time.
+        It sorts its input unless that is sorted; the other arguments are as in `in_order`.
+
+        Args:
+            over: only the records from this long before its time on, as in SQL's RANGE.
+            rows: the last so many records, or "all", ending with this one, as in SQL's ROWS.
+        """
+        ordered = self._ordered(name, grace, late, idle_close, ties, on_error)
+        return Stream(self._app, ordered.rolling(agg, over, rows))
+
+    def count_windows(
+        self,
+        size: int,
+        agg: Aggregation[R],
+        *,
+        every: int | None = None,
+        name: str,
+        grace: Duration | None = None,
+        late: str | Topic[Any, V] | None = None,
+        idle_close: Duration | None = None,
+        ties: str | Callable[[V], Any] | None = None,
+        on_error: OnError | None = None,
+    ) -> Stream[K, R]:
+        """The aggregates of each `size` records of a key, by event time, at the time of the last one.
+
+        An incomplete window waits for more records. It is not emitted, even at the end of the input.
+        It sorts its input unless that is sorted; the other arguments are as in `in_order`.
+
+        Args:
+            every: a window begins after each so many records; `size` unless given.
+        """
+        ordered = self._ordered(name, grace, late, idle_close, ties, on_error)
+        return Stream(self._app, ordered.count_windows(size, agg, every))
+
+    def _ordered(self, *options: Any) -> Ordered:
+        from .ordering import Ordered
+
+        return Ordered(self._app, self._as_node(), *options)
 
 
 class Stream(Mergeable[K, V]):

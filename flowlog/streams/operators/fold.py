@@ -25,7 +25,7 @@ class Fold:
     """A function of state and value to the next state.
 
     needs_guard: a function that raises may leave its state half changed; keep a copy for rollback.
-    bind: for a function that takes a `Ctx`.
+    bind: for a function that takes a `Ctx`, or needs the record's time.
     merge: combines the states of an earlier and a later run of records; it may mutate
         the earlier state and must not keep references to mutable parts of the later one.
     merges_exactly: folding records in parts and merging those gives exactly what folding them one

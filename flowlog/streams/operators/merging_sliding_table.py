@@ -95,6 +95,8 @@ class MergingSlidingTable(SlidingTable):
         if gathered is None:
             gathered = self._gathered[key] = Gathered(self._fold, spans)
         try:
+            if self._fold.bind is not None:
+                self._fold.bind(row[3], key, timestamp_ms)
             state = self._next_state(gathered.states.get(timestamp_ms, UNSET), row[1])
         except Exception as error:
             self._on_failure(error, row)

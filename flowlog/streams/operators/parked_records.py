@@ -27,7 +27,7 @@ PARKED: Final = b"\xff"
 RECORD_MAX_BYTES: Final = 500_000
 
 
-class _ParkedMessage(StoredMessage, array_like=True):
+class ParkedMessage(StoredMessage, array_like=True):
     era: int
     """See `EraMessage`."""
 
@@ -41,7 +41,7 @@ class _Parked(msgspec.Struct, array_like=True):
     timestamp_ms: int
     stream_time_ms: int
     headers: list[tuple[str, bytes | None]] | None
-    message: _ParkedMessage | None
+    message: ParkedMessage | None
     timer: TimerCause | None
 
 
@@ -96,7 +96,7 @@ class ParkedRecords:
         if self._serde is None or hasattr(cause, "letter"):  # A replay needs its dead letter.
             raise TypeError("the record could not be read again")
         has_message, era = source_message(cause) is not None, getattr(cause, "era", 0)
-        message = _ParkedMessage.of(cause, era) if has_message else None
+        message = ParkedMessage.of(cause, era) if has_message else None
         encoded = None if value is None else self._serde.encode(whole_value(value))
         timer = None if message else cause
         parked = _Parked(

@@ -194,6 +194,7 @@ class Session:
             cache(lambda topic: EventSecrets(links.admin, topic).find),
             has_transactions=bool(links.output.transactional_id),
         )
+        self.out_of_order = around.out_of_order
         check = StateCheck(
             around, topics.find_definition, topics.cluster_id, settings.option, topics.definition
         )

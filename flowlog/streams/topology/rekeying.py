@@ -42,9 +42,9 @@ def window_in_keys(node: Node) -> WindowKind | None:
 
 
 def least_grace_ms(node: Node) -> int | None:
-    """The shortest grace of the windows that records get to from here, up to the next new key."""
-    if node.window is not None:
-        return node.window.grace_ms
+    """The shortest grace of the windows and sorters that records get to from here, up to the next new key."""
+    if node.lateness_ms is not None:
+        return node.lateness_ms
     if isinstance(node, StoreNode) or node.changes_key:
         return None
     return _least(node.children)

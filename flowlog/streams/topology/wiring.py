@@ -61,7 +61,7 @@ def _definition(node: Node) -> Iterator[str]:
         function = function.call
     cells = getattr(function, "__closure__", None) or ()  # A table's filter is wrapped.
     with suppress(ValueError):  # An empty cell.
-        for one in (function, *(cell.cell_contents for cell in cells)):
+        for one in (function, *(cell.cell_contents for cell in cells), *node.more_code):
             if isinstance(one, FunctionType):
                 yield code_text(one.__code__)
     for parent in node.parents:

@@ -36,6 +36,7 @@ def check(
 
     The workers are simulated in this process. They stop, die, freeze and lose their disks, and each
     has its own copy of the app's global variables. Tables, output topics and dead letters are compared.
+    It warns of a step that depends on order and gets a key's records out of the order of event time.
 
     Args:
         inputs: a dict from topics to lists of values or `fl.rec(value, key=...)`, sent topic after
@@ -60,7 +61,10 @@ def check(
     with app._registry.in_memory():
         steps = steps_of(app.topology(), inputs)
         runs = runs or max(RUNS_MIN, min(RUNS_MAX, RECORDS_IN_ALL_RUNS // len(steps)))
-        comparison = _Comparison(Runs(app, steps, partitions, resources))
+        all_runs = Runs(app, steps, partitions, resources)
+        comparison = _Comparison(all_runs)
+        for finding in all_runs.out_of_order.values():
+            warnings.warn(finding, stacklevel=2)
         with _without_logs():
             for one in range(runs) if seed is None else [seed]:
                 if problem := comparison.problem(one):

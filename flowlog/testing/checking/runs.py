@@ -71,6 +71,8 @@ class Runs:
     ) -> None:
         self._app = _TestedApp(app, partitions, fakes)
         self._steps = steps
+        self.out_of_order: dict[str, str] = {}
+        """By step, the warning that it got a key's records out of order without any fault."""
         topology = self._app.topology()
         self.variables = Variables(app.topology())  # without the fakes: all workers share those
         is_timed = any(node.depends_on_time for _, node in topology.stores())
@@ -98,6 +100,8 @@ class Runs:
         try:
             with closing(simulation):
                 self._drive(simulation, clock, kind)
+                for session in simulation.sessions() if kind == "undisturbed" else ():
+                    self.out_of_order |= session.out_of_order
                 return results_of(simulation, self._app.topology())
         finally:
             self.variables.switch(None)

@@ -301,6 +301,44 @@ def aggregate(kit, **options):
 case(aggregate, refuses={"erasure": "is not erasable"})
 case(partial(aggregate, erasable=True), name="erasable_aggregate")
 
+# The order of event time
+
+
+@case(by=BOTH, stragglers_h=(2, 2, 2))
+def sorted_records(kit):
+    yield (events := kit.events.in_order(grace="3h", name="sorted"))
+
+    @kit.app.stream(events)
+    def step(event: Event, state: fl.State[list[int]]) -> str:
+        state.value = [*(state.value or ()), event.n]
+        return str(state.value)
+
+    yield step
+    again = events.by(lambda event: event.other, name="again", key=str)
+    yield again.count(name="counts", window=fl.tumbling("8h", retention="30d"), emit="close")
+
+
+@case(stragglers_h=(2, 2, 2))
+def sequences(kit):
+    agg, events = fl.agg(all=fl.collect("n")), kit.events.in_order(grace="3h", name="sorted")
+    yield kit.events.distinct(lambda event: event.n % 2, within="9h", grace="3h", name="distinct")
+    yield events.lag(2, name="lag")
+    yield events.rolling(agg, over="9h", name="range")
+    yield events.rolling(agg, rows=3, name="last")
+    yield events.count_windows(2, agg, name="pairs")
+
+
+@case(by=BOTH, stragglers_h=(2, 2, 2))
+def latest_by_time(kit):
+    @kit.app.stream(kit.events)
+    def changes(event: Event) -> Event | type[fl.Tombstone]:
+        return event if event.n % 3 else fl.Tombstone
+
+    yield changes.to_table(name="latest", by_time=True)
+    agg = fl.agg(open=fl.earliest("n"), close=fl.latest("n"))
+    yield kit.app.table(kit.events, name="ends", agg=agg, window=WINDOWS["session"], emit="close")
+
+
 # Joins
 
 

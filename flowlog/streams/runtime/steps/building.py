@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from flowlog.streams.on_error import STOP
 from flowlog.streams.operators.late_warning import LateWarning
+from flowlog.streams.operators.order_watch import OrderWatch
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.operators.timers import source_message
 from flowlog.streams.runtime.results.drops import Drops
@@ -38,7 +39,7 @@ class OperatorStages:
         self._pipeline = pipeline
         self._follow = follow
         self._drops = drops
-        self._off = around.topology.off
+        self._off, self._out_of_order = around.topology.off, around.out_of_order
         self._delays_ms: dict[Node, int | None] = {
             stage.node: stage.delay_ms for stage in pipeline.sub_topology.stages
         }
@@ -77,6 +78,7 @@ class OperatorStages:
                 drops=self._drops,
                 old_records=self._pipeline.old_records,
                 is_off=node in self._off,
+                order=self._order_watch(node),
             )
         return self._built[node]
 
@@ -91,6 +93,11 @@ class OperatorStages:
             new_ctx=partial(pipeline.new_ctx, node),
             resource=lambda parameter: pipeline.pool.resources.get(parameter),
         )
+
+    def _order_watch(self, node: OperatorNode) -> OrderWatch | None:
+        if not node.order_remedy or node.follows_changes or node.parents[0].sorted_by:
+            return None
+        return OrderWatch(node.name, node.order_remedy, self._out_of_order)
 
     def _late(self, node: OperatorNode, serde: Serde[Any] | None) -> Late:
         """Writes late rows to their topic; without one, warns that they are dropped."""

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from itertools import islice
+from itertools import islice, repeat
 from typing import Any, Protocol
 
 from flowlog.streams.operators.column_batch import ColumnBatch
 from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.late_warning import PARTLY_LATE, LateWarning
 from flowlog.streams.operators.operator import Operator
+from flowlog.streams.operators.order_watch import OrderWatch
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.drops import Drops
@@ -61,6 +62,7 @@ class OperatorStage:
         drops: Drops,
         old_records: OldRecords,
         is_off: bool,
+        order: OrderWatch | None,
     ) -> None:
         """`late` has one function for each side. A step that `is_off` leaves its store alone."""
         self.node, self.is_off = node, is_off
@@ -79,7 +81,7 @@ class OperatorStage:
         self._due_count = 0
         """How many results of the latter are emitted."""
         self._then = node.emitter(then)
-        self._late = late
+        self._late, self._order = late, order
         self._partly_late = LateWarning(node.name, context.partition, PARTLY_LATE)
         self._counts = counts
         self._drops = drops
@@ -111,6 +113,8 @@ class OperatorStage:
                 if len(kept := self._old_records.without_old(self.node, rows)) < len(rows):
                     self._counts["dropped"] += len(rows) - len(kept)
                     rows[:] = kept
+                if self._order is not None:
+                    self._order.see(rows, len(rows))
                 given = rows if operator.before_process is None else operator.before_process(rows)
                 if results := operator.process(given, side):
                     self._then(results)
@@ -185,6 +189,9 @@ class OperatorStage:
         groups, rest = seen.groups(node.window, *fold.columns(batch))
 
         def apply() -> None:
+            if self._order is not None and not rest:
+                rows = zip(batch.keys, batch.values, batch.times, repeat(None))
+                self._order.see(rows, len(batch))
             if failed := self.operator.process_groups(groups, fold.update):
                 rest.extend(seen.places_of(node.window, failed))
             self._counts["records"] += len(batch) - len(rest)

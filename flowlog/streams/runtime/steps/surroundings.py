@@ -38,6 +38,8 @@ class Surroundings:
     """Without them, a worker that has lost its task could write old rows again over newer ones."""
     rewrites: dict[tuple[str, int], Rewrite] = field(default_factory=dict)
     """By store and partition. They outlast a rollback, which makes the tasks anew."""
+    out_of_order: dict[str, str] = field(default_factory=dict)
+    """By step, the warning that its records have come out of order; see `OrderWatch`."""
 
     def keyring(self, aggregate: str, topic: str) -> Keyring:
         """For the decider of an erasable aggregate."""

@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, is_dataclass, replace
 from functools import cached_property
-from typing import Any
+from typing import Any, Final
 
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.functions import Form, Function
@@ -45,6 +45,9 @@ from flowlog.streams.windows.panes import MergedWindows, Panes
 from flowlog.streams.windows.stored import find_windows
 
 from .step_context import StepContext
+
+SORT_FIRST: Final = 'put .in_order(grace="1m", name="...") before it, after any by'
+"""See `Node.order_remedy`."""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -174,6 +177,11 @@ class Node:
         return []
 
     @property
+    def more_code(self) -> Sequence[object]:
+        """Options that may be functions of the app. An edit of one changes its results."""
+        return ()
+
+    @property
     def senders(self) -> list[Callable[..., Any]]:
         """Its functions that take an `fl.Ctx`, and so may call `ctx.send`."""
         return []
@@ -271,6 +279,31 @@ class Node:
     def needs_order(self) -> bool:
         """Whether its results may depend on the order of a key's records."""
         return self.measures_gaps
+
+    @property
+    def order_remedy(self) -> str:
+        """What to do if a key's records reach it out of the order of time; "" if that does no harm."""
+        return ""
+
+    @property
+    def sorted_by(self) -> Node | None:
+        """The sorter, if it is sure to emit in that step's order, and a key's equal times together."""
+        return None
+
+    @property
+    def lateness_ms(self) -> int | None:
+        """The grace by which it judges whether a record is late, if it has windows or sorts."""
+        return None if self.window is None else self.window.grace_ms
+
+    @property
+    def follows_changes(self) -> bool:
+        """Whether it gets a table's updates or an aggregate's events, whose order is right as it is."""
+        return any(one.replays or one.emits_updates or one.follows_changes for one in self.parents)
+
+    @property
+    def emits_updates(self) -> bool:
+        """Whether it emits the rows of a table as they change."""
+        return False
 
     @property
     def measures_gaps(self) -> bool:
@@ -424,6 +457,10 @@ class StoreNode(OperatorNode, ABC):
     def is_table(self) -> bool:
         """Whether the store can be queried by key; otherwise it is private to the step."""
         return True
+
+    @property
+    def emits_updates(self) -> bool:
+        return self.is_table and not (self.emits_results or self.emits_on_close)
 
     @property
     def side_stores(self) -> list[SideStoreNode]:

@@ -19,7 +19,7 @@ from flowlog.streams.context import Ctx
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.expiring_table import ExpiringTable
-from flowlog.streams.operators.fold import Fold, Result, count
+from flowlog.streams.operators.fold import Bind, Fold, Result, count
 from flowlog.streams.operators.group_fold import COUNT_GROUPS, GroupFold
 from flowlog.streams.operators.keyed_table import CountTable, KeyedTable
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, LateWarning
@@ -48,7 +48,7 @@ from flowlog.streams.windows.layout import rows_layout, window_layout
 from flowlog.streams.windows.panes import HOPS_MIN, Panes
 from flowlog.streams.windows.stored import is_closed
 
-from .base import Node, StoreNode, UserStateNode
+from .base import SORT_FIRST, Node, StoreNode, UserStateNode
 from .sources import key_origins
 from .step_context import StepContext
 
@@ -79,6 +79,8 @@ class FoldNode(UserStateNode):
     undo: Callable[..., Any] | None = None
     undo_takes_context: bool = False
 
+    remedy = SORT_FIRST
+    """Its `order_remedy`, if it has a function."""
     keyless_advice = "set a key in the producer, or fold by something else, with by="
     reuses_results = True
 
@@ -150,6 +152,12 @@ class FoldNode(UserStateNode):
         )
 
     @property
+    def order_remedy(self) -> str:
+        if self.aggregation is not None and self.aggregation.needs_order:
+            return f"use fl.earliest and fl.latest for fl.first and fl.last, or {SORT_FIRST}"
+        return "" if self.function is None else self.remedy
+
+    @property
     def group_fold(self) -> GroupFold | None:
         if self.function is not None or self.folds_rows or self.measures_gaps:
             return None
@@ -205,10 +213,14 @@ class FoldNode(UserStateNode):
             )
         if ready is not None:
             check = self.running_serde(context).encode
+            update, bind = ready.checked_update(check) if context.goes_on else ready.update, None
+            if ready.needs_time:
+                update, bind = _with_time(update)
             return Fold(
                 self.name,
-                ready.checked_update(check) if context.goes_on else ready.update,
+                update,
                 ready.init,
+                bind=bind,
                 merge=ready.merge,
                 merges_exactly=ready.merges_exactly,
                 result=result,
@@ -456,6 +468,17 @@ def _with_check(
         return state
 
     return call
+
+
+def _with_time(update: Callable[..., Any]) -> tuple[Callable[[Any, Any], Any], Bind]:
+    """An aggregation's update that gets each record's time, and the function that notes that time."""
+    time_ms = 0
+
+    def bind(_message: Any, _key: bytes, timestamp_ms: int) -> None:
+        nonlocal time_ms
+        time_ms = timestamp_ms
+
+    return lambda state, value: update(state, value, time_ms), bind
 
 
 def _with_own_state(function: Callable[..., Any], serde: Serde[Any]) -> Callable[[Any, Any], Any]:

@@ -26,7 +26,7 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import leading_key
 from flowlog.streams.state.layout import RowKind, StoreLayout, row_per_key
 
-from .base import FunctionNode, Node, ScheduleNode, SideStoreNode, UserStateNode
+from .base import SORT_FIRST, FunctionNode, Node, ScheduleNode, SideStoreNode, UserStateNode
 from .sources import key_origins
 from .step_context import Pulse, StepContext
 
@@ -68,6 +68,7 @@ class StatefulNode(FunctionNode, UserStateNode):
 
     kind = "map with state"
     needs_order = True
+    order_remedy = SORT_FIRST
 
     has_user_keys = True
 

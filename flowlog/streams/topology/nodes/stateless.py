@@ -115,6 +115,10 @@ class FilterNode(Node):
     keeps_values = passes_on = takes_replays = True
 
     @property
+    def sorted_by(self) -> Node | None:
+        return self.parents[0].sorted_by
+
+    @property
     def selector(self) -> Callable[[Any], Any] | None:
         return self.function
 

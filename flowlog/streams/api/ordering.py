@@ -1,0 +1,237 @@
+"""The bodies of a stream's methods that go by the order of event time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from operator import attrgetter, itemgetter
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any
+
+from flowlog.errors import ConfigError
+from flowlog.streams.aggregates import Aggregation, Of, ReadyAggregation
+from flowlog.streams.durations import Duration, to_ms, to_text
+from flowlog.streams.functions import read_function
+from flowlog.streams.on_error import OnError
+from flowlog.streams.on_error import checked as checked_policy
+from flowlog.streams.operators.state_maps import ENTRY_KEYS
+from flowlog.streams.sequences import AllRows, FirstOfEachId, Lag, LastRows, Range
+from flowlog.streams.serdes.resolve import serde_for
+from flowlog.streams.serdes.round_trip import with_round_trips
+from flowlog.streams.serdes.serde import BYTES, STR, Serde
+from flowlog.streams.serdes.typed_json import field_names, is_dict, type_name
+from flowlog.streams.topology.names import checked_name
+from flowlog.streams.topology.nodes import Node, StateMapNode
+from flowlog.streams.topology.nodes.ordering import (
+    DeletesNode,
+    LatestNode,
+    SequenceNode,
+    SorterNode,
+    Ties,
+)
+
+from .decorators import add_latest, known_value_serde, late_topic
+from .stream import StreamLike, Topic
+from .table import Table
+
+if TYPE_CHECKING:
+    from .app_core import AppCore
+
+
+@dataclass(frozen=True, slots=True)
+class Ordered:
+    """A stream, and the options that all these methods share. Each method adds steps to it."""
+
+    app: AppCore
+    parent: Node
+    name: str
+    grace: Duration | None
+    late: str | Topic[Any, Any] | None
+    idle_close: Duration | None
+    ties: Of | None
+    on_error: OnError | None
+
+    def __post_init__(self) -> None:
+        checked_name(self.name, "step")
+        if self.on_error is not None:
+            checked_policy(self.on_error)
+
+    def in_order(self) -> Node:
+        return self._sorter(self.name, takes_deletes=True)
+
+    def distinct(self, id_of: Of | None, within: Duration | None) -> Node:
+        serde, within_ms = self._serde, None if within is None else to_ms(within)
+        whole = dict if is_dict(serde.type) else serde.encode  # A dict's order must not count.
+        logic = FirstOfEachId(whole if id_of is None else _reader(id_of, serde), within_ms)
+        facts = [f"ids in {id_of}"] if isinstance(id_of, str) else []
+        return self._step("distinct", logic.step, serde, facts, [id_of], ttl_ms=within_ms)
+
+    def lag(self, distance: int) -> Node:
+        _check_count("lag", distance)
+        kind = self._serde.type
+        logic = Lag(distance, with_round_trips(self._serde, "value", self.name, keeps_shapes=True))
+        return self._step(
+            "lag", logic.step, _pair_serde(kind, kind | None), [f"lag({distance})"], []
+        )
+
+    def rolling(self, agg: Aggregation[Any], over: Duration | None, rows: int | str | None) -> Node:
+        if over is not None and rows is not None:
+            raise ConfigError(f"{self.name}: give over= or rows=, not both")
+        ready, states = self._aggregation(agg)
+        results = ready.result_serde
+        serde = _pair_serde(self._serde.type, results.row_type or results.type)
+        if rows is None:
+            length_ms = None if over is None else to_ms(over)
+            frame = "all earlier times" if length_ms is None else f"over={to_text(length_ms)}"
+            span = Range(ready, states, length_ms)
+            step = span.step_without_limit if length_ms is None else span.step
+            facts = [frame, ready.state_serde.name]
+            return self._step(
+                "rolling", step, serde, facts, _inputs(agg), ttl_ms=length_ms, takes_peers=True
+            )
+        logic: AllRows | LastRows = AllRows(ready, states)
+        if rows != "all":
+            logic = LastRows(ready, states, _check_count("rows", rows))
+        return self._step(
+            "rolling", logic.step, serde, [f"rows={rows}", ready.state_serde.name], _inputs(agg)
+        )
+
+    def count_windows(self, size: int, agg: Aggregation[Any], every: int | None) -> Node:
+        _check_count("size", size)
+        every = size if every is None else _check_count("every", every)
+        ready, states = self._aggregation(agg)
+        logic: AllRows | LastRows = AllRows(ready, states, size)
+        if every != size:
+            logic = LastRows(ready, states, size, every)
+        facts = [f"windows of {size} records, every {every}", ready.state_serde.name]
+        return self._step("count windows", logic.step, ready.result_serde, facts, _inputs(agg))
+
+    @property
+    def _serde(self) -> Serde[Any]:
+        return known_value_serde(self.parent)
+
+    def _aggregation(self, agg: Aggregation[Any]) -> tuple[ReadyAggregation, Serde[Any]]:
+        """Also the serde that stores its states."""
+        if not isinstance(agg, Aggregation):
+            raise ConfigError(
+                f"{self.name} takes the result of fl.agg(), not a {type(agg).__name__}",
+                hint='name each column, as in fl.agg(mean=fl.mean("price"))',
+            )
+        ready = agg.for_values(self._serde.type)
+        return ready, with_round_trips(ready.state_serde, "state", self.name)
+
+    def _sorter(self, name: str, *, takes_deletes: bool = False) -> Node:
+        parent = self.parent
+        node = SorterNode(
+            name=name,
+            key_serde=parent.key_serde or STR,
+            value_serde=self._serde,
+            state_key_serde=parent.key_serde or STR,
+            state_serde=self._serde,
+            wait_ms=to_ms(self.grace or 0),
+            ties=_ties(self.ties, self._serde),
+            late_topic=late_topic(self.app, parent, self.late),
+            idle_close_ms=None if self.idle_close is None else to_ms(self.idle_close),
+            on_error=self.on_error,
+            takes_deletes=takes_deletes,
+        )
+        parent.add(node)
+        return node
+
+    def _sorted(self) -> Node:
+        """The parent, or a new sorter behind it."""
+        if (sorter := self.parent.sorted_by) is None:
+            return self._sorter(f"{self.name}-sorted")
+        for option in "late", "idle_close", "ties":
+            if getattr(self, option) is not None:
+                raise ConfigError(
+                    f"{self.name}: {sorter.name} has sorted its input, so {option}= has no effect",
+                    hint=f"give {option}= to that step",
+                )
+        return self.parent
+
+    def _step(
+        self,
+        method: str,
+        function: Callable[..., Any],
+        results: Serde[Any] | None,
+        facts: list[str],
+        given: list[Of | None],
+        *,
+        ttl_ms: int | None = None,
+        takes_peers: bool = False,
+    ) -> Node:
+        read, parent = read_function(function), self._sorted()
+        maps = {
+            name: StateMapNode(
+                name=f"{self.name}-{name}",
+                state_key_serde=parent.key_serde or STR,
+                entry_key_serde=ENTRY_KEYS[key_type],
+                state_serde=serde_for(value_type),
+                ttl_ms=ttl_ms,
+            )
+            for name, (key_type, value_type) in read.map_types.items()
+        }
+        node = SequenceNode(
+            name=self.name,
+            key_serde=parent.key_serde or STR,
+            value_serde=results,
+            state_key_serde=parent.key_serde or STR,
+            state_serde=BYTES,
+            on_error=self.on_error,
+            function=read,
+            maps=maps,
+            ttl_ms=ttl_ms,
+            method=method,
+            facts=tuple(facts),
+            given=tuple(given),
+            takes_peers=takes_peers,
+        )
+        parent.add(node)
+        return node
+
+
+def latest_by_time(source: StreamLike[Any, Any], name: str, ties: Of | None) -> Table[Any, Any]:
+    """Implement `source.to_table(by_time=True)`."""
+    order = _ties(ties, known_value_serde(source._as_node()))
+
+    def kind(**fields: Any) -> LatestNode:
+        return LatestNode(**fields, ties=order, deletes=DeletesNode(name=f"{name}-deletes"))
+
+    return Table(source._app, add_latest(source._app, source, name, kind))
+
+
+def _inputs(agg: Aggregation[Any]) -> list[Of | None]:
+    return [column.of for column in agg.columns.values()]
+
+
+def _ties(ties: Of | None, serde: Serde[Any]) -> Ties:
+    if ties is None:
+        return "value"
+    return "arrival" if ties == "arrival" else _reader(ties, serde)
+
+
+def _reader(of: Of, serde: Serde[Any]) -> Callable[[Any], Any]:
+    if callable(of):
+        return of
+    if isinstance(of, str) and is_dict(serde.type):
+        return itemgetter(of)
+    if isinstance(of, str) and (of in field_names(serde.type) or hasattr(serde.type, of)):
+        return attrgetter(of)
+    raise ConfigError(
+        f"{type_name(serde.type)} has no field {of!r}", hint="name a field, or pass a function"
+    )
+
+
+def _check_count(option: str, count: object) -> int:
+    if type(count) is not int or count < 1:
+        raise ConfigError(f"{option}: {count!r} is not a number of records", hint="1 or more")
+    return count
+
+
+def _pair_serde(first: Any, second: Any) -> Serde[Any] | None:
+    """None if JSON cannot hold such pairs. A function can still take them."""
+    try:
+        return serde_for(GenericAlias(tuple, (first, second)))
+    except ConfigError:
+        return None

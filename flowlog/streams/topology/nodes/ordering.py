@@ -1,0 +1,166 @@
+"""The steps that go by the order of event time: the sorter, what follows it, and a table that needs none."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Literal
+
+from flowlog.streams.operators.latest_table import LatestTable
+from flowlog.streams.operators.operator import Table
+from flowlog.streams.operators.sorter import SORTER_LAYOUT, Rank, Sorter, rank_by
+from flowlog.streams.operators.source_table import SourceTable
+from flowlog.streams.operators.stateful_step import StatefulStep
+from flowlog.streams.sequences import with_peers
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.layout import Expiry, StoreLayout, row_per_key
+
+from .base import Node, SideStoreNode, StoreNode
+from .folds import KeyedFoldNode
+from .joins import HOLDS_FOR
+from .sources import key_origins
+from .stateful import StatefulNode
+from .step_context import StepContext
+
+Ties = Literal["value", "arrival"] | Callable[[Any], Any]
+"""What orders a key's records of the same time."""
+
+
+@dataclass(eq=False, kw_only=True)
+class SorterNode(StoreNode):
+    """Passes each key's records on in the order of their times. `state_serde` is that of the values."""
+
+    wait_ms: int
+    ties: Ties
+
+    kind = "sort"
+    keyless_advice = "set a key in the producer, or with by"
+    is_table = runs_ahead = False
+    emits_results = waits_for_time = passes_on = True
+
+    @property
+    def sorted_by(self) -> Node | None:
+        return self
+
+    @property
+    def lateness_ms(self) -> int | None:
+        return self.wait_ms
+
+    @property
+    def own_delay_ms(self) -> int | None:
+        return self.wait_ms
+
+    @property
+    def needs_order(self) -> bool:
+        return self.ties == "arrival"
+
+    @property
+    def more_code(self) -> Sequence[object]:
+        return (self.ties,)
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield f"{HOLDS_FOR}{self.wait_ms + delay_ms} ms, to be sorted"
+        yield from key_origins(self)
+
+    def declare_rows(self) -> StoreLayout:
+        return SORTER_LAYOUT
+
+    def build(self, context: StepContext) -> Sorter:
+        serde = self.checked_serde(context, self.state_serde, keeps_shapes=True)
+        return Sorter(
+            context.stores[self.name],
+            serde,
+            grace_ms=self.wait_ms,
+            rank=_rank(self.ties, serde),
+            stream_time_ms=context.now_ms,
+            on_failure=context.on_failure,
+            keeps_causes=context.may_split_causes,
+        )
+
+
+@dataclass(eq=False, kw_only=True)
+class SequenceNode(StatefulNode):
+    """A step with state whose function is one of `sequences`. Its input is sorted.
+
+    facts: what its stored state depends on.
+    given: the fields and functions that the user has chosen.
+    takes_peers: its function gets each value with those of the same key and time.
+    """
+
+    method: str
+    facts: tuple[str, ...]
+    given: tuple[object, ...]
+    takes_peers: bool = False
+
+    is_table = takes_replays = runs_ahead = False
+    passes_on = True
+    order_remedy = ""
+
+    @property
+    def kind(self) -> str:  # type: ignore[override]
+        return self.method
+
+    @property
+    def sorted_by(self) -> Node | None:
+        return self.parents[0].sorted_by
+
+    @property
+    def more_code(self) -> Sequence[object]:
+        return self.given
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield from super().wiring(delay_ms)
+        yield from self.facts
+
+    def build(self, context: StepContext) -> StatefulStep:
+        if not self.takes_peers:
+            return super().build(context)
+
+        def fail(error: Exception, row: Any) -> None:
+            context.on_failure(error, (row[0], row[1][0], *row[2:]))
+
+        step = super().build(replace(context, on_failure=fail))
+        step.before_process = with_peers
+        return step
+
+
+@dataclass(eq=False, kw_only=True)
+class DeletesNode(SideStoreNode):
+    """Keeps when each key that its table lacks was deleted."""
+
+    def declare_rows(self) -> StoreLayout:
+        return row_per_key(Expiry.NEVER)
+
+    def build(self, context: StepContext) -> SourceTable:
+        return SourceTable(context.stores[self.name], cache_entries=context.cache_entries)
+
+
+@dataclass(eq=False, kw_only=True)
+class LatestNode(KeyedFoldNode):
+    """Each key's latest value by event time."""
+
+    deletes: DeletesNode
+    ties: Ties
+
+    order_remedy = ""
+
+    @property
+    def needs_order(self) -> bool:
+        return self.ties == "arrival"
+
+    @property
+    def more_code(self) -> Sequence[object]:
+        return (self.ties,)
+
+    @property
+    def side_stores(self) -> list[SideStoreNode]:
+        return [self.deletes]
+
+    def _table(self, context: StepContext, *arguments: Any, **options: Any) -> Table:
+        deletes = context.operator_of(self.deletes, SourceTable)
+        rank = _rank(self.ties, self.state_serde)
+        return LatestTable(*arguments, deletes=deletes, rank=rank, **options)
+
+
+def _rank(ties: Ties, serde: Serde[Any]) -> Rank | None:
+    return None if ties == "arrival" else rank_by(serde, ties if callable(ties) else None)
