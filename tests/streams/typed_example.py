@@ -333,3 +333,13 @@ assert_type(at_home(pl.DataFrame()), pl.DataFrame)
 def nightly() -> None:
     assert_type(app.run_once(data_dir="data"), fl.RunSummary)
     assert_type(app.run_once().is_complete, bool)
+
+
+ordered = clicks.in_order(grace="1m", name="ordered", ties=lambda click: click.user)
+assert_type(ordered, fl.Stream[int, Click])
+assert_type(ordered.distinct("page", within="1h", name="new"), fl.Stream[int, Click])
+assert_type(ordered.lag(name="before"), fl.Stream[int, tuple[Click, Click | None]])
+stats = fl.agg(Stats, n=fl.count())
+assert_type(ordered.rolling(stats, over="1m", name="minute"), fl.Stream[int, tuple[Click, Stats]])
+assert_type(ordered.count_windows(10, stats, name="tens"), fl.Stream[int, Stats])
+assert_type(clicks.to_table(name="latest", by_time=True), fl.Table[int, Click])

@@ -315,7 +315,8 @@ def sorted_records(kit):
 
     yield step
     again = events.by(lambda event: event.other, name="again", key=str)
-    yield again.count(name="counts", window=fl.tumbling("8h", retention="30d"), emit="close")
+    counts = again.count(name="counts", window=fl.tumbling("8h"), emit="close")
+    yield counts.map(str, name="closed", value=str)  # The end of the input adds rows to the table.
 
 
 @case(stragglers_h=(2, 2, 2))
