@@ -13,6 +13,7 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators.operator import Operator
+from flowlog.streams.operators.state_maps import StateMaps
 from flowlog.streams.runtime.jobs import due_results
 
 START_MS = 1_767_225_600_000
@@ -197,6 +198,39 @@ def test_later_windows_and_sorters_without_a_grace_find_no_record_late(seed, has
     assert rows_of(results, lambda one: (one.n,)) == query(sent, "n")
 
 
+@WAYS
+def test_a_join_behind_it_misses_no_pair(seed, has_by):
+    app, trades = trading_app()
+    ordered = trades.in_order(name="sorted", **SORT)
+    if has_by:
+        ordered = ordered.by(lambda one: one.symbol, name="again")
+
+    @app.join(ordered, ordered.filter(lambda one: one.n % 2), within=2, late="late", to="out")
+    def near(left: Trade, right: Trade) -> tuple[int, int]:
+        return left.n, right.n
+
+    sent, results = run(app, seed)
+    pairs = ((a, b) for a in sent for b in sent if a.symbol == b.symbol and b.n % 2)
+    expected = sorted((a.n, b.n) for a, b in pairs if abs(a.at - b.at) <= 2)
+    assert sorted(pair for found in results.values() for pair in found) == expected
+
+
+def test_a_rebuild_computes_another_frame_from_all_records():
+    def app_with(rows, version):
+        app = fl.App("trading", version=version)
+        trades = app.topic("trades", key=str, value=Trade, ts="at")
+        trades.rolling(fl.agg(n=fl.count()), rows=rows, name="rolling", grace=5).to("out")
+        return app
+
+    with app_with(2, 1).test() as t:
+        for n in range(5):
+            if n == 4:
+                t.deploy(app_with(4, 2))
+            t.send("trades", Trade(n, "a", 1, START_MS + 10 * n), key="a")
+        t.finish()
+        assert [record.value[1]["n"] for record in t.read("out")] == [1, 2, 2, 4, 4]
+
+
 def test_a_timer_behind_it_sees_only_real_gaps():
     app, words = words_app()
 
@@ -337,8 +371,6 @@ def test_a_bad_record_fails_alone_and_counts_for_none_of_its_peers(bad):
 
 
 def test_a_longer_frame_takes_no_more_work_for_each_record(monkeypatch):
-    from flowlog.streams.operators.state_maps import StateMaps
-
     def accesses(rows):
         app, trades = trading_app()
         trades.rolling(fl.agg(top=fl.max("price")), rows=rows, name="rolling").to("out")

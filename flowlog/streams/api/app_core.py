@@ -47,6 +47,7 @@ from .decorators import (
     add_latest,
     add_window_rows,
 )
+from .ordering import Ordered, add_latest_by_time
 from .stream import Stream, StreamLike, Topic, add_merge, checked_emit
 from .table import Table, WindowedTable
 
@@ -409,6 +410,14 @@ class AppCore:
     def _to_table(self, source: StreamLike[K, V], name: str) -> Table[K, V]:
         """Implement `source.to_table(...)`."""
         return Table(self, add_latest(self, source, name))
+
+    def _to_table_by_time(self, source: StreamLike[K, V], name: str, ties: Any) -> Table[K, V]:
+        """Implement `source.to_table(by_time=True)`."""
+        return Table(self, add_latest_by_time(self, source, name, ties))
+
+    def _ordered(self, source: StreamLike[Any, Any], *options: Any) -> Ordered:
+        """Implement `source.in_order(...)` and the methods that share its options."""
+        return Ordered(self, source._as_node(), *options)
 
     def _window_rows(
         self, windows: FoldNode, name: str, row: Callable[[Any, Any], Any] | None

@@ -21,7 +21,7 @@ from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 from flowlog.streams.serdes.typed_json import field_names, is_dict, type_name
 from flowlog.streams.topology.names import checked_name
-from flowlog.streams.topology.nodes import Node, StateMapNode
+from flowlog.streams.topology.nodes import FoldNode, Node, StateMapNode
 from flowlog.streams.topology.nodes.ordering import (
     DeletesNode,
     LatestNode,
@@ -32,7 +32,6 @@ from flowlog.streams.topology.nodes.ordering import (
 
 from .decorators import add_latest, known_value_serde, late_topic
 from .stream import StreamLike, Topic
-from .table import Table
 
 if TYPE_CHECKING:
     from .app_core import AppCore
@@ -191,14 +190,16 @@ class Ordered:
         return node
 
 
-def latest_by_time(source: StreamLike[Any, Any], name: str, ties: Of | None) -> Table[Any, Any]:
-    """Implement `source.to_table(by_time=True)`."""
+def add_latest_by_time(
+    app: AppCore, source: StreamLike[Any, Any], name: str, ties: Of | None
+) -> FoldNode:
+    """Add a table of each key's latest value by event time."""
     order = _ties(ties, known_value_serde(source._as_node()))
 
     def kind(**fields: Any) -> LatestNode:
         return LatestNode(**fields, ties=order, deletes=DeletesNode(name=f"{name}-deletes"))
 
-    return Table(source._app, add_latest(source._app, source, name, kind))
+    return add_latest(app, source, name, kind)
 
 
 def _inputs(agg: Aggregation[Any]) -> list[Of | None]:

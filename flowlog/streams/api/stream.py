@@ -78,7 +78,6 @@ if TYPE_CHECKING:
     from flowlog.streams.records import Headers, Tombstone
 
     from .app_core import AppCore
-    from .ordering import Ordered
     from .table import Table, WindowedTable
 
 P = ParamSpec("P")
@@ -276,10 +275,8 @@ class Mergeable(StreamLike[K, V]):
                 The time of each deleted key is kept too, so that no older record brings it back.
             ties: with `by_time`, as in `in_order`. The record that would come last there wins.
         """
-        from .ordering import latest_by_time
-
         if by_time:
-            return latest_by_time(self, name, ties)
+            return self._app._to_table_by_time(self, name, ties)
         if ties is not None:
             raise ConfigError(f"{name}: ties= is for a table with by_time=True")
         return self._app._to_table(self, name)
@@ -303,7 +300,7 @@ class Mergeable(StreamLike[K, V]):
             ties: orders a key's records of the same time: a field, a function, or "arrival". What
                 is still equal goes by the values' bytes, with deletes last.
         """
-        ordered = self._ordered(name, grace, late, idle_close, ties, on_error)
+        ordered = self._app._ordered(self, name, grace, late, idle_close, ties, on_error)
         return Stream(self._app, ordered.in_order())
 
     def distinct(
@@ -326,7 +323,7 @@ class Mergeable(StreamLike[K, V]):
             id: a field or a function; the whole value unless given. Records whose id is None pass.
             within: how long after a kept record its id counts as a repeat. None keeps all ids forever.
         """
-        ordered = self._ordered(name, grace, late, idle_close, ties, on_error)
+        ordered = self._app._ordered(self, name, grace, late, idle_close, ties, on_error)
         return Stream(self._app, ordered.distinct(id, within))
 
     def lag(
@@ -344,7 +341,7 @@ class Mergeable(StreamLike[K, V]):
 
         It sorts its input unless that is sorted; the other arguments are as in `in_order`.
         """
-        ordered = self._ordered(name, grace, late, idle_close, ties, on_error)
+        ordered = self._app._ordered(self, name, grace, late, idle_close, ties, on_error)
         return Stream(self._app, ordered.lag(distance))
 
     def rolling(
@@ -369,7 +366,7 @@ class Mergeable(StreamLike[K, V]):
             over: only the records from this long before its time on, as in SQL's RANGE.
             rows: the last so many records, or "all", ending with this one, as in SQL's ROWS.
         """
-        ordered = self._ordered(name, grace, late, idle_close, ties, on_error)
+        ordered = self._app._ordered(self, name, grace, late, idle_close, ties, on_error)
         return Stream(self._app, ordered.rolling(agg, over, rows))
 
     def count_windows(
@@ -393,13 +390,8 @@ class Mergeable(StreamLike[K, V]):
         Args:
             every: a window begins after each so many records; `size` unless given.
         """
-        ordered = self._ordered(name, grace, late, idle_close, ties, on_error)
+        ordered = self._app._ordered(self, name, grace, late, idle_close, ties, on_error)
         return Stream(self._app, ordered.count_windows(size, agg, every))
-
-    def _ordered(self, *options: Any) -> Ordered:
-        from .ordering import Ordered
-
-        return Ordered(self._app, self._as_node(), *options)
 
 
 class Stream(Mergeable[K, V]):

@@ -135,10 +135,7 @@ class Sorter(Operator):
         del fresh[:count]
         if self._rank is not None and _has_ties(records):
             records = self._ranked(records, self._rank)
-        return [
-            one if one[1] is not None else (one[0], Tombstone, *one[2:])  # type: ignore[misc]
-            for one in records
-        ]
+        return [one if one[1] is not None else (one[0], Tombstone, *one[2:]) for one in records]
 
     def held_until_ms(self) -> int | None:
         if not self.is_holding():

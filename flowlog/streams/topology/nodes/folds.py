@@ -213,14 +213,13 @@ class FoldNode(UserStateNode):
             )
         if ready is not None:
             check = self.running_serde(context).encode
-            update, bind = ready.checked_update(check) if context.goes_on else ready.update, None
-            if ready.needs_time:
-                update, bind = _with_time(update)
+            update = ready.checked_update(check) if context.goes_on else ready.update
+            update, note_time = _with_time(update) if ready.needs_time else (update, None)
             return Fold(
                 self.name,
                 update,
                 ready.init,
-                bind=bind,
+                bind=note_time,
                 merge=ready.merge,
                 merges_exactly=ready.merges_exactly,
                 result=result,
