@@ -452,6 +452,7 @@ def add_latest(
     node.remedy = "give to_table by_time=True"
     node.state_serde = node.value_serde = serde
     node.function, node.init, node.takes_deletes = _latest, type(None), True
+    node.keeps_latest = True
     return node
 
 

@@ -120,7 +120,7 @@ class SequenceNode(StatefulNode):
             context.on_failure(error, (row[0], row[1][0], *row[2:]))
 
         step = super().build(replace(context, on_failure=fail))
-        step.before_process = with_peers
+        step.watchers[self.name] = with_peers
         return step
 
 
