@@ -215,6 +215,23 @@ def test_a_join_behind_it_misses_no_pair(seed, has_by):
     assert sorted(pair for found in results.values() for pair in found) == expected
 
 
+def test_a_join_with_a_history_finds_the_versions_of_a_table_by_time():
+    app, words = words_app()
+    rates = app.topic("rates", key=str, value=int).to_table(name="latest", by_time=True)
+
+    @app.join(words, rates, history="1h", to="out")
+    def priced(word: str, rate: int) -> str:
+        return f"{word} {rate}"
+
+    with app.test() as t:
+        t.send("rates", 2, key="k", timestamp=1_020)
+        t.send("rates", 1, key="k", timestamp=1_000)
+        t.send("words", "b", key="k", timestamp=1_030)
+        t.send("words", "a", key="k", timestamp=1_010)
+        t.finish()
+        assert [record.value for record in t.read("out")] == ["a 1", "b 2"]
+
+
 def test_a_rebuild_computes_another_frame_from_all_records():
     def app_with(rows, version):
         app = fl.App("trading", version=version)
@@ -563,13 +580,14 @@ def test_steps_for_which_the_order_of_time_does_not_count_get_no_warning(declare
     assert warnings_of(caplog, declare, range(12, 0, -1)) == []
 
 
-def test_check_warns_of_a_step_that_gets_records_out_of_order():
-    def check(*, has_sorter):
+def test_check_warns_if_the_order_of_arrival_has_changed_a_result():
+    def check(declare, *, has_sorter=False):
         app, trades = trading_app()
-        with_state(app, trades.in_order(name="sorted", grace=5) if has_sorter else trades)
-        records = [fl.rec(Trade(ms, "a", 1, START_MS + ms), key="a") for ms in (2, 1, 20)]
+        declare(app, trades.in_order(name="sorted", grace=5) if has_sorter else trades)
+        records = [fl.rec(Trade(ms, "a", 1, START_MS + ms), key="a") for ms in (2, 1)]
         fl.testing.check(app, {trades: records}, runs=1)
 
-    check(has_sorter=True)
+    check(with_fold, has_sorter=True)
+    check(with_state)  # Its results are the same in any order.
     with pytest.warns(UserWarning, match="step got a record after one of the same key"):
-        check(has_sorter=False)
+        check(with_fold)

@@ -5,15 +5,16 @@ from __future__ import annotations
 import logging
 import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache, cached_property
 from typing import Final
 
 from flowlog.errors import ConfigError
 from flowlog.running.app import App
+from flowlog.streams.errors import ProcessingError
 from flowlog.streams.topology.resources import Fakes
 
-from .inputs import GivenInputs, steps_of
+from .inputs import GivenInputs, by_time, steps_of
 from .results import Difference, Results, differences
 from .runs import Runs
 
@@ -36,7 +37,7 @@ def check(
 
     The workers are simulated in this process. They stop, die, freeze and lose their disks, and each
     has its own copy of the app's global variables. Tables, output topics and dead letters are compared.
-    It warns of a step that depends on order and gets a key's records out of the order of event time.
+    It warns if a step gets a key's records out of the order of time, and sorted input gives other results.
 
     Args:
         inputs: a dict from topics to lists of values or `fl.rec(value, key=...)`, sent topic after
@@ -61,14 +62,14 @@ def check(
     with app._registry.in_memory():
         steps = steps_of(app.topology(), inputs)
         runs = runs or max(RUNS_MIN, min(RUNS_MAX, RECORDS_IN_ALL_RUNS // len(steps)))
-        all_runs = Runs(app, steps, partitions, resources)
-        comparison = _Comparison(all_runs)
-        for finding in all_runs.out_of_order.values():
-            warnings.warn(finding, stacklevel=2)
+        comparison = _Comparison(Runs(app, steps, partitions, resources))
         with _without_logs():
             for one in range(runs) if seed is None else [seed]:
                 if problem := comparison.problem(one):
                     raise AssertionError(f"{problem}\n{_replay(one)}")
+            findings = comparison.out_of_order(Runs(app, by_time(steps), partitions, resources))
+    for finding in findings:
+        warnings.warn(finding, stacklevel=2)
     for place in sorted(comparison.unfixed):
         warnings.warn(_UNFIXED % place, stacklevel=2)
 
@@ -108,6 +109,17 @@ class _Comparison:
                 return f"{text}\n{self._hint() or _LOST}"
             self.unfixed.add(difference.place.title)
         return ""
+
+    def out_of_order(self, in_order: Runs) -> list[str]:
+        """The worker's warnings about order, unless sorted input shows that the order does not matter."""
+        findings = list(self._runs.out_of_order.values())
+        if not findings:
+            return []
+        with suppress(ProcessingError):  # Then the order matters.
+            is_same = not any(differences(self._expected, in_order.run("undisturbed")))
+            if is_same and not in_order.out_of_order:
+                return []
+        return findings
 
     def _uses_variables(self, seed: int, results: Results) -> bool:
         """Whether the same run gives other results if no worker loses its variables."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, TypeVar
@@ -139,3 +140,17 @@ def _send_all(inputs: Inputs, topic: Any, values: Iterable[Any]) -> None:
         one = value if isinstance(value, Rec) else rec(value)
         key = None if one.key is no_key else one.key
         inputs.send(topic, one.value, key=key, timestamp=one.timestamp_ms, headers=one.headers)
+
+
+def by_time(steps: Sequence[Send | Advance]) -> list[Send | Advance]:
+    """The same steps, with the records in the order of their event times."""
+    sends = iter(sorted((one for one in steps if isinstance(one, Send)), key=_event_time_ms))
+    return [next(sends) if isinstance(one, Send) else one for one in steps]
+
+
+def _event_time_ms(send: Send) -> int:
+    topic, (_, value, timestamp_ms, *_) = send.topic, send.row
+    with suppress(Exception):  # The app reports a record that it cannot read.
+        if topic.timestamp_of is not None and value is not None:
+            return topic.timestamp_of(topic.value_serde.decode(value))
+    return timestamp_ms
