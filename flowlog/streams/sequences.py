@@ -7,7 +7,7 @@ Their states and entries are bytes, and those layouts are stored formats.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -170,7 +170,7 @@ class Peers(list[Any]):
     result: Any = None
 
 
-def with_peers(records: Sequence[Any]) -> list[Any]:
+def with_peers(records: Iterable[Any]) -> list[Any]:
     """Give each value its `Peers`, which a sorter emits in the same batch, and its place among them."""
     groups: dict[tuple[bytes | None, int], Peers] = {}
     placed = []
