@@ -160,8 +160,9 @@ def test_the_sql_benchmark_gets_the_right_answers_and_prints_its_table() -> None
     assert "| DuckDB, from a file | " in _run("benchmarks.sql")
 
 
+@pytest.mark.e2e
 @pytest.mark.slow
-def test_panels():
+def test_the_benchmark_of_panels_gets_the_right_answers() -> None:
     assert "| flowlog | seen | " in _run("benchmarks.panels")
 
 

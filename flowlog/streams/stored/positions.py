@@ -173,11 +173,11 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     """
 
     stream_time_ms: int = msgspec.field(default=-1, name="t")
-    seen_ms: int = msgspec.field(default=-1, name="sn")
     writers: dict[str, str] = msgspec.field(default_factory=dict, name="w")
     progress: dict[str, str] = msgspec.field(default_factory=dict, name="g")
     done: dict[str, str] = msgspec.field(default_factory=dict, name="d")
     sent: dict[str, int] = msgspec.field(default_factory=dict, name="r")
+    seen_ms: int = msgspec.field(default=-1, name="sn")
     first_times: dict[str, int] = msgspec.field(default_factory=dict, name="ft")
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
     definition: str | Definition = msgspec.field(default="", name="df")
