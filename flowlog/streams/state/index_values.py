@@ -60,6 +60,11 @@ def encode_values(values: Iterable[Any]) -> bytes:
     return b"".join(map(encode_value, values))
 
 
+def descending(encoded: bytes) -> bytes:
+    """Bytes that sort in the opposite order of these encoded values."""
+    return (encoded + END).translate(_INVERTED)
+
+
 def encode_each(values: list[Any]) -> list[bytes]:
     """`encode_value` for many values."""
     types = set(map(type, values))

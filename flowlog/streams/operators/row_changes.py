@@ -1,0 +1,113 @@
+"""What travels between the steps over changing rows; `api/row_steps.py` describes those steps.
+
+In a repartition topic a change is the pair of `table_rows`, followed by two more values:
+
+    msgpack: [row before, row now, identity, count]
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.base.logs import RARELY
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.entry import Update
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+RowChange = tuple[bytes | None, bytes | None, bytes, int]
+"""The encoded row with the weight -count, the one with the weight +count, their identity, and the
+count. Either row may be None."""
+
+NO_KEY: Final = b"\x00flowlog.no key\x00"
+"""A row whose key is None goes to a join under this prefix and its identity."""
+
+pack: Final = msgspec.msgpack.Encoder().encode
+_unpack_pair: Final = msgspec.msgpack.Decoder(tuple[bytes | None, bytes | None]).decode
+_unpack_numbered: Final = msgspec.msgpack.Decoder(tuple[int, bytes]).decode
+_unpack_joined: Final = msgspec.msgpack.Decoder(tuple[bytes, bytes | None, bytes | None]).decode
+_unpack_ranked: Final = msgspec.msgpack.Decoder(tuple[bytes, int, bytes]).decode
+
+CHANGES: Final[Serde[RowChange]] = Serde(
+    "row change", tuple, pack, msgspec.msgpack.Decoder(RowChange).decode, is_immutable=True
+)
+
+
+def pair_serde(left: Serde[Any], right: Serde[Any]) -> Serde[tuple[Any, Any]]:
+    """For the rows of a join: the left and the right row, or None for one of them."""
+
+    def encode(pair: tuple[Any, Any]) -> bytes:
+        both = zip((left, right), pair, strict=True)
+        return pack([None if row is None else serde.encode(row) for serde, row in both])
+
+    def decode(data: bytes) -> tuple[Any, Any]:
+        one, other = _unpack_pair(data)
+        return (
+            None if one is None else left.decode(one),
+            None if other is None else right.decode(other),
+        )
+
+    return Serde(f"pair:{left.name},{right.name}", tuple, encode, decode)
+
+
+def numbered_serde(row: Serde[Any]) -> Serde[tuple[int, Any]]:
+    """For the rows of a top N with their ranks."""
+
+    def decode(data: bytes) -> tuple[int, Any]:
+        rank, encoded = _unpack_numbered(data)
+        return rank, row.decode(encoded)
+
+    return Serde(f"rank:{row.name}", tuple, lambda one: pack((one[0], row.encode(one[1]))), decode)
+
+
+def joined_identities(identity: bytes) -> tuple[bytes | None, bytes | None]:
+    """From the identity of a join's row, those of its left and right row."""
+    return _unpack_joined(identity)[1:]
+
+
+def ranked_identity(identity: bytes) -> bytes:
+    """From the identity of a row of a top N, the one that the row came with."""
+    return _unpack_ranked(identity)[2]
+
+
+def report_unknown_row(step: str) -> None:
+    """For a retraction that finds nothing to cancel."""
+    log.error(
+        "%s is wrong: it retracts a row that it never got. Do its functions depend only on the row?"
+        " Recompute it with flowlog app rebuild or reset",
+        step,
+        extra=RARELY,
+    )
+
+
+Copies = tuple[bytes | None, int]
+"""An encoded row, and how often it is there."""
+NO_ROW: Final[Copies] = None, 0
+
+
+class NetChanges:
+    """Gathers what a step emits. Only an identity's first and last state count."""
+
+    def __init__(self) -> None:
+        self._states: dict[bytes, tuple[bytes, Copies, Copies, int]] = {}
+
+    def note(self, key: bytes, identity: bytes, old: Copies, new: Copies, time_ms: int) -> None:
+        if (known := self._states.get(identity)) is not None:
+            old, time_ms = known[1], max(time_ms, known[3])
+        self._states[identity] = key, old, new, time_ms
+
+    def take(self) -> list[Update]:
+        """Their values are `RowChange`s."""
+        updates: list[Update] = []
+        for identity, (key, (old, had), (new, has), time_ms) in self._states.items():
+            if (kept := min(had, has)) < had:
+                updates.append((key, (old, None, identity, had - kept), time_ms, None, None))
+            if kept and old != new:
+                updates.append((key, (old, new, identity, kept), time_ms, None, None))
+            if kept < has:
+                updates.append((key, (None, new, identity, has - kept), time_ms, None, None))
+        self._states = {}
+        return updates
