@@ -88,7 +88,9 @@ class AppTable(Source):
         if until_ms <= min([kept_ms, *oldest.values()]):
             raise expired_error(self.name, kept_ms)
         if asked_ms := max(start_ms, since_ms):
-            text = self._watch.warnings[f"expired {self.name}"] = incomplete_text(self.name, kept_ms)
+            text = self._watch.warnings[f"expired {self.name}"] = incomplete_text(
+                self.name, kept_ms
+            )
             # A young table lacks old windows too, but it has none that are about to expire.
             is_sure = any(asked_ms < one <= kept_ms for one in oldest.values())
             self._watch.gaps[text] = is_sure or self._watch.gaps.get(text, False)

@@ -60,6 +60,7 @@ from .aggregate_parts import (
 )
 from .column_functions import column_function
 from .operators.group_fold import GroupFold, GroupInput
+from .operators.group_table import SortedColumn
 from .records import UNSET
 from .row_sums import add_row
 from .serdes.exact import atoms_of, proof_for
@@ -74,6 +75,7 @@ from .serdes.typed_json import (
     type_name,
     types_in,
 )
+from .sorted_columns import distinct_column, extreme_column, top_column
 
 R = TypeVar("R")
 
@@ -248,6 +250,8 @@ class ReadyAggregation:
     needs_order: a column is `first`, `last` or `collect`.
     cannot_undo: the columns from which `undo` cannot subtract a value.
     needs_a_value: the columns that the result class cannot hold once all values are subtracted.
+    sorted_columns: the fields that a `GroupTable` sets, if it `subtracts`.
+    readers: the functions that its columns are of.
     in_groups: None unless it can take its values from columns.
     """
 
@@ -264,6 +268,8 @@ class ReadyAggregation:
     needs_order: bool
     cannot_undo: tuple[str, ...]
     needs_a_value: tuple[str, ...]
+    sorted_columns: tuple[SortedColumn, ...]
+    readers: tuple[Callable[[Any], Any], ...]
     in_groups: GroupFold | None
     _subtract: Callable[[Any, Any], Any]
 
@@ -276,8 +282,7 @@ class ReadyAggregation:
         if self.cannot_undo:
             raise ConfigError(
                 f"{table}: {', '.join(self.cannot_undo)} cannot be undone when a row changes",
-                hint="a table's rows support count, sum, mean and quantile; the others need a"
-                " stream",
+                hint="a table's rows have no order of arrival: use fl.top(1, by=...), or a stream",
             )
         if self.needs_a_value:
             raise ConfigError(
@@ -292,7 +297,8 @@ _TIMES: Final = (date, datetime, timedelta)
 _NUMBERS: Final = ("sum", "mean", "quantile")
 _ORDERED: Final = ("first", "last", "collect")
 _PLAIN_RESULTS: Final = ("count", "distinct", "count_distinct", "quantile")
-_UNDOABLE: Final = ("count", "sum", "mean", "quantile")
+_SORTED: Final = ("min", "max", "distinct", "count_distinct", "top")
+_UNDOABLE: Final = ("count", "sum", "mean", "quantile", *_SORTED)
 
 
 class _Generator:
@@ -309,6 +315,7 @@ class _Generator:
         self._generic_fields: set[str] = set()
         self._read_lines: list[str] = []
         self._parts: dict[str, tuple[str, Part, str]] = {}
+        self._sorted: dict[str, SortedColumn] = {}
 
     def generate(self) -> ReadyAggregation:
         columns = self._aggregation.columns
@@ -351,6 +358,8 @@ class _Generator:
                 if column.kind not in _UNDOABLE
             ),
             needs_a_value=self._needs_a_value(),
+            sorted_columns=tuple(self._sorted.values()),
+            readers=tuple(of for of in self._reads if callable(of)),
             in_groups=self._in_groups(functions["update_group"]),
             _subtract=functions["subtract"],
         )
@@ -381,7 +390,7 @@ class _Generator:
         return tuple(
             name
             for name, column in self._aggregation.columns.items()
-            if column.kind in ("mean", "quantile")
+            if column.kind in ("mean", "quantile", "min", "max")
             and types.get(name, Any) is not Any
             and without_none(types[name]) == types[name]
         )
@@ -446,6 +455,8 @@ class _Generator:
                 f"{name}: {known} is a pydantic model, which fl.agg cannot store",
                 hint="aggregate its fields, or write a function for app.table",
             )
+        if self._subtracts and column.kind in _SORTED:
+            return self._sorted_column(column, column.of, known, kind)
         match column.kind:
             case "count":
                 return "s." + self._part(f"count {known}", x, COUNT)
@@ -479,6 +490,27 @@ class _Generator:
             case "collect":
                 return f"list(s.{self._part(f'list {known}', x, collect_part(kind))})"
         return "s." + self._part(f"{column.kind} {known}", x, one_value_part(column.kind, kind))
+
+    def _sorted_column(self, column: Column, of: Of, known: str, kind: Any) -> str:
+        """Its state field has no code: the table sets it from a sorted list. Distinct counts are exact."""
+        getter: Callable[[str], Any] = itemgetter if is_dict(self._value_type) else attrgetter
+        read, kind = of if callable(of) else getter(of), stored_type(kind)
+        if column.kind == "top":
+            rows, name = serde_for(self._value_type), f"top {column.size} {known}"
+            field = self._part(name, "", Part(ranking_part(kind).type, []))
+            self._sorted[name] = top_column(name, field, read, kind, column.size, rows)
+            self._constants[f"of_{field}"] = sketches.Top(column.size, rows)
+            return f"of_{field}.result(s.{field})"
+        if column.kind in ("min", "max"):
+            name = f"{column.kind} {known}"
+            field = self._part(name, "", Part(kind if kind is Any else kind | None, None))
+            self._sorted[name] = extreme_column(
+                name, field, read, kind, is_max=column.kind == "max"
+            )
+        else:
+            field = self._part(name := f"distinct {known}", "", Part(int, 0))
+            self._sorted[name] = distinct_column(name, field, read)
+        return f"s.{field}"
 
     def _total(self, which: str, known: str, x: str, kind: Any) -> str:
         """The state field of a sum or a mean.

@@ -31,10 +31,10 @@ class Warnings(logging.Handler):
         self.lines.append(record.getMessage())
 
 
-def accepted_app(seed, promises=None):
+def accepted_app(seed, promises=None, kind=RandomApp):
     """The seed's first app whose results the guide promises."""
     for number in range(seed, seed + 100 * APPS_PER_SEED, APPS_PER_SEED):
-        app = RandomApp(number, promises=promises)
+        app = kind(number, promises=promises)
         try:
             with Warnings() as lines:
                 prepare_topics(

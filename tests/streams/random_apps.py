@@ -144,7 +144,7 @@ class RandomApp:
         steps += [self.changes, self.updates, self.global_lookup, self.deleting, self.to_table]
         steps += [self.step_with_deletes, self.fold_with_deletes, self.copy]
         steps += [self.suspending]
-        steps = steps[:step_count]
+        steps = self.kinds_of_steps(steps[:step_count])
         # Few kinds of steps in one app make rare combinations of them likely.
         steps = self.random.sample(steps, self.random.choice((4, 6, len(steps))))
         for step in self.random.choices(steps, k=self.random.randint(3, 8)):
@@ -174,6 +174,10 @@ class RandomApp:
             ]
             for turn in range(self.waits + 1)
         ]
+
+    def kinds_of_steps(self, steps: list[Callable[[], Any]]) -> list[Callable[[], Any]]:
+        """Those to draw from. A subclass may choose others."""
+        return steps
 
     def __str__(self) -> str:
         return "\n".join([f"partitions={self.partitions}", *self.lines])

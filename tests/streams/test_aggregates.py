@@ -151,7 +151,7 @@ def test_a_corrected_nan_row_gives_the_right_sum():
 
 
 def test_what_cannot_be_undone_says_so() -> None:
-    with pytest.raises(ConfigError, match=r"groups: least=fl\.min\(\), every=fl\.collect\(\) can"):
+    with pytest.raises(ConfigError, match=r"groups: every=fl\.collect\(\) can"):
         fl.agg(n=fl.count(), least=fl.min("ms"), every=fl.collect("ms")).for_values(Click).undo(
             "groups"
         )

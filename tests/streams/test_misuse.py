@@ -259,9 +259,9 @@ def state_without_a_type(w: World) -> None:
         return name
 
 
-@mistake("greatest=fl.max.. cannot be undone when a row changes", "count, sum")
+@mistake("latest=fl.last.. cannot be undone when a row changes", "no order of arrival")
 def aggregate_of_rows_that_cannot_be_undone(w: World) -> None:
-    w.app.table(w.users, by=lambda u: u.tier, name="tiers", agg=fl.agg(greatest=fl.max("name")))
+    w.app.table(w.users, by=lambda u: u.tier, name="tiers", agg=fl.agg(latest=fl.last("name")))
 
 
 @mistake("tiers: table rows can be updated or deleted", "@app.stream")

@@ -335,6 +335,39 @@ def nightly() -> None:
     assert_type(app.run_once().is_complete, bool)
 
 
+page_views = app.table("page-views", key=int, value=Click)
+titles = app.table("titles", value=str)
+views_by_page = page_views.by(lambda click: click.page, name="visits-by-page")
+assert_type(views_by_page.count(name="visit-counts", drop_empty=True), fl.Table[str, int])
+
+
+@app.join(views_by_page, views_by_page)
+def same_page(one: Click, other: Click) -> bool:
+    return one == other
+
+
+@app.join(views_by_page, titles, how="outer")
+def titled(click: Click | None, title: str | None) -> str | None:
+    return title
+
+
+@app.join(views_by_page, titles, how="anti")
+def untitled(click: Click) -> str:
+    return click.page
+
+
+def place(rank: int, count: int) -> str:
+    return f"{rank}. {count}"
+
+
+assert_type(same_page.filter(bool), fl.Table[tuple[int, int], bool])
+assert_type(titled.filter(bool), fl.Table[tuple[int | None, str | None], str])
+assert_type(untitled.filter(bool), fl.Table[int, str])
+assert_type(page_views.top(3, by="page").to_table(name="last-pages"), fl.Table[int, Click])
+hourly_top = app.topic("taps", value=int).count(name="hourly-taps", window=fl.tumbling("1h")).top(3)
+assert_type(hourly_top.to_table(name="busiest"), fl.Table[fl.Windowed[str], int])
+assert_type(hourly_top.to_table(name="places", row=place), fl.Table[fl.Windowed[str], str])
+
 ordered = clicks.in_order(grace="1m", name="ordered", ties=lambda click: click.user)
 assert_type(ordered, fl.Stream[int, Click])
 assert_type(ordered.distinct("page", within="1h", name="new"), fl.Stream[int, Click])

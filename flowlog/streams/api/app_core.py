@@ -23,12 +23,14 @@ from flowlog.streams.serdes.formats.link import RegistryLink
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rewriter_of, rows_of
 from flowlog.streams.topology.compile import Root, compile_topology
 from flowlog.streams.topology.connectors import DeclaredConnector
+from flowlog.streams.topology.indexes import TableIndex
 from flowlog.streams.topology.names import application_id, checked_name, name_and_version
 from flowlog.streams.topology.nodes import (
     FoldNode,
     GlobalTableNode,
     Node,
     SourceNode,
+    StoreNode,
     TableSourceNode,
 )
 from flowlog.streams.topology.resources import DeclaredResource
@@ -48,6 +50,7 @@ from .decorators import (
     add_window_rows,
 )
 from .ordering import Ordered, add_latest_by_time
+from .ranked_tables import add_ranked_table
 from .stream import Stream, StreamLike, Topic, add_merge, checked_emit
 from .table import Table, WindowedTable
 
@@ -394,6 +397,7 @@ class AppCore:
         late: str | Topic[Any, Any] | None,
         idle_close: Duration | None,
         backfill: bool,
+        drop_empty: bool,
     ) -> Table[K, int] | WindowedTable[K, int]:
         """Implement `source.count(...)`."""
         options = TableOptions(
@@ -403,6 +407,7 @@ class AppCore:
             idle_close=idle_close,
             name=name,
             backfill=backfill,
+            drop_empty=drop_empty,
         )
         node = add_count(self, source, options)
         return Table(self, node) if window is None else WindowedTable(self, node)
@@ -424,6 +429,10 @@ class AppCore:
     ) -> Table[Any, Any]:
         """Implement `windowed_table.to_table(...)`."""
         return Table(self, add_window_rows(self, windows, name, row))
+
+    def _ranked_rows(self, table: StoreNode, index: TableIndex, **options: Any) -> Table[Any, Any]:
+        """Implement `ranking.to_table(...)`."""
+        return Table(self, add_ranked_table(self, table, index, **options))
 
     def _changed(self) -> None:
         self._topology = None

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, cast, overload
 
 from flowlog.streams import on_error as policies
 from flowlog.streams.durations import Duration
 from flowlog.streams.on_error import OnError
-from flowlog.streams.topology.nodes import (
-    How,
-)
+from flowlog.streams.operators.row_join import RowHow
+from flowlog.streams.operators.rows import How
 
 from .app_core import AppCore
 from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
+from .row_joins import RowJoinDecorator, joins_rows
 from .stream import StreamLike, Topic
-from .table import GlobalTable, Table
+from .table import GlobalTable, KeyedRows, Table
 
+J = TypeVar("J")
 K = TypeVar("K")
 K2 = TypeVar("K2")
 V = TypeVar("V")
@@ -52,7 +53,7 @@ class JoinMethods(AppCore):
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W | None]: ...
     @overload
-    def join(
+    def join(  # type: ignore[overload-overlap]
         self,
         left: Table[K, V],
         right: Table[K, W],
@@ -89,6 +90,54 @@ class JoinMethods(AppCore):
         on_error: OnError | None = None,
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V, W | None]: ...
+    @overload
+    def join(
+        self,
+        left: KeyedRows[J, K, V],
+        right: KeyedRows[J, K2, W],
+        *,
+        how: Literal["inner"] = "inner",
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> RowJoinDecorator[tuple[K, K2], [V, W]]: ...
+    @overload
+    def join(
+        self,
+        left: KeyedRows[J, K, V],
+        right: KeyedRows[J, K2, W],
+        *,
+        how: Literal["left"],
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> RowJoinDecorator[tuple[K, K2 | None], [V, W | None]]: ...
+    @overload
+    def join(
+        self,
+        left: KeyedRows[J, K, V],
+        right: KeyedRows[J, K2, W],
+        *,
+        how: Literal["outer"],
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> RowJoinDecorator[tuple[K | None, K2 | None], [V | None, W | None]]: ...
+    @overload
+    def join(
+        self,
+        left: KeyedRows[J, K, V],
+        right: KeyedRows[J, K2, W],
+        *,
+        how: Literal["semi", "anti"],
+        to: str | Topic[Any, Any] | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> RowJoinDecorator[K, [V]]: ...
     @overload
     def join(
         self,
@@ -203,12 +252,12 @@ class JoinMethods(AppCore):
     ) -> JoinDecorator[K, V | None, W | None]: ...
     def join(
         self,
-        left: str | StreamLike[Any, Any],
-        right: str | StreamLike[Any, Any] | GlobalTable[Any, Any],
+        left: Any,
+        right: Any,
         *,
         on: Callable[[Any], Any] | None = None,
         fk: str | Callable[[Any], Any] | None = None,
-        how: How = "inner",
+        how: RowHow = "inner",
         within: Within | None = None,
         history: Duration | None = None,
         grace: Duration = 0,
@@ -226,6 +275,9 @@ class JoinMethods(AppCore):
         - Two streams: every pair of records `within` the given time of each other, once. "left" and
           "outer" emit an unmatched record once no match can arrive any more.
         - Two tables: a table that is updated when either changes.
+        - Two tables, one or both with `.by(...)`: a table with a row for each pair that matches, under
+          the pair of their keys. With "semi" and "anti", the function takes only the left rows that
+          have a match, or none, and the table has their keys.
         - A stream and a global table: like a stream and a table, but by any key from the record.
           With `history` and no `on`, the second value is a mapping of all rows at the record's time.
 
@@ -254,6 +306,19 @@ class JoinMethods(AppCore):
         if on_error is not None:
             policies.checked(on_error)
         options = JoinOptions(
-            how, to, name, on_error, within, grace, late, idle_close, on, fk, history, backfill
+            cast("How", how),
+            to,
+            name,
+            on_error,
+            within,
+            grace,
+            late,
+            idle_close,
+            on,
+            fk,
+            history,
+            backfill,
         )
+        if joins_rows(left, right, how):
+            return RowJoinDecorator(self, left, right, how, options)
         return join_decorator(self, left, right, options)

@@ -96,6 +96,7 @@ class TableMethods(AppCore):
         on_error: OnError | None = None,
         partitions: int | None = None,
         backfill: bool = False,
+        drop_empty: bool = False,
     ) -> TableDecorator[K2, V]: ...
     @overload
     def table(
@@ -108,6 +109,7 @@ class TableMethods(AppCore):
         emit: EmitOption = "update",
         on_error: OnError | None = None,
         backfill: bool = False,
+        drop_empty: bool = False,
     ) -> TableDecorator[K, V]: ...
     @overload
     def table(
@@ -154,6 +156,7 @@ class TableMethods(AppCore):
         on_error: OnError | None = None,
         partitions: int | None = None,
         backfill: bool = False,
+        drop_empty: bool = False,
     ) -> Table[K2, R]: ...
     @overload
     def table(
@@ -166,6 +169,7 @@ class TableMethods(AppCore):
         emit: EmitOption = "update",
         on_error: OnError | None = None,
         backfill: bool = False,
+        drop_empty: bool = False,
     ) -> Table[K, R]: ...
     def table(
         self,
@@ -185,6 +189,7 @@ class TableMethods(AppCore):
         on_error: OnError | None = None,
         partitions: int | None = None,
         backfill: bool = False,
+        drop_empty: bool = False,
     ) -> Any:
         """A topic as a table: `app.table(topic)`; or decorate a fold, or aggregate.
 
@@ -207,6 +212,7 @@ class TableMethods(AppCore):
             name: the table's name; defaults to the function's.
             partitions: the partition count of the repartition topic that `by` needs.
             backfill: if the table is added to an app that has run, it first reads all earlier records.
+            drop_empty: for a regrouped table, delete a group together with its last row.
 
         Raises:
             ConfigError: options that do not go together.
@@ -236,6 +242,7 @@ class TableMethods(AppCore):
             on_error=on_error,
             partitions=partitions,
             backfill=backfill,
+            drop_empty=drop_empty,
         )
         if agg is not None:
             node = add_aggregation(self, source, agg, options)

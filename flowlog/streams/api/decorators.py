@@ -7,7 +7,7 @@ one implementation.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -57,6 +57,8 @@ from flowlog.streams.topology.nodes import (
     WindowedFoldNode,
     WindowRowsNode,
 )
+from flowlog.streams.topology.nodes.changes import ChangesNode
+from flowlog.streams.topology.nodes.row_stores import GroupFoldNode
 from flowlog.streams.topology.nodes.stateful import set_ttl
 from flowlog.streams.topology.topics import Topic as DeclaredTopic
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
@@ -70,6 +72,7 @@ from flowlog.streams.windows.kinds import (
 )
 
 from .frame_steps import Frame, frame_step, takes_frame
+from .row_steps import regrouped
 from .stream import Stream, StreamFunction, StreamLike, Topic, add_sink
 from .table import Table, TableFunction, WindowedTableFunction
 
@@ -325,6 +328,7 @@ class TableOptions:
     on_error: OnError | None = None
     partitions: int | None = None
     backfill: bool = False
+    drop_empty: bool = False
 
 
 class TableDecorator(Generic[K, V]):
@@ -420,7 +424,7 @@ def add_fold(
     check_returns(read, wants_result=True)
     state_type = _state_type(function, read)
     parent = _keyed(source, name, options)
-    if options.window is not None and _is_regrouped_table(parent):
+    if options.window is not None and _is_regrouped_table(parent) and not options.drop_empty:
         parent = replace_with_key_node(parent)
         if options.by is None and isinstance(source, Stream):
             source._node = parent
@@ -525,10 +529,14 @@ def add_aggregation(
     parent = source._as_node()
     known_value_serde(parent)
     ready = aggregation.for_values(given_by(parent)[1])
-    node = _fold_node(app, _keyed(source, name, options), name, options)
-    if node.folds_rows:
+    keyed, kind = _keyed(source, name, options), KeyedFoldNode
+    if isinstance(keyed, TableKeyNode | ChangesNode):
         ready = aggregation.for_values(given_by(parent)[1], subtracts=True)
+        if options.drop_empty:
+            ready = replace(ready, needs_a_value=())
         ready.undo(name)  # fail early if it cannot be undone
+        kind = GroupFoldNode if ready.sorted_columns else kind
+    node = _fold_node(app, keyed, name, options, kind)
     node.aggregation = ready
     node.state_serde, node.value_serde = ready.state_serde, ready.result_serde
     return node
@@ -552,7 +560,9 @@ def _fold_node(
     kind: Callable[..., FoldNode] = KeyedFoldNode,
 ) -> FoldNode:
     """Add a counting table, which the caller may turn into another kind of fold."""
-    folds_rows = isinstance(parent, TableKeyNode)
+    folds_rows = isinstance(parent, TableKeyNode | ChangesNode)
+    if options.drop_empty or kind is GroupFoldNode or parent.emits_changes:
+        parent, kind = _rows_with_identities(parent, name, options), GroupFoldNode
     if folds_rows and options.window is not None:
         _check_window_over_rows(name, parent.parents[0], options.window, options.late)
     key_serde = parent.key_serde or STR
@@ -584,8 +594,26 @@ def _fold_node(
     )
     if options.window is None and options.emit.when is When.TIME:
         node.schedule = ScheduleNode(name=f"{name}-held")
+    if isinstance(node, GroupFoldNode):
+        node.drops_empty = options.drop_empty
     parent.add(node)
     return node
+
+
+def _rows_with_identities(parent: Node, name: str, options: TableOptions) -> Node:
+    """The input of a fold that keeps sorted lists, or its groups' sizes."""
+    if not isinstance(parent, TableKeyNode | ChangesNode):
+        raise ConfigError(
+            f"{name} folds stream records, so no group becomes empty: it has no drop_empty=",
+            hint="it is for a regrouped table: app.table(table, by=...)",
+        )
+    if options.window is not None:
+        raise ConfigError(
+            f"{name}: groups of rows with window= have only count, sum, mean and quantile, and no"
+            " drop_empty=",
+            hint='for the best rows of each window, use table.top(...).to_table(name="...")',
+        )
+    return regrouped(parent, name=name) if isinstance(parent, TableKeyNode) else parent
 
 
 def _check_window_over_rows(name: str, table: Node, window: WindowKind, late: object) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.paging import Cursor
 from flowlog.streams.queries.query import PAGE_ROWS, Row
 from flowlog.streams.queries.texts import Time, time_span
-from flowlog.streams.reading import WAIT, Reader, Scan, in_thread, read_options
+from flowlog.streams.reading import WAIT, Reader, Scan, Window, in_thread, read_options
 from flowlog.streams.topology.indexes import IndexedBy, TableIndex, declared_type, index_part
 from flowlog.streams.topology.names import checked_name
 from flowlog.streams.topology.nodes import StoreNode
@@ -28,12 +28,15 @@ from flowlog.streams.windows.kinds import SpanWindow
 if TYPE_CHECKING:
     from flowlog.streams.connection.connection import Connection
     from flowlog.streams.connection.ranking_feed import RankingFeed
+    from flowlog.streams.records import Windowed
 
     from .app_core import AppCore
+    from .table import Table
 
 K = TypeVar("K")
 V = TypeVar("V")
 R = TypeVar("R")
+T = TypeVar("T")
 
 
 class Indexable(Generic[K, V, R]):
@@ -228,6 +231,36 @@ class Ranking(_DeclaredIndex[K, R]):
     def changes(self, *group: object, at: Time | None = None) -> RankingFeed[list[tuple[K, R]]]:
         """What `get` returns, at first and whenever it has changed: for `async for`."""
         return self._feed(group, at, None, find_connection(self._app))
+
+    @overload
+    def to_table(self: Ranking[K, Window[V]], *, name: str) -> Table[Windowed[K], V]: ...
+    @overload
+    def to_table(
+        self: Ranking[K, Window[V]], *, name: str, row: Callable[[int, V], T | None]
+    ) -> Table[Windowed[K], T]: ...
+    @overload
+    def to_table(self, *, name: str, backfill: bool = False) -> Table[K, R]: ...
+    @overload
+    def to_table(
+        self, *, name: str, row: Callable[[int, R], T | None], backfill: bool = False
+    ) -> Table[K, T]: ...
+    def to_table(
+        self, *, name: str, row: Callable[[int, Any], Any] | None = None, backfill: bool = False
+    ) -> Table[Any, Any]:
+        """A table of the rows that are ranked, in any group, under their own keys.
+
+        A row is deleted when it leaves the ranking. Windows are kept as in `WindowedTable.to_table`.
+
+        Args:
+            row: makes the row from its rank, which begins at 1, and its value; None: no row.
+            backfill: if it is added to an app that has run, it begins with the table's rows.
+
+        Raises:
+            ConfigError: the ranking is of an aggregate, or of sessions or sliding windows.
+        """
+        return self._app._ranked_rows(
+            self._node, self._index, name=name, row=row, backfill=backfill
+        )
 
     def _feed(
         self,

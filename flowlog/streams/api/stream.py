@@ -216,7 +216,12 @@ class StreamLike(Generic[K, V]):
 
     @overload
     def count(
-        self, *, name: str, emit: EmitOption = "update", backfill: bool = False
+        self,
+        *,
+        name: str,
+        emit: EmitOption = "update",
+        backfill: bool = False,
+        drop_empty: bool = False,
     ) -> Table[K, int]: ...
     @overload
     def count(
@@ -238,6 +243,7 @@ class StreamLike(Generic[K, V]):
         late: str | Topic[Any, V] | None = None,
         idle_close: Duration | None = None,
         backfill: bool = False,
+        drop_empty: bool = False,
     ) -> Table[K, int] | WindowedTable[K, int]:
         """A table of how many records each key has had; with a window, in each window.
 
@@ -254,6 +260,7 @@ class StreamLike(Generic[K, V]):
             late=late,
             idle_close=idle_close,
             backfill=backfill,
+            drop_empty=drop_empty,
         )
 
 

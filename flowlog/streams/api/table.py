@@ -115,7 +115,15 @@ class _TableBase(StreamLike[K, V]):
         self._app._changed()
 
 
-class Table(_TableBase[K, V], Indexable[K, V, V]):
+class KeyedRows(Generic[K2, K, V]):
+    """What a join of tables takes: rows with keys of type K, to be matched by keys of type K2."""
+
+
+class GroupedRows(Stream[K2, V], KeyedRows[K2, K, V], Generic[K2, K, V]):
+    """The rows of a table under other keys, to be counted, folded or joined. Make them with `table.by`."""
+
+
+class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
     """A value per key. As a stream it emits every changed key once per commit.
 
     A topic's table emits every row instead, if a stream is joined with a table made of those rows.
@@ -204,13 +212,24 @@ class Table(_TableBase[K, V], Indexable[K, V, V]):
         name: str,
         key: type[K2] | None = None,
         partitions: int | None = None,
-    ) -> Stream[K2, V]:
-        """Group the rows by another key, to be counted or folded.
+    ) -> GroupedRows[K2, K, V]:
+        """Group the rows by another key, to be counted, folded or joined.
 
         A changed row is subtracted from its old group and added to its new one, so `count` counts
         rows. A fold subtracts with `@fold.undo`. For a stream of changes: `@app.stream(table)`.
         """
-        return Stream(self._app, add_row_key(self._as_node(), key_of, name, key, partitions))
+        return GroupedRows(self._app, add_row_key(self._as_node(), key_of, name, key, partitions))
+
+    def by(
+        self,
+        key_of: Callable[[V], K2 | None],
+        *,
+        name: str,
+        key: type[K2] | None = None,
+        partitions: int | None = None,
+    ) -> GroupedRows[K2, K, V]:
+        """The same as `group_by`."""
+        return self.group_by(key_of, name=name, key=key, partitions=partitions)
 
     @property
     def local(self) -> LocalView[K, V]:

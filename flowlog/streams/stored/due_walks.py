@@ -9,6 +9,7 @@ from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.row_paths import (
     backfilled_steps,
     following_steps,
+    steps_to_stores,
     stores_behind,
     target_name,
 )
@@ -48,7 +49,8 @@ def _is_new(sub_topology: SubTopology, step: Node, before: Definition, last: Tas
     if step.written_topic:
         return table is None or step.name not in (table.outputs or ())
     if step.carries_rows:
-        topics = (one.topic.name for one in sub_topology.writes if one.node is step)
+        steps = steps_to_stores(step)
+        topics = (one.topic.name for one in sub_topology.writes if one.node in steps)
         return table is not None and last.sent.keys().isdisjoint(topics)
     return any(one.name not in before.stores for one in stores_behind(step))
 

@@ -17,6 +17,7 @@ from flowlog.streams.errors import TopologyError
 from .delays import timed_steps
 from .fuse import Fuser
 from .nodes import DeciderNode, ForeignKeyJoinNode, MapNode, Node, SinkNode, SourceNode, StoreNode
+from .nodes.changes import steps_since_stores
 from .rekeying import leads_to_state
 from .replay import routes
 from .segment import Segment
@@ -188,7 +189,14 @@ def _row_obstacles(
 ) -> Iterator[str]:
     if table.window is not None:
         yield "the time of its earlier windows has passed"
+    for step in steps_since_stores(table):
+        if step.keeps_records:
+            yield f"it also gets the records of {step.parents[0].name}"
+        if len(step.children) > 1:
+            yield f"other steps get the rows of {step.name} too, and would get them twice"
     for parent in table.tables_of_rows:
+        if not parent.is_table:
+            yield f"its rows are results of {parent.name}, which does not keep them"
         if parent.schedule is not None:
             yield f"emit=fl.every() of {parent.name} holds back rows, which it would get twice"
     targets = {one.topic.name: targets_of(sub_topology, one) for one in sub_topology.sources}

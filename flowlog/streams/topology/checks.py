@@ -19,6 +19,7 @@ from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.typed_json import type_name
 
 from .nodes import Node, TableKeyNode
+from .nodes.changes import ChangesNode
 
 Given = tuple[str, Any]
 """Where a value comes from, and its type (UNSET: not known)."""
@@ -38,7 +39,7 @@ STEP_INJECTABLE: Final = (Ctx, State, StateMap, ResourceParameter)
 
 def given_by(node: Node) -> Given:
     """The source and type of the values that a step passes to the next function."""
-    if isinstance(node, TableKeyNode):
+    if isinstance(node, TableKeyNode | ChangesNode):
         return node.name, node.row_serde.type
     return node.name, UNSET if node.value_serde is None else node.value_serde.type
 

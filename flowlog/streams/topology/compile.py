@@ -48,6 +48,7 @@ from .nodes import (
     TableSourceNode,
     source_topics,
 )
+from .nodes.changes import RowKeyNode
 from .patterns import check_patterns
 from .regrouped_windows import match_regrouped_windows
 from .rekeying import find_repartitions, grace_behind_ms, leads_to_state
@@ -64,6 +65,7 @@ from .topology import (
 )
 
 Root = SourceNode | TableSourceNode
+_Rekeying = KeyNode | TableKeyNode | RowKeyNode
 Repartitions = Mapping[Node, Topic[Any, Any]]
 
 log: Final = logging.getLogger("flowlog.streams.topology")
@@ -212,7 +214,7 @@ def _check_names(nodes: Sequence[Node]) -> None:
         if isinstance(node, SourceNode | SinkNode | FilterNode | MergeNode | JoinInputNode):
             continue
         other = seen.setdefault(node.name, node)
-        is_own_key = isinstance(other, KeyNode | TableKeyNode) and node in other.children
+        is_own_key = isinstance(other, _Rekeying) and node in other.children
         if other is not node and not is_own_key:
             raise TopologyError(
                 f"two steps are named {node.name}",
@@ -493,7 +495,7 @@ def _repartition_topics(
         given = [
             writer.partitions
             for writer in writers
-            if isinstance(writer, KeyNode | TableKeyNode) and writer.partitions is not None
+            if isinstance(writer, _Rekeying) and writer.partitions is not None
         ]
         like = direct_topics or list(
             dict.fromkeys(name for writer in writers for name in upstream[writer])

@@ -54,6 +54,7 @@ from .nodes import (
     TableKeyNode,
     TableSourceNode,
 )
+from .nodes.changes import ChangeStepNode
 from .rekeying import grace_behind_ms, has_state, leads_to_state
 from .segment import UNREAD, Gate, InputNames, Segment
 from .sink_rows import migrated_headers
@@ -301,6 +302,8 @@ class Fuser(CodeWriter):
                 self._rekey(child, cursor)
             case TableKeyNode():
                 self._regroup(child, cursor)
+            case ChangeStepNode():
+                self._change(child, cursor)
             case SubscribeNode():
                 self._subscribe(child, cursor)
             case MapNode():
@@ -530,6 +533,17 @@ class Fuser(CodeWriter):
         if _is_grouped_by_hops(node):
             cursor = self._at_window_start(cursor)
         self._open(f"for {key}, {change} in {function}(raw, old):")
+        self._children_of_pair(node, cursor, key=key, value=change)
+        self._indent = outside
+
+    def _change(self, node: ChangeStepNode, cursor: Cursor) -> None:
+        outside = self._indent
+        key, change = self._name_for("key"), self._name_for("change")
+        function = self._constant("changer", node.changer())
+        given = (
+            f"(old, raw, {cursor.key}, 1)" if node.carries_rows else self._value_only(cursor).value
+        )
+        self._open(f"for {key}, {change} in {function}({cursor.key}, {given}):")
         self._children_of_pair(node, cursor, key=key, value=change)
         self._indent = outside
 

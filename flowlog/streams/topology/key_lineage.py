@@ -31,6 +31,8 @@ def follows_tables(node: Node) -> bool:
     """Whether its rows are computed from the current rows of other tables, and go when those go."""
     if isinstance(node, FoldNode):
         return node.folds_rows
+    if node.takes_changes:
+        return node.has_store
     return isinstance(node, ForeignKeyJoinNode) or (
         isinstance(node, StoreNode) and node.follows_rows
     )

@@ -38,9 +38,24 @@ def target_name(step: Node) -> str:
     return f">{step.name}" if step.written_topic else step.name
 
 
+def steps_to_stores(step: Node) -> list[Node]:
+    """A child of a table, and the steps over changing rows after it, as far as they have no store."""
+    if step.has_store:
+        return []
+    later = (child for child in step.children if step.emits_changes)
+    return [step, *(one for child in later for one in steps_to_stores(child))]
+
+
+def stores_of_changes(node: StoreNode) -> list[StoreNode]:
+    """The next stores that get the changing rows which a store emits."""
+    if not node.emits_changes:
+        return []
+    return [store for child in node.children for store in stores_behind(child)]
+
+
 def stores_behind(step: Node) -> list[StoreNode]:
     """The stores that a child of a table keeps in line with that table's rows."""
-    found = [step] if isinstance(step, StoreNode) else step.children
+    found = [step, *(child for one in steps_to_stores(step) for child in one.children)]
     table = step.parents[0]
     return [one for one in found if isinstance(one, StoreNode) and table in one.derived_from]
 

@@ -29,6 +29,8 @@ def state_form(node: StoreNode, serde: Serde[Any] | None = None) -> str:
         value = "json"
     window = window_text(node.window)
     names = field_names(serde.type) if value in ("json", "agg") else ()
+    if node.takes_changes:  # A fold without them would not know the rows that it has had.
+        value += "+lists"
     fields = ",".join(sorted(name for name in names if not name.startswith(NO_COLUMNS)))
     return f"{_kind(node.state_key_serde)} {value} {window} {fields}".rstrip()
 

@@ -5,12 +5,15 @@ its new one, so a count counts rows, not changes. In the repartition topic a cha
 either of which may be null:
 
     msgpack: [value before, value now]
+
+The steps that need to know which row it is add its identity; see `operators/row_changes.py`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -83,27 +86,31 @@ def regrouper(node: TableKeyNode) -> Callable[[Any, Any], Iterable[tuple[bytes, 
         node.row_serde.decode,
     )
 
-    def group_of(row: bytes | None) -> bytes | None:
-        group = None if row is None else key_of(decode(row))
+    def group_of(row: bytes) -> bytes | None:
+        group = key_of(decode(row))
         return None if group is None else encode(group)
 
-    def regroup(now: bytes | None, before: bytes | None) -> Iterable[tuple[bytes, RawChange]]:
-        try:
-            old = group_of(before)
-        except Exception:
-            old = None  # It was reported when it was new, and is in no group.
-        try:
-            new = group_of(now)
-        except Exception:
-            if old is not None:
-                yield old, (before, None)
-            raise
-        if old is not None and old != new:
-            yield old, (before, None)
-        if new is not None:
-            yield new, (before if old == new else None, now)
+    return partial(moved_rows, group_of)
 
-    return regroup
+
+def moved_rows(
+    group_of: Callable[[bytes], bytes | None], now: bytes | None, before: bytes | None
+) -> Iterable[tuple[bytes, RawChange]]:
+    """A row's change in each of its groups. If the new row fails, the old one is retracted first."""
+    try:
+        old = None if before is None else group_of(before)
+    except Exception:
+        old = None  # It was reported when it was new, and is in no group.
+    try:
+        new = None if now is None else group_of(now)
+    except Exception:
+        if old is not None:
+            yield old, (before, None)
+        raise
+    if old is not None and old != new:
+        yield old, (before, None)
+    if new is not None:
+        yield new, (before if old == new else None, now)
 
 
 def subscriber(

@@ -77,9 +77,18 @@ def row_functions(node: StoreNode) -> dict[str, str]:
     A difference may stop the app. So they leave out flowlog's own code, and name the exact Python.
     The fields of an `attrgetter` or `itemgetter` are compared under any Python.
     """
-    keys = [getattr(parent, "key_of", None) for parent in node.parents if parent.carries_rows]
-    own = [getattr(node, name, None) for name in ("function", "undo")]
     python = f"{sys.hexversion:x}.{sys.flags.optimize}"
+    own = [getattr(node, name, None) for name in ("function", "undo")]
+    if node.takes_changes:
+        repeated = node.repeated_functions
+        fields = [x.__reduce__()[1] for x in repeated if isinstance(x, attrgetter | itemgetter)]
+        code = repr(list(_user_code(repeated))).encode()
+        return {
+            KEY_FUNCTION: f"{python}:{crc32(code):x}",
+            KEY_FIELD: f"any:{fields}",
+            "function": f"{python}:{crc32(repr(list(_user_code(own))).encode()):x}",
+        }
+    keys = [getattr(parent, "key_of", None) for parent in node.parents if parent.carries_rows]
     checksums = {
         role: f"{python}:{crc32(repr(list(_user_code(functions))).encode()):x}"
         for role, functions in ((KEY_FUNCTION, keys), ("function", own))

@@ -224,6 +224,38 @@ def groups(kit):
     yield totals.filter(lambda total: total["count"], name="not-empty")
 
 
+@case
+def sorted_groups(kit):
+    groups = kit.table().by(lambda row: row.n % 3, name="by", key=int)
+    agg = fl.agg(low=fl.min("n"), high=fl.max("n"), others=fl.distinct("other"), sum=fl.sum("n"))
+    yield kit.app.table(groups, name="extremes", agg=agg, drop_empty=True)
+    yield groups.count(name="counts", drop_empty=True)
+
+    @kit.app.table(groups, drop_empty=True)
+    def members(state: kit.State, row: Event) -> kit.State:
+        return kit.add(state, row.n)
+
+    @members.undo
+    def _(state: kit.State, row: Event) -> kit.State:
+        return kit.State([n for n in numbers(state) if n != row.n])
+
+    yield members
+
+
+@case
+def ranked_rows(kit):
+    rows = kit.table()
+    best = rows.top(1, by="n", per=lambda row: row.n % 3, name="top").to_table(name="best")
+    yield best
+    yield kit.app.join(rows, best, how="left", name="is-best")(pair)
+
+
+@case
+def ranked_windows(kit):
+    counts = kit.events.count(name="counts", window=WINDOWS["hopping"])
+    yield counts.top(2).to_table(name="busiest")
+
+
 # Steps with state
 
 
@@ -383,6 +415,19 @@ def as_of_join_of_folds(kit):
 def foreign_key_join(kit):
     rows, more = kit.table(), kit.table("more")
     yield kit.app.join(rows, more, fk=lambda row: row.other, name="referring")(pair)
+
+
+@case
+def row_joins(kit):
+    def group(row: Event) -> int | None:
+        return row.n % 4 or None
+
+    def same(row: Event) -> Event:
+        return row
+
+    rows, more = kit.table().by(group, name="left"), kit.table("more").by(group, name="right")
+    yield kit.app.join(rows, more, how="outer", name="pairs")(pair)
+    yield kit.app.join(rows, more, how="anti", name="alone")(same)
 
 
 @case

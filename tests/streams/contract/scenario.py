@@ -9,6 +9,7 @@ from unittest.mock import patch
 import flowlog as fl
 from flowlog.records.native import codec
 from flowlog.streams.operators.operator import Operator
+from flowlog.streams.operators.row_changes import NO_KEY
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.runtime.jobs import due_results, scheduler
 from flowlog.streams.runtime.restoring.standbys import POLL_INTERVAL_S, Standbys
@@ -44,7 +45,9 @@ KEYS = [key_in(partition, "key") for partition in range(PARTITIONS)]
 BEATS = [key_in(partition, "beat") for partition in range(PARTITIONS)]
 """Their records move the time of all tasks, and are no part of the results."""
 ERASED = "gone"
-GROUPS = "0", "1", "2"
+GROUPS = "0", "1", "2", "3"
+MADE_KEYS = b"[", b"=", NO_KEY
+"""These begin a pair of keys, the group of a ranking, and the place of a row without a key."""
 OTHER = dict(zip(KEYS, KEYS[1:] + KEYS[:1], strict=True))
 
 
@@ -285,9 +288,10 @@ class Scenario(ExitStack):
                     packing.owners(unpack_value(stored)[1]) if packing else [layout.owner_of(at)]
                 )
                 for owner in set(owners) - {PARTITION}:
-                    assert owner.decode() in (*KEYS, *BEATS, ERASED, *GROUPS), (where, at)
+                    is_known = owner.decode("latin-1") in (*KEYS, *BEATS, ERASED, *GROUPS)
+                    assert is_known or owner.startswith(MADE_KEYS), (where, at)
                     assert partition_of(owner, len(logs)) == task.partition, (where, at)
-                    if is_over and owner.decode() in (*KEYS, ERASED):
+                    if is_over and owner.decode("latin-1") in (*KEYS, ERASED):
                         assert kind.expiry is Expiry.NEVER, f"{where}: {at} has not expired"
 
 

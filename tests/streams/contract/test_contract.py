@@ -38,7 +38,7 @@ ALSO_BY_DEFAULT = {
     "stream_joins-repartition-backlog",
     "totals-crash-backlog",
 }
-ONLY_WITHIN_A_BURST = {"parked record", "unanswered"}
+ONLY_WITHIN_A_BURST = {"parked record", "unanswered", "change to join"}
 """No store has these rows at rest; tests/streams/runtime/jobs kills workers while they exist."""
 WITHOUT_STORE = {"FrameStep"}
 

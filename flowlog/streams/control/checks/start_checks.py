@@ -38,7 +38,7 @@ from flowlog.streams.topology.nodes import (
     StoreNode,
     source_topics,
 )
-from flowlog.streams.topology.row_paths import output_topics
+from flowlog.streams.topology.row_paths import output_topics, stores_of_changes
 from flowlog.streams.topology.topology import (
     Source,
     SubTopology,
@@ -60,6 +60,7 @@ from .stale_tables import (
 from .state_changes import event_problems, migrated_tables, removed_events, row_problems
 
 _BACKFILL: Final = "give it backfill=True before its first start"
+_NEW_NAME: Final = "give the table a new name= and backfill=True, and delete its old changelogs"
 
 
 def findings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
@@ -393,7 +394,7 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
             continue
         old = [table.name for table in node.derived_from if table.name in known]
         if old and not node.backfill:
-            can_backfill = node.follows_rows or node.parents[0].carries_rows
+            can_backfill = node.follows_rows or node.takes_changes or node.parents[0].carries_rows
             add = "add it with backfill=True" if can_backfill and node.window is None else ""
             message = f"{node.name} is new, and would lack the rows that table {old[0]} already has"
             yield needs_recompute(node.name, message, code="TABLE_ADDED", cheaper=add)
@@ -404,6 +405,7 @@ def _added(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
 
 def _returned(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
     """Errors for derived tables that were removed for a while: they have missed changes of rows."""
+    yield from _half_deleted(topology, inventory)
     for _, node in topology.stores():
         if node.backfill or topology.changelog_of(node) not in inventory.partition_counts:
             continue
@@ -416,6 +418,20 @@ def _returned(topology: Topology, inventory: Inventory) -> Iterator[ChangeFindin
                     node.name, message, code="TABLE_ADDED", cheaper=_refill_hint(node)
                 )
                 break
+
+
+def _half_deleted(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+    """Errors for steps over changing rows that would begin again beside the rows of an earlier run."""
+    topics = inventory.partition_counts
+    ran = {name for one in inventory.definitions for name in one.stores}
+    for sub_topology, node in (one for one in topology.stores() if one[1].takes_changes):
+        own = (one for one in sub_topology.sources if one.is_repartition and not one.route)
+        filled = {one.topic.name for one in own if node.name in targets_of(sub_topology, one)}
+        gone = sorted({topology.changelog_of(node), *filled} - topics.keys())
+        for other in (node, *node.side_stores, *stores_of_changes(node)) if gone else ():
+            if other.name in ran and topology.changelog_of(other) in topics:
+                message = f"{gone[0]} is gone, but {other.name} has rows of an earlier run"
+                yield needs_recompute(other.name, message, code="TABLE_ADDED", cheaper=_NEW_NAME)
 
 
 def _absent_from_erasure(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
@@ -433,6 +449,8 @@ def _refill_hint(node: StoreNode) -> str:
     """How a derived table starts afresh from its parent's rows, which needs no input."""
     if node.window is not None or not (node.follows_rows or node.tables_of_rows):
         return UNDO
+    if node.takes_changes:
+        return f"{UNDO}; or {_NEW_NAME}"
     grouping = "" if node.follows_rows else ", rename its group_by too"
     return (
         f"{UNDO}; or give it a new name= and backfill=True{grouping}, and delete its old changelog"
@@ -455,13 +473,14 @@ def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[Change
                 yield from _not_backfilled_in_order(sub_topology, source, inventory)
             if not source.is_repartition or source.route or topic not in used:
                 continue
-            for name in sorted(targets_of(sub_topology, source)):
+            for name in sorted(targets := targets_of(sub_topology, source)):
                 if name not in inventory.tables:
                     yield _cannot_backfill(name, f"other tables have read {topic} before")
                 elif topic in resumed:
                     afresh = (
                         f"stop the app and delete {topic} and {changelog_topic(topology.app, name)}"
                     )
+                    afresh = _NEW_NAME if targets[name].takes_changes else afresh
                     yield _cannot_backfill(name, "it has rows of an earlier run", afresh)
 
 

@@ -97,6 +97,12 @@ class Node:
     """Whether it emits the values that it gets."""
     carries_rows = False
     """Whether it passes on each change of a table as the old and the new row."""
+    emits_changes = False
+    """Whether it emits `RowChange`s; see `api/row_steps.py`."""
+    takes_changes = False
+    """Whether it takes them."""
+    keeps_records = False
+    """Whether it turns records into rows that nothing retracts, not even an erasure."""
     emits_results = False
     """Whether it emits what a function may return, with headers, and not a table's updates."""
     keeps_versions = False
@@ -248,6 +254,27 @@ class Node:
     def tables_read(self) -> tuple[StoreNode, ...]:
         """The tables that it looks values up in."""
         return ()
+
+    @property
+    def tables_of_rows(self) -> list[StoreNode]:
+        """The stores whose rows it regroups or copies."""
+        found: list[StoreNode] = []
+        for parent in self.parents:
+            if isinstance(parent, StoreNode):
+                found += [parent] if self.carries_rows or parent.emits_changes else []
+            elif parent.carries_rows or parent.emits_changes:
+                found += parent.tables_of_rows
+        return found
+
+    @property
+    def reads_old_rows(self) -> bool:
+        """Whether it needs the row of a retraction, and not only its identity."""
+        return True
+
+    @property
+    def repeated_functions(self) -> list[Callable[..., Any]]:
+        """Those that are called again to retract a `RowChange`; for a store, also on the way to it."""
+        return []
 
     @property
     def right_side(self) -> Node | None:
@@ -588,17 +615,6 @@ class StoreNode(OperatorNode, ABC):
     def emits_old_values(self) -> bool:
         """Whether a step downstream needs a row's old value."""
         return any(child.carries_rows for child in self.children)
-
-    @property
-    def tables_of_rows(self) -> list[StoreNode]:
-        """The tables whose rows it regroups or copies."""
-        return [
-            table
-            for parent in self.parents
-            if parent.carries_rows
-            for table in parent.parents
-            if isinstance(table, StoreNode)
-        ]
 
     @property
     def derived_from(self) -> list[StoreNode]:

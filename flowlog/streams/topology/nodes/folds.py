@@ -423,24 +423,40 @@ class TableKeyNode(Node):
                     hint="count them or fold them with @app.table; for a stream of changes,"
                     " begin with @app.stream(table)",
                 )
-            if child.function is not None and child.undo is None:
-                raise TopologyError(
-                    f"{child.name} folds the rows of a table, which may be updated or deleted",
-                    code="UNDO_MISSING",
-                    hint=f"define how to retract a row: @{child.name.replace('-', '_')}.undo over"
-                    " a function of state and row",
-                )
+            check_undo(child)
+
+    def detach_if_unused(self) -> None:
+        """For a step that groups the rows itself. It comes back if another step follows it."""
+        if not self.children and self in self.parents[0].children:
+            self.parents[0].children.remove(self)
+
+    def add(self, child: Node) -> None:
+        if self not in self.parents[0].children:
+            self.parents[0].children.append(self)
+        super().add(child)
+
+
+def check_undo(fold: FoldNode) -> None:
+    """Raises TopologyError if a fold of rows cannot subtract one."""
+    if fold.function is not None and fold.undo is None:
+        raise TopologyError(
+            f"{fold.name} folds the rows of a table, which may be updated or deleted",
+            code="UNDO_MISSING",
+            hint=f"define how to retract a row: @{fold.name.replace('-', '_')}.undo over"
+            " a function of state and row",
+        )
 
 
 def without_expired_rows(node: StoreNode, table: Table, context: StepContext) -> Table:
     """If the table's rows are windows, have it forget those that have expired."""
     if (window := node.window_of_rows) is not None:
         # The longest in the task: a row must stay while its partner in a join may change.
-        delay_ms = max(
+        delays_ms = (
             (delay_ms or 0) + step.emit.every_ms
             for step, delay_ms in context.delays_ms.items()
             if isinstance(step, FoldNode)
         )
+        delay_ms = max(delays_ms, default=0)
         table.after_flush = ExpiredRows(context.stores[node.name], window, delay_ms=delay_ms).delete
     return table
 

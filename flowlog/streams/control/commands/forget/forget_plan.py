@@ -50,6 +50,13 @@ def plan_forget(
     if not text:
         raise ConfigError("the key is empty", hint="give the key to forget")
     stores = lineage.keyed_stores(topology)
+    for node in () if tables else stores:
+        if holder := next((x for x in lineage.steps_before(node) if x.keeps_records), None):
+            raise StateError(
+                f"{node.name} has the records of {holder.parents[0].name} as rows that nothing retracts",
+                code="CANNOT_FORGET",
+                hint="choose the tables to erase from; or make a table of those records first",
+            )
     keys = _chosen_keys(stores, encode, tables)
     origins: dict[str, bytes] = {}
     spared: set[str] = set()

@@ -1,0 +1,103 @@
+"""`ranking.to_table(...)`: a ranking's rows as an ordinary table."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from flowlog.errors import ConfigError
+from flowlog.streams.functions import Form, read_function
+from flowlog.streams.operators.row_changes import ranked_identity
+from flowlog.streams.operators.top_rows import TopRules
+from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.serde import BYTES, Serde
+from flowlog.streams.serdes.windowed import START_BYTES
+from flowlog.streams.state.index_values import END, NAN, descending, encode_value, encode_values
+from flowlog.streams.topology.checks import check_arguments
+from flowlog.streams.topology.indexes import TableIndex
+from flowlog.streams.topology.names import checked_name
+from flowlog.streams.topology.nodes import FoldNode, StoreNode
+from flowlog.streams.topology.nodes.changes import ChangesNode
+from flowlog.streams.windows.kinds import SpanWindow
+
+from . import row_steps
+from .decorators import add_window_rows, result_serde
+
+if TYPE_CHECKING:
+    from .app_core import AppCore
+
+
+def add_ranked_table(
+    app: AppCore,
+    table: StoreNode,
+    index: TableIndex,
+    *,
+    name: str,
+    row: Callable[[int, Any], Any] | None,
+    backfill: bool,
+) -> StoreNode:
+    """The rows go to the task of their group, and the first of each group back to that of their key."""
+    _check_ranked(checked_name(name, "table"), table, backfill=backfill)
+    row_serde = None if row is None else _row_serde(table, row)
+    *groups, score = (part.read for part in index.parts)
+    window, key_serde, is_lowest = table.window, table.state_key_serde, index.lowest
+    if window is not None:
+        assert isinstance(table, FoldNode), table.name
+        table = add_window_rows(app, table, f"{name}-windows", None)
+    end = None if window is None else -START_BYTES
+
+    def group_of(value: Any) -> bytes:
+        return b"=" + encode_values(read(value) for read in groups)
+
+    def order_of(value: Any) -> bytes | None:
+        if (encoded := encode_value(score(value))) >= NAN:
+            return None
+        return encoded + END if is_lowest else descending(encoded)
+
+    grouped = row_steps.table_rows(table, name=f"{name}-group", key_of=group_of, key_serde=BYTES)
+    grouped.window_bytes_in_key = 0 if window is None else START_BYTES
+    rules = TopRules(index.top, ties_descend=not is_lowest, is_numbered=row is not None)
+    top = row_steps.top_rows(grouped, order_of, rules, name=f"{name}-rows")
+    top.order_functions, top.expires_with, top.backfill = tuple(index.functions), window, backfill
+    fields = ", ".join("a function" if one is None else repr(one) for one in index.listed().fields)
+    top.facts = (f"a ranking by {fields}",)
+    ranked: ChangesNode = top
+    if row is not None and row_serde is not None:
+        ranked = row_steps.map_rows(top, lambda one: row(*one), row_serde, name=f"{name}-result")
+    keyed = row_steps.key_rows(
+        ranked, key_serde, name=name, key_of_identity=lambda one: ranked_identity(one)[:end]
+    )
+    return row_steps.rows_table(
+        keyed, name=name, key_serde=table.state_key_serde, expires_with=window
+    )
+
+
+def _check_ranked(name: str, table: StoreNode, *, backfill: bool) -> None:
+    if table.replays:
+        raise ConfigError(
+            f"{name}: aggregate {table.name} emits events, and not its states",
+            hint=f"fold {table.name}.events with @app.table, and rank that table",
+        )
+    if table.window_of_rows is not None or isinstance(table.window, SpanWindow):
+        raise ConfigError(
+            f"{name}: all windows of {table.name} are ranked together, and expire without a delete",
+            hint="rank a table with tumbling, hopping or calendar windows; or pass the windows"
+            " through @app.stream before to_table, which keeps them for ever",
+        )
+    if table.window is not None and backfill:
+        raise ConfigError(
+            f"{name}: a ranking of windows cannot be backfilled",
+            hint="raise the app's version= and run flowlog app rebuild",
+        )
+
+
+def _row_serde(table: StoreNode, row: Callable[[int, Any], Any]) -> Serde[Any]:
+    read = read_function(row)
+    check_arguments(read, [("rank", int), (table.name, table.result_serde.type)], injectable=())
+    serde = result_serde(read)
+    if serde is None or read.form is not Form.PLAIN or read.key_type is not UNSET:
+        raise ConfigError(
+            f"row={read.name} must be a plain function whose result is annotated",
+            hint="def row(rank: int, player: Player) -> Place",
+        )
+    return serde

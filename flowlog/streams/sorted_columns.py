@@ -1,0 +1,80 @@
+"""The aggregates of a table's rows that no state of a fixed size can subtract from.
+
+Each keeps its values in a sorted list beside the state; see `operators/group_table.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import chain, islice, repeat
+from typing import Any
+
+import msgspec
+
+from .operators.group_table import SortedColumn
+from .operators.sorted_rows import Counted
+from .serdes.packed import packer, unpacker
+from .serdes.serde import Serde
+from .serdes.typed_json import may_hold_datetimes
+from .state.index_values import END, descending, encode_value
+
+Read = Callable[[Any], Any]
+
+
+def extreme_column(name: str, field: str, read: Read, kind: Any, *, is_max: bool) -> SortedColumn:
+    """`fl.min` or `fl.max`. As in a stream, None and NaN do not count."""
+    encode, decode = _codec(kind)
+
+    def entry_of(row: Any, _identity: bytes) -> tuple[bytes, bytes] | None:
+        if (value := read(row)) is None or value != value:
+            return None
+        order = encode_value(value)
+        return descending(order) if is_max else order, encode(value)
+
+    return SortedColumn(
+        name, field, entry_of, lambda first: decode(first[0].row) if first else None
+    )
+
+
+def distinct_column(name: str, field: str, read: Read) -> SortedColumn:
+    """The number of distinct values."""
+
+    def entry_of(row: Any, _identity: bytes) -> tuple[bytes, bytes] | None:
+        if (value := read(row)) is None:
+            return None
+        try:
+            return encode_value(value), b""
+        except TypeError:  # It has no order, which a count does not need.
+            return END + msgspec.msgpack.encode(value, order="deterministic"), b""
+
+    return SortedColumn(name, field, entry_of)
+
+
+def top_column(
+    name: str, field: str, read: Read, kind: Any, size: int, rows: Serde[Any]
+) -> SortedColumn:
+    """`fl.top`, as a `sketches.Ranking`. Among equals, the greatest identity is first."""
+    encode, decode = _codec(tuple[kind, bytes])
+
+    def entry_of(row: Any, identity: bytes) -> tuple[bytes, bytes] | None:
+        if (score := read(row)) is None or score != score:
+            return None
+        order = descending(encode_value(score) + END + encode_value(identity))
+        return order, encode((score, rows.encode(row)))
+
+    def value_of(first: list[Counted]) -> list[Any]:
+        copies = chain.from_iterable(repeat(decode(one.row), one.count) for one in first)
+        return list(islice(copies, size))[::-1]
+
+    return SortedColumn(name, field, entry_of, value_of, size)
+
+
+def _codec(kind: Any) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
+    """A value that lacks its declared type fails with its own row, and not once it is first."""
+    pack, unpack = packer(has_datetimes=may_hold_datetimes(kind)), unpacker(kind)
+
+    def encode(value: Any) -> bytes:
+        unpack(encoded := pack(value))
+        return encoded
+
+    return encode, unpack
