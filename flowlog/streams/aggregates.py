@@ -47,6 +47,7 @@ from .aggregate_parts import (
     collect_part,
     decimal_mean,
     distinct_part,
+    is_before,
     mean_part,
     not_finite_part,
     one_value_part,
@@ -55,9 +56,11 @@ from .aggregate_parts import (
     row_total_lines,
     stored_type,
     sum_part,
+    timed_part,
 )
 from .column_functions import column_function
 from .operators.group_fold import GroupFold, GroupInput
+from .operators.group_table import SortedColumn
 from .records import UNSET
 from .row_sums import add_row
 from .serdes.exact import atoms_of, proof_for
@@ -72,6 +75,7 @@ from .serdes.typed_json import (
     type_name,
     types_in,
 )
+from .sorted_columns import distinct_column, extreme_column, top_column
 
 R = TypeVar("R")
 
@@ -137,6 +141,16 @@ def first(of: Of) -> Column:
 def last(of: Of) -> Column:
     """The value that came last."""
     return Column("last", of)
+
+
+def earliest(of: Of) -> Column:
+    """The value with the earliest event time, in whatever order they come; among equals, the least."""
+    return Column("earliest", of)
+
+
+def latest(of: Of) -> Column:
+    """The value with the latest event time, in whatever order they come; among equals, the greatest."""
+    return Column("latest", of)
 
 
 def collect(of: Of) -> Column:
@@ -232,24 +246,30 @@ class ReadyAggregation:
     merge: merges a later state into an earlier one in place and returns the earlier.
     formula: a text that changes when `result` gives other rows for the same states.
     merges_exactly: merging in any order gives the same result as updating.
+    needs_time: a column is `earliest` or `latest`, so an update takes the record's time in ms too.
     needs_order: a column is `first`, `last` or `collect`.
     cannot_undo: the columns from which `undo` cannot subtract a value.
     needs_a_value: the columns that the result class cannot hold once all values are subtracted.
+    sorted_columns: the fields that a `GroupTable` sets, if it `subtracts`.
+    readers: the functions that its columns are of.
     in_groups: None unless it can take its values from columns.
     """
 
     state_serde: Serde[Any]
     result_serde: Serde[Any]
     init: Callable[[], Any]
-    update: Callable[[Any, Any], Any]
+    update: Callable[..., Any]
     checked_update: Callable[[Callable[[Any], object]], Callable[[Any, Any], Any]]
     merge: Callable[[Any, Any], Any]
     result: Callable[[Any], Any]
     formula: str
     merges_exactly: bool
+    needs_time: bool
     needs_order: bool
     cannot_undo: tuple[str, ...]
     needs_a_value: tuple[str, ...]
+    sorted_columns: tuple[SortedColumn, ...]
+    readers: tuple[Callable[[Any], Any], ...]
     in_groups: GroupFold | None
     _subtract: Callable[[Any, Any], Any]
 
@@ -262,8 +282,7 @@ class ReadyAggregation:
         if self.cannot_undo:
             raise ConfigError(
                 f"{table}: {', '.join(self.cannot_undo)} cannot be undone when a row changes",
-                hint="a table's rows support count, sum, mean and quantile; the others need a"
-                " stream",
+                hint="a table's rows have no order of arrival: use fl.top(1, by=...), or a stream",
             )
         if self.needs_a_value:
             raise ConfigError(
@@ -278,7 +297,8 @@ _TIMES: Final = (date, datetime, timedelta)
 _NUMBERS: Final = ("sum", "mean", "quantile")
 _ORDERED: Final = ("first", "last", "collect")
 _PLAIN_RESULTS: Final = ("count", "distinct", "count_distinct", "quantile")
-_UNDOABLE: Final = ("count", "sum", "mean", "quantile")
+_SORTED: Final = ("min", "max", "distinct", "count_distinct", "top")
+_UNDOABLE: Final = ("count", "sum", "mean", "quantile", *_SORTED)
 
 
 class _Generator:
@@ -295,6 +315,7 @@ class _Generator:
         self._generic_fields: set[str] = set()
         self._read_lines: list[str] = []
         self._parts: dict[str, tuple[str, Part, str]] = {}
+        self._sorted: dict[str, SortedColumn] = {}
 
     def generate(self) -> ReadyAggregation:
         columns = self._aggregation.columns
@@ -329,6 +350,7 @@ class _Generator:
             result=functions["result"],
             formula=repr((literal, [(one.level, one.size, one.scale) for one in columns.values()])),
             merges_exactly=all(part.is_exact for _, part, _ in self._parts.values()),
+            needs_time=self._needs_time,
             needs_order=any(column.kind in _ORDERED for column in columns.values()),
             cannot_undo=tuple(
                 f"{name}=fl.{column.kind}()"
@@ -336,11 +358,19 @@ class _Generator:
                 if column.kind not in _UNDOABLE
             ),
             needs_a_value=self._needs_a_value(),
+            sorted_columns=tuple(self._sorted.values()),
+            readers=tuple(of for of in self._reads if callable(of)),
             in_groups=self._in_groups(functions["update_group"]),
             _subtract=functions["subtract"],
         )
 
+    @property
+    def _needs_time(self) -> bool:
+        return any(one.kind in ("earliest", "latest") for one in self._aggregation.columns.values())
+
     def _in_groups(self, update: Callable[..., Any]) -> GroupFold | None:
+        if self._needs_time:
+            return None
         inputs = []
         for of, (x, kind) in self._reads.items():
             if (function := column_function(of, self._value_type)) is None:
@@ -360,7 +390,7 @@ class _Generator:
         return tuple(
             name
             for name, column in self._aggregation.columns.items()
-            if column.kind in ("mean", "quantile")
+            if column.kind in ("mean", "quantile", "min", "max")
             and types.get(name, Any) is not Any
             and without_none(types[name]) == types[name]
         )
@@ -425,6 +455,8 @@ class _Generator:
                 f"{name}: {known} is a pydantic model, which fl.agg cannot store",
                 hint="aggregate its fields, or write a function for app.table",
             )
+        if self._subtracts and column.kind in _SORTED:
+            return self._sorted_column(column, column.of, known, kind)
         match column.kind:
             case "count":
                 return "s." + self._part(f"count {known}", x, COUNT)
@@ -451,9 +483,34 @@ class _Generator:
                 return self._count_distinct(name, known, x, kind)
             case "top":
                 return self._top(name, column.size, known, x, kind)
+            case "earliest" | "latest":
+                self._constants["is_before"] = is_before
+                timed = self._part(f"{column.kind} {known}", x, timed_part(column.kind, kind))
+                return f"s.{timed} and s.{timed}[1]"
             case "collect":
                 return f"list(s.{self._part(f'list {known}', x, collect_part(kind))})"
         return "s." + self._part(f"{column.kind} {known}", x, one_value_part(column.kind, kind))
+
+    def _sorted_column(self, column: Column, of: Of, known: str, kind: Any) -> str:
+        """Its state field has no code: the table sets it from a sorted list. Distinct counts are exact."""
+        getter: Callable[[str], Any] = itemgetter if is_dict(self._value_type) else attrgetter
+        read, kind = of if callable(of) else getter(of), stored_type(kind)
+        if column.kind == "top":
+            rows, name = serde_for(self._value_type), f"top {column.size} {known}"
+            field = self._part(name, "", Part(ranking_part(kind).type, []))
+            self._sorted[name] = top_column(name, field, read, kind, column.size, rows)
+            self._constants[f"of_{field}"] = sketches.Top(column.size, rows)
+            return f"of_{field}.result(s.{field})"
+        if column.kind in ("min", "max"):
+            name = f"{column.kind} {known}"
+            field = self._part(name, "", Part(kind if kind is Any else kind | None, None))
+            self._sorted[name] = extreme_column(
+                name, field, read, kind, is_max=column.kind == "max"
+            )
+        else:
+            field = self._part(name := f"distinct {known}", "", Part(int, 0))
+            self._sorted[name] = distinct_column(name, field, read)
+        return f"s.{field}"
 
     def _total(self, which: str, known: str, x: str, kind: Any) -> str:
         """The state field of a sum or a mean.
@@ -540,13 +597,15 @@ class _Generator:
     def _compile(self, result: str) -> dict[str, Callable[..., Any]]:
         check = self._check_line()
         lines = [f"def make({', '.join(self._constants)}):"]
-        lines += _function("update(s, v)", self._update_lines("compute", "store"), "s")
+        lines += _function("update(s, v, t=0)", self._update_lines("compute", "store"), "s")
         lines += _function("subtract(s, v)", self._update_lines("undo_compute", "undo_store"), "s")
         lines += _function("update_group(s, group)", self._group_lines(), "s")
         lines += _function("merge(a, b)", self._merge_lines(), "a")
         lines += _function("result(s)", [], result)
         lines += ["    def checked(init, check):"]
-        checked = _function("call(s, v)", self._update_lines("compute", "store", check=check), "s")
+        checked = _function(
+            "call(s, v, t=0)", self._update_lines("compute", "store", check=check), "s"
+        )
         lines += [f"    {line}" for line in checked] + [
             "        return call",
             "    return locals()",

@@ -162,6 +162,12 @@ def test_the_sql_benchmark_gets_the_right_answers_and_prints_its_table() -> None
 
 @pytest.mark.e2e
 @pytest.mark.slow
+def test_the_benchmark_of_panels_gets_the_right_answers() -> None:
+    assert "| flowlog | seen | " in _run("benchmarks.panels")
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
 def test_the_benchmark_of_acl_changes_prints_their_time() -> None:
     assert "\n| 10 | " in _run("benchmarks.acl_change")
 

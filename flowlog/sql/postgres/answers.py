@@ -66,7 +66,8 @@ def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply
     if request.is_postgres and not _is_about_catalogue(request.text):
         yield from _translated_replies(session, request)
         return
-    session.connection.execute("set integer_division = ?", [request.is_postgres])
+    if request.is_postgres:
+        session.connection.execute("set integer_division = true")
     for name, body in _TIME_FUNCTIONS.items():
         if name in request.text.lower():
             session.connection.execute(f"create macro {name}{body}")

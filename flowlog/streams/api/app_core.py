@@ -23,12 +23,14 @@ from flowlog.streams.serdes.formats.link import RegistryLink
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rewriter_of, rows_of
 from flowlog.streams.topology.compile import Root, compile_topology
 from flowlog.streams.topology.connectors import DeclaredConnector
+from flowlog.streams.topology.indexes import TableIndex
 from flowlog.streams.topology.names import application_id, checked_name, name_and_version
 from flowlog.streams.topology.nodes import (
     FoldNode,
     GlobalTableNode,
     Node,
     SourceNode,
+    StoreNode,
     TableSourceNode,
 )
 from flowlog.streams.topology.resources import DeclaredResource
@@ -47,6 +49,8 @@ from .decorators import (
     add_latest,
     add_window_rows,
 )
+from .ordering import Ordered, add_latest_by_time
+from .ranked_tables import add_ranked_table
 from .stream import Stream, StreamLike, Topic, add_merge, checked_emit
 from .table import Table, WindowedTable
 
@@ -393,6 +397,7 @@ class AppCore:
         late: str | Topic[Any, Any] | None,
         idle_close: Duration | None,
         backfill: bool,
+        drop_empty: bool,
     ) -> Table[K, int] | WindowedTable[K, int]:
         """Implement `source.count(...)`."""
         options = TableOptions(
@@ -402,6 +407,7 @@ class AppCore:
             idle_close=idle_close,
             name=name,
             backfill=backfill,
+            drop_empty=drop_empty,
         )
         node = add_count(self, source, options)
         return Table(self, node) if window is None else WindowedTable(self, node)
@@ -410,11 +416,23 @@ class AppCore:
         """Implement `source.to_table(...)`."""
         return Table(self, add_latest(self, source, name))
 
+    def _to_table_by_time(self, source: StreamLike[K, V], name: str, ties: Any) -> Table[K, V]:
+        """Implement `source.to_table(by_time=True)`."""
+        return Table(self, add_latest_by_time(self, source, name, ties))
+
+    def _ordered(self, source: StreamLike[Any, Any], *options: Any) -> Ordered:
+        """Implement `source.in_order(...)` and the methods that share its options."""
+        return Ordered(self, source._as_node(), *options)
+
     def _window_rows(
         self, windows: FoldNode, name: str, row: Callable[[Any, Any], Any] | None
     ) -> Table[Any, Any]:
         """Implement `windowed_table.to_table(...)`."""
         return Table(self, add_window_rows(self, windows, name, row))
+
+    def _ranked_rows(self, table: StoreNode, index: TableIndex, **options: Any) -> Table[Any, Any]:
+        """Implement `ranking.to_table(...)`."""
+        return Table(self, add_ranked_table(self, table, index, **options))
 
     def _changed(self) -> None:
         self._topology = None

@@ -173,7 +173,7 @@ class Session:
 
     def _start_tasks(self, stack: ExitStack, transport: Transport, options: SessionOptions) -> None:
         links, topology, clock = self.links, self.topology, transport.clock
-        global_reader = GlobalReader(transport, links.admin, self.global_rows)
+        global_reader = GlobalReader(transport, links.admin, links.quick_admin, self.global_rows)
         stack.enter_context(closing(global_reader)).start()
         pulse = Pulse()
         runner = self.pool = stack.enter_context(closing(options.open_calls(clock)))
@@ -194,6 +194,7 @@ class Session:
             cache(lambda topic: EventSecrets(links.admin, topic).find),
             has_transactions=bool(links.output.transactional_id),
         )
+        self.out_of_order = around.out_of_order
         check = StateCheck(
             around, topics.find_definition, topics.cluster_id, settings.option, topics.definition
         )
@@ -233,6 +234,7 @@ class Session:
             links,
             tasks,
             restorer=restorer,
+            global_reader=global_reader,
             membership=self.membership,
             intake=intake,
             steps=steps,

@@ -133,6 +133,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     """A task's position besides its offsets.
 
     stream_time_ms: -1 before any record.
+    seen_ms: the latest time of its external inputs, while stream time waits for a repartition topic.
     writers: the times of the tasks that write its repartition topics; see `stream_time`.
     progress: which of these tasks have sent everything; see `Progress`.
     done: repartition records processed beyond the committed offset; see `merged_input`.
@@ -176,6 +177,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     progress: dict[str, str] = msgspec.field(default_factory=dict, name="g")
     done: dict[str, str] = msgspec.field(default_factory=dict, name="d")
     sent: dict[str, int] = msgspec.field(default_factory=dict, name="r")
+    seen_ms: int = msgspec.field(default=-1, name="sn")
     first_times: dict[str, int] = msgspec.field(default_factory=dict, name="ft")
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
     definition: str | Definition = msgspec.field(default="", name="df")

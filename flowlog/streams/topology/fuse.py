@@ -19,7 +19,6 @@ from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions import Form
 from flowlog.streams.operators.command_records import is_replayed
-from flowlog.streams.operators.rows import RIGHT
 from flowlog.streams.progress.marks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
 from flowlog.streams.serdes.copying import copy_value
@@ -55,6 +54,7 @@ from .nodes import (
     TableKeyNode,
     TableSourceNode,
 )
+from .nodes.changes import ChangeStepNode
 from .rekeying import grace_behind_ms, has_state, leads_to_state
 from .segment import UNREAD, Gate, InputNames, Segment
 from .sink_rows import migrated_headers
@@ -302,6 +302,8 @@ class Fuser(CodeWriter):
                 self._rekey(child, cursor)
             case TableKeyNode():
                 self._regroup(child, cursor)
+            case ChangeStepNode():
+                self._change(child, cursor)
             case SubscribeNode():
                 self._subscribe(child, cursor)
             case MapNode():
@@ -377,7 +379,9 @@ class Fuser(CodeWriter):
             other, key = self._name_for("other"), cursor.key
             if node.global_key is not None:
                 key = f"{self._constant('global_key', node.global_key)}({cursor.value})"
-            if node.history is not None:
+            elif node.is_as_of:
+                key = "..."
+            if node.history is not None or node.is_as_of:
                 key += f", {cursor.time}"
             elif node.table is not None and node.table.expiring_tables:
                 key += f", max({cursor.time}, {self._late_at})"
@@ -532,6 +536,17 @@ class Fuser(CodeWriter):
         self._children_of_pair(node, cursor, key=key, value=change)
         self._indent = outside
 
+    def _change(self, node: ChangeStepNode, cursor: Cursor) -> None:
+        outside = self._indent
+        key, change = self._name_for("key"), self._name_for("change")
+        function = self._constant("changer", node.changer())
+        given = (
+            f"(old, raw, {cursor.key}, 1)" if node.carries_rows else self._value_only(cursor).value
+        )
+        self._open(f"for {key}, {change} in {function}({cursor.key}, {given}):")
+        self._children_of_pair(node, cursor, key=key, value=change)
+        self._indent = outside
+
     def _subscribe(self, node: SubscribeNode, cursor: Cursor) -> None:
         """Always directly follows a table, like `_regroup`."""
         outside = self._indent
@@ -593,7 +608,8 @@ class Fuser(CodeWriter):
             self._source_time(self._decode(cursor), None, table)
             self._close()
         for join in table.as_of_joins:
-            self._line(f"{self._stage(join, RIGHT)}((key, raw, time, message, stream_time))")
+            append = self._stage(join, join.parents.index(table))
+            self._line(f"{append}((key, raw, time, message, stream_time))")
 
     def _with_migration(self, sink: SinkNode, cursor: Cursor) -> Cursor:
         """Tell a table's sink which type a row has."""

@@ -31,6 +31,8 @@ def follows_tables(node: Node) -> bool:
     """Whether its rows are computed from the current rows of other tables, and go when those go."""
     if isinstance(node, FoldNode):
         return node.folds_rows
+    if node.takes_changes:
+        return node.has_store
     return isinstance(node, ForeignKeyJoinNode) or (
         isinstance(node, StoreNode) and node.follows_rows
     )
@@ -105,7 +107,7 @@ def is_traceable(node: Node, erased: Container[str], rewritten: Container[str]) 
         same_key = () if _sets_keys(parent) else erased
         if parent.has_store and parent.name in same_key:
             continue
-        gives_versions = parent.mirrors_topic and node.keeps_versions
+        gives_versions = parent.has_store and node.keeps_versions
         if _emits_without_record(parent) and not gives_versions:
             return False
         if not is_traceable(parent, same_key, rewritten):

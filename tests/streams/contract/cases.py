@@ -224,6 +224,38 @@ def groups(kit):
     yield totals.filter(lambda total: total["count"], name="not-empty")
 
 
+@case
+def sorted_groups(kit):
+    groups = kit.table().by(lambda row: row.n % 3, name="by", key=int)
+    agg = fl.agg(low=fl.min("n"), high=fl.max("n"), others=fl.distinct("other"), sum=fl.sum("n"))
+    yield kit.app.table(groups, name="extremes", agg=agg, drop_empty=True)
+    yield groups.count(name="counts", drop_empty=True)
+
+    @kit.app.table(groups, drop_empty=True)
+    def members(state: kit.State, row: Event) -> kit.State:
+        return kit.add(state, row.n)
+
+    @members.undo
+    def _(state: kit.State, row: Event) -> kit.State:
+        return kit.State([n for n in numbers(state) if n != row.n])
+
+    yield members
+
+
+@case
+def ranked_rows(kit):
+    rows = kit.table()
+    best = rows.top(1, by="n", per=lambda row: row.n % 3, name="top").to_table(name="best")
+    yield best
+    yield kit.app.join(rows, best, how="left", name="is-best")(pair)
+
+
+@case
+def ranked_windows(kit):
+    counts = kit.events.count(name="counts", window=WINDOWS["hopping"])
+    yield counts.top(2).to_table(name="busiest")
+
+
 # Steps with state
 
 
@@ -301,6 +333,45 @@ def aggregate(kit, **options):
 case(aggregate, refuses={"erasure": "is not erasable"})
 case(partial(aggregate, erasable=True), name="erasable_aggregate")
 
+# The order of event time
+
+
+@case(by=BOTH, stragglers_h=(2, 2, 2))
+def sorted_records(kit):
+    yield (events := kit.events.in_order(grace="3h", name="sorted"))
+
+    @kit.app.stream(events)
+    def step(event: Event, state: fl.State[list[int]]) -> str:
+        state.value = [*(state.value or ()), event.n]
+        return str(state.value)
+
+    yield step
+    again = events.by(lambda event: event.other, name="again", key=str)
+    counts = again.count(name="counts", window=fl.tumbling("8h"), emit="close")
+    yield counts.map(str, name="closed", value=str)  # The end of the input adds rows to the table.
+
+
+@case(stragglers_h=(2, 2, 2))
+def sequences(kit):
+    agg, events = fl.agg(all=fl.collect("n")), kit.events.in_order(grace="3h", name="sorted")
+    yield kit.events.distinct(lambda event: event.n % 2, within="9h", grace="3h", name="distinct")
+    yield events.lag(2, name="lag")
+    yield events.rolling(agg, over="9h", name="range")
+    yield events.rolling(agg, rows=3, name="last")
+    yield events.count_windows(2, agg, name="pairs")
+
+
+@case(by=BOTH, stragglers_h=(2, 2, 2))
+def latest_by_time(kit):
+    @kit.app.stream(kit.events)
+    def changes(event: Event) -> Event | type[fl.Tombstone]:
+        return event if event.n % 3 else fl.Tombstone
+
+    yield changes.to_table(name="latest", by_time=True)
+    agg = fl.agg(open=fl.earliest("n"), close=fl.latest("n"))
+    yield kit.app.table(kit.events, name="ends", agg=agg, window=WINDOWS["session"], emit="close")
+
+
 # Joins
 
 
@@ -321,10 +392,42 @@ def as_of_join(kit):
     yield kit.app.join(kit.events, rows, history="2d", grace="5h", how="left", name="as-of")(pair)
 
 
+@case
+def as_of_join_of_derived_tables(kit):
+    both = kit.app.join(kit.table(), kit.table("more"), how="outer", name="both")(pair)
+    options = {"history": "2d", "grace": "5h", "how": "left"}
+
+    @kit.app.join(kit.events, both, name="as-of", **options)
+    def as_of(event: Event, row: object) -> str:
+        return f"{event.n} {row}"
+
+    yield as_of
+
+
+@case(by=BOTH)
+def as_of_join_of_folds(kit):
+    options = {"history": "2d", "grace": "5h", "how": "left"}
+    latest = kit.events.filter(lambda event: event.n % 3 == 0).to_table(name="latest")
+    yield kit.app.join(kit.events, latest, name="as-of-latest", **options)(pair)
+
+
 @case(keeps_erased_key=("referring",))
 def foreign_key_join(kit):
     rows, more = kit.table(), kit.table("more")
     yield kit.app.join(rows, more, fk=lambda row: row.other, name="referring")(pair)
+
+
+@case
+def row_joins(kit):
+    def group(row: Event) -> int | None:
+        return row.n % 4 or None
+
+    def same(row: Event) -> Event:
+        return row
+
+    rows, more = kit.table().by(group, name="left"), kit.table("more").by(group, name="right")
+    yield kit.app.join(rows, more, how="outer", name="pairs")(pair)
+    yield kit.app.join(rows, more, how="anti", name="alone")(same)
 
 
 @case

@@ -470,7 +470,7 @@ def order_term(key: str, node: Any) -> str:
 
 def _type_of(node: Any) -> str:
     name = getattr(node.this, "name", "")
-    if name == "ARRAY" and not node.expressions[0].expressions:
+    if name == "ARRAY" and node.expressions and not node.expressions[0].expressions:
         return f"_{_type_of(node.expressions[0])}"
     if name not in _TYPES:
         raise unsupported(f"the type {shown(node)}")

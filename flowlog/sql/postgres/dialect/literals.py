@@ -123,14 +123,17 @@ def _for_duckdb(text: str, kind: str) -> str:
 
 
 def _moment(text: str, kind: str) -> str:
-    """PostgreSQL rounds nanoseconds, and ignores the parts that the type lacks."""
+    """The parts that the type lacks are ignored.
+
+    PostgreSQL rounds nanoseconds. Those of records are cut, and a literal must equal its record.
+    """
     if (found := _MOMENT.fullmatch("1970-01-01 00:00Z" if text == "epoch" else text)) is None:
         raise ValueError
     day, clock, fraction, offset = found.groups("")
     moment = datetime.fromisoformat(f"{day} {clock or '00:00'}")
     if kind == "date":
         return day
-    moment += timedelta(microseconds=round(float(fraction or 0) * 1_000_000))
+    moment += timedelta(microseconds=int(fraction[1:7].ljust(6, "0")))
     offset = "+00" if offset.isalpha() else offset
     return f"{moment}{offset if kind == 'timestamptz' else ''}"
 

@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, is_dataclass, replace
 from functools import cached_property
-from typing import Any
+from typing import Any, Final
 
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.functions import Form, Function
@@ -45,6 +45,9 @@ from flowlog.streams.windows.panes import MergedWindows, Panes
 from flowlog.streams.windows.stored import find_windows
 
 from .step_context import StepContext
+
+SORT_FIRST: Final = 'put .in_order(grace="1m", name="...") before it, after any by'
+"""See `Node.order_remedy`."""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -94,6 +97,12 @@ class Node:
     """Whether it emits the values that it gets."""
     carries_rows = False
     """Whether it passes on each change of a table as the old and the new row."""
+    emits_changes = False
+    """Whether it emits `RowChange`s; see `api/row_steps.py`."""
+    takes_changes = False
+    """Whether it takes them."""
+    keeps_records = False
+    """Whether it turns records into rows that nothing retracts, not even an erasure."""
     emits_results = False
     """Whether it emits what a function may return, with headers, and not a table's updates."""
     keeps_versions = False
@@ -174,6 +183,11 @@ class Node:
         return []
 
     @property
+    def more_code(self) -> Sequence[object]:
+        """Options that may be functions of the app. An edit of one changes its results."""
+        return ()
+
+    @property
     def senders(self) -> list[Callable[..., Any]]:
         """Its functions that take an `fl.Ctx`, and so may call `ctx.send`."""
         return []
@@ -242,6 +256,27 @@ class Node:
         return ()
 
     @property
+    def tables_of_rows(self) -> list[StoreNode]:
+        """The stores whose rows it regroups or copies."""
+        found: list[StoreNode] = []
+        for parent in self.parents:
+            if isinstance(parent, StoreNode):
+                found += [parent] if self.carries_rows or parent.emits_changes else []
+            elif parent.carries_rows or parent.emits_changes:
+                found += parent.tables_of_rows
+        return found
+
+    @property
+    def reads_old_rows(self) -> bool:
+        """Whether it needs the row of a retraction, and not only its identity."""
+        return True
+
+    @property
+    def repeated_functions(self) -> list[Callable[..., Any]]:
+        """Those that are called again to retract a `RowChange`; for a store, also on the way to it."""
+        return []
+
+    @property
     def right_side(self) -> Node | None:
         """For a join by key, the step that gives its right side."""
         return None
@@ -271,6 +306,31 @@ class Node:
     def needs_order(self) -> bool:
         """Whether its results may depend on the order of a key's records."""
         return self.measures_gaps
+
+    @property
+    def order_remedy(self) -> str:
+        """What to do if a key's records reach it out of the order of time; "" if that does no harm."""
+        return ""
+
+    @property
+    def sorted_by(self) -> Node | None:
+        """The sorter, if it is sure to emit in that step's order, and a key's equal times together."""
+        return None
+
+    @property
+    def lateness_ms(self) -> int | None:
+        """The grace by which it judges whether a record is late, if it has windows or sorts."""
+        return None if self.window is None else self.window.grace_ms
+
+    @property
+    def follows_changes(self) -> bool:
+        """Whether it gets a table's updates or an aggregate's events, whose order is right as it is."""
+        return any(one.replays or one.emits_updates or one.follows_changes for one in self.parents)
+
+    @property
+    def emits_updates(self) -> bool:
+        """Whether it emits the rows of a table as they change."""
+        return False
 
     @property
     def measures_gaps(self) -> bool:
@@ -426,6 +486,10 @@ class StoreNode(OperatorNode, ABC):
         return True
 
     @property
+    def emits_updates(self) -> bool:
+        return self.is_table and not (self.emits_results or self.emits_on_close)
+
+    @property
     def side_stores(self) -> list[SideStoreNode]:
         return [] if self.schedule is None else [self.schedule]
 
@@ -551,17 +615,6 @@ class StoreNode(OperatorNode, ABC):
     def emits_old_values(self) -> bool:
         """Whether a step downstream needs a row's old value."""
         return any(child.carries_rows for child in self.children)
-
-    @property
-    def tables_of_rows(self) -> list[StoreNode]:
-        """The tables whose rows it regroups or copies."""
-        return [
-            table
-            for parent in self.parents
-            if parent.carries_rows
-            for table in parent.parents
-            if isinstance(table, StoreNode)
-        ]
 
     @property
     def derived_from(self) -> list[StoreNode]:

@@ -19,7 +19,7 @@ from flowlog.streams.context import Ctx
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.expiring_table import ExpiringTable
-from flowlog.streams.operators.fold import Fold, Result, count
+from flowlog.streams.operators.fold import Bind, Fold, Result, count
 from flowlog.streams.operators.group_fold import COUNT_GROUPS, GroupFold
 from flowlog.streams.operators.keyed_table import CountTable, KeyedTable
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, LateWarning
@@ -48,7 +48,7 @@ from flowlog.streams.windows.layout import rows_layout, window_layout
 from flowlog.streams.windows.panes import HOPS_MIN, Panes
 from flowlog.streams.windows.stored import is_closed
 
-from .base import Node, StoreNode, UserStateNode
+from .base import SORT_FIRST, Node, StoreNode, UserStateNode
 from .sources import key_origins
 from .step_context import StepContext
 
@@ -64,6 +64,7 @@ class FoldNode(UserStateNode):
 
     merge: the user's function that merges two states; sessions need it.
     folds_rows: the input is a table's rows, which may be retracted; `undo` subtracts them.
+    keeps_latest: each row is the value of a record, as in `to_table`.
     takes_windows: its records are hopping windows like its own; see `regrouped_windows`.
     """
 
@@ -75,10 +76,13 @@ class FoldNode(UserStateNode):
     merge: Callable[[Any, Any], Any] | None = None
     emit: Emit = ON_UPDATE
     folds_rows: bool = False
+    keeps_latest: bool = False
     takes_windows: bool = False
     undo: Callable[..., Any] | None = None
     undo_takes_context: bool = False
 
+    remedy = SORT_FIRST
+    """Its `order_remedy`, if it has a function."""
     keyless_advice = "set a key in the producer, or fold by something else, with by="
     reuses_results = True
 
@@ -150,8 +154,16 @@ class FoldNode(UserStateNode):
         )
 
     @property
+    def order_remedy(self) -> str:
+        if self.aggregation is not None and self.aggregation.needs_order:
+            return f"use fl.earliest and fl.latest for fl.first and fl.last, or {SORT_FIRST}"
+        return "" if self.function is None else self.remedy
+
+    @property
     def group_fold(self) -> GroupFold | None:
         if self.function is not None or self.folds_rows or self.measures_gaps:
+            return None
+        if any(child.keeps_versions for child in self.children):
             return None
         return COUNT_GROUPS if self.aggregation is None else self.aggregation.in_groups
 
@@ -205,10 +217,13 @@ class FoldNode(UserStateNode):
             )
         if ready is not None:
             check = self.running_serde(context).encode
+            update = ready.checked_update(check) if context.goes_on else ready.update
+            update, note_time = _with_time(update) if ready.needs_time else (update, None)
             return Fold(
                 self.name,
-                ready.checked_update(check) if context.goes_on else ready.update,
+                update,
                 ready.init,
+                bind=note_time,
                 merge=ready.merge,
                 merges_exactly=ready.merges_exactly,
                 result=result,
@@ -408,24 +423,40 @@ class TableKeyNode(Node):
                     hint="count them or fold them with @app.table; for a stream of changes,"
                     " begin with @app.stream(table)",
                 )
-            if child.function is not None and child.undo is None:
-                raise TopologyError(
-                    f"{child.name} folds the rows of a table, which may be updated or deleted",
-                    code="UNDO_MISSING",
-                    hint=f"define how to retract a row: @{child.name.replace('-', '_')}.undo over"
-                    " a function of state and row",
-                )
+            check_undo(child)
+
+    def detach_if_unused(self) -> None:
+        """For a step that groups the rows itself. It comes back if another step follows it."""
+        if not self.children and self in self.parents[0].children:
+            self.parents[0].children.remove(self)
+
+    def add(self, child: Node) -> None:
+        if self not in self.parents[0].children:
+            self.parents[0].children.append(self)
+        super().add(child)
+
+
+def check_undo(fold: FoldNode) -> None:
+    """Raises TopologyError if a fold of rows cannot subtract one."""
+    if fold.function is not None and fold.undo is None:
+        raise TopologyError(
+            f"{fold.name} folds the rows of a table, which may be updated or deleted",
+            code="UNDO_MISSING",
+            hint=f"define how to retract a row: @{fold.name.replace('-', '_')}.undo over"
+            " a function of state and row",
+        )
 
 
 def without_expired_rows(node: StoreNode, table: Table, context: StepContext) -> Table:
     """If the table's rows are windows, have it forget those that have expired."""
     if (window := node.window_of_rows) is not None:
         # The longest in the task: a row must stay while its partner in a join may change.
-        delay_ms = max(
+        delays_ms = (
             (delay_ms or 0) + step.emit.every_ms
             for step, delay_ms in context.delays_ms.items()
             if isinstance(step, FoldNode)
         )
+        delay_ms = max(delays_ms, default=0)
         table.after_flush = ExpiredRows(context.stores[node.name], window, delay_ms=delay_ms).delete
     return table
 
@@ -456,6 +487,17 @@ def _with_check(
         return state
 
     return call
+
+
+def _with_time(update: Callable[..., Any]) -> tuple[Callable[[Any, Any], Any], Bind]:
+    """An aggregation's update that gets each record's time, and the function that notes that time."""
+    time_ms = 0
+
+    def bind(_message: Any, _key: bytes, timestamp_ms: int) -> None:
+        nonlocal time_ms
+        time_ms = timestamp_ms
+
+    return lambda state, value: update(state, value, time_ms), bind
 
 
 def _with_own_state(function: Callable[..., Any], serde: Serde[Any]) -> Callable[[Any, Any], Any]:

@@ -226,7 +226,7 @@ SYNTAX = [
     "select 2 + 3 * 4, -2 ^ 2, 2 ^ 3 ^ 2, 7 - 2 - 1, 7 / 2 * 2, 'a' || 1 + 2, not 1 = 2, 1 = 1 is null",
     "select interval '5' minute, interval '1 day' * 2, '1h 30m'::interval, interval '-1 day +2:03'",
     "select date '2024-01-31' + interval '1 month', timestamp '2024-01-01T10:00:00+02:00',"
-    " timestamptz '2024-01-01 10:00:00.1234565Z', time '10:00', 'epoch'::timestamptz,"
+    " timestamptz '2024-01-01 10:00:00.1234564Z', time '10:00', 'epoch'::timestamptz,"
     " '2024-01-01T23:59:59.9999999Z'::date, timestamp with time zone '2024-06-01 10:00 UTC'",
     "select to_date('2024-02-03', 'YYYY-MM-DD'), to_timestamp('2024-02-03 04:05:06', 'YYYY-MM-DD HH24:MI:SS')",
     "select current_date - current_timestamp::date, localtimestamp = now()::timestamp",

@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.sql.postgres.dialect import statement
 from flowlog.sql.postgres.dialect.statement import TranslatedStatement
-from tests.frames.logs import cluster_of, write
+from tests.frames.logs import START_MS, cluster_of, write
 from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.sql.asking import asking, rows_of
 from tests.sql.postgres.dialect.comparing import ROWS, START, postgres_with_rows, write_topics
@@ -153,6 +153,16 @@ def test_a_field_or_a_type_that_the_sample_lacks_is_found(server, flowlog_broker
         pl.read_database_uri("select n from _rare", url_of(server))
     cast = pl.read_database_uri("select n::float8 from _rare", url_of(server))
     assert cast["n"].max() == 7.5
+
+
+def test_the_types_are_those_of_the_selected_records(server, flowlog_broker):
+    create_topic(cluster_of(flowlog_broker), NewTopic("_calls", 1))
+    moment = "2024-01-01T10:00:00.123456789+02:00"
+    write(flowlog_broker, "_calls", [{"ms": one, "at": moment} for one in ("n/a", 95, 1501)])
+    text = f"""select max(ms) / 2 from _calls
+        where _timestamp > to_timestamp({START_MS} / 1000) and "at" = '{moment}'"""
+    with connect(server) as connection:
+        assert connection.execute(text).fetchall() == [(750,)]
 
 
 @pytest.mark.parametrize("engine", ["connectorx", "adbc"])
