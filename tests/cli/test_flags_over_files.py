@@ -81,7 +81,7 @@ WITHOUT_SETTING = """
 --address --after --all --all-settings --allow-changes --apply --at --backup --before --blank-lines
 --bom --broker-http --ca-key --cancel --client-id --cluster --column --compacted --console --copies
 --count --dates --days --decimal --default-client-id --default-ip --default-user --delete --deny
---descending --dry-run --emptied --encoding --erased-at-source --execute --exit-at-end
+--descending --dialect --dry-run --emptied --encoding --erased-at-source --execute --exit-at-end
 --exit-when-healthy --file --follow --for --force --format --from --from-key --from-value --full
 --grep --groups --header --header-line --hold --host --if-not-exists --insecure --internal
 --interval --ip --iterations --keep --keep-formulas --key --key-column --key-format --key-message

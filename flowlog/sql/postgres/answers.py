@@ -63,10 +63,10 @@ def answer(
 
 def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply]:
     session.connection.execute("set TimeZone = ?", [request.variables["timezone"]])
-    if request.is_postgres and not _is_about_catalogue(request.text):
-        yield from _translated_replies(session, request)
-        return
     if request.is_postgres:
+        if not _is_about_catalogue(request.text):
+            yield from _translated_replies(session, request)
+            return
         session.connection.execute("set integer_division = true")
     for name, body in _TIME_FUNCTIONS.items():
         if name in request.text.lower():
@@ -88,7 +88,12 @@ def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply
         parameters.bind(request.values)
         if system and request.values is not None:
             tables.fill(query, system.columns_condition)
-        yield from _result(query, writer, request, parameters)
+        for reply in _result(query, writer, request, parameters):
+            if request.is_postgres and query.catalog.sources and not _LISTING.fullmatch(text):
+                names = ", ".join(sorted(used_names(text))) or "the catalogue"
+                message = f"{names} in a query of topics or tables is not supported"
+                raise PgError(SqlState.NOT_SUPPORTED, message)  # It would escape the translation.
+            yield reply
 
 
 def _is_about_catalogue(text: str) -> bool:

@@ -160,7 +160,7 @@ def test_the_types_are_those_of_the_selected_records(server, flowlog_broker):
     moment = "2024-01-01T10:00:00.123456789+02:00"
     write(flowlog_broker, "_calls", [{"ms": one, "at": moment} for one in ("n/a", 95, 1501)])
     text = f"""select max(ms) / 2 from _calls
-        where _timestamp > to_timestamp({START_MS} / 1000) and "at" = '{moment}'"""
+        where _timestamp > to_timestamp({START_MS + 500} / 1000.0) and "at" = '{moment}'"""
     with connect(server) as connection:
         assert connection.execute(text).fetchall() == [(750,)]
 

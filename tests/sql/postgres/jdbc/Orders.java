@@ -10,10 +10,10 @@ public class Orders {
       DatabaseMetaData about = connection.getMetaData();
       print("schema", about.getSchemas(), "TABLE_SCHEM");
       print("table", about.getTables(null, null, "%", new String[] {"TABLE"}), "TABLE_NAME");
-      print("column", about.getColumns(null, "main", "orders", "%"), "COLUMN_NAME");
-      print("key", about.getPrimaryKeys(null, "main", "orders"), "COLUMN_NAME");
-      print("key", about.getImportedKeys(null, "main", "orders"), "FK_NAME");
-      print("key", about.getIndexInfo(null, "main", "orders", false, true), "INDEX_NAME");
+      print("column", about.getColumns(null, connection.getSchema(), "orders", "%"), "COLUMN_NAME");
+      print("key", about.getPrimaryKeys(null, connection.getSchema(), "orders"), "COLUMN_NAME");
+      print("key", about.getImportedKeys(null, connection.getSchema(), "orders"), "FK_NAME");
+      print("key", about.getIndexInfo(null, connection.getSchema(), "orders", false, true), "INDEX_NAME");
       connection.setAutoCommit(false);
       connection.setReadOnly(true);
       PreparedStatement query = connection.prepareStatement(arguments[1]);
