@@ -146,7 +146,7 @@ def test_what_fails_in_postgresql_fails_here(pair, expression, state):
         ("select substring('ab' from 'a|ab')", "alternatives"),
         ("select (1 / 3.0)::text", "without a fixed scale"),
         ("select sum(1::real)", r"sum\(real\)"),
-        ("with hosts as (select * from hosts) select version() from hosts", "version"),
+        ("select version() from hosts, (with hosts as (select 1) select 2) x", "version"),
         ("select user from hosts", "USER"),
         ("select host, current_user from hosts", "CURRENT_USER"),
     ],
