@@ -30,7 +30,8 @@ def play(app, records, *, is_backlog, partitions, seed):
     """Returns the app's results by topic or table, as pairs of key and value."""
     tested = _TestedApp(app, partitions, None)
     topics = {topic.name: topic for topic in tested.topology().external_topics}
-    with closing(WorkerSimulation(tested, seed)) as simulation:
+    has_connectors = bool(tested.topology().connectors)
+    with closing(WorkerSimulation(tested, seed, runs_connectors=has_connectors)) as simulation:
         if not is_backlog:
             simulation.start_workers(2)
             simulation.settle()
