@@ -37,6 +37,10 @@ class Recipe:
     sql: str
 
     @property
+    def has_sink(self) -> bool:
+        return "fl.io.sql(" in self.python
+
+    @property
     def queries(self) -> dict[str, str]:
         """By the topic or SQL table that it writes."""
         outputs = re.findall(r'(?:\bto=|\.to\(|\btable=)"([\w-]+)"', self.python)

@@ -23,10 +23,10 @@ def check(monkeypatch, tmp_path):
             partitions=partitions,
             seed=seed,
         )
+        for output in (name for one in recipes if one.has_sink for name in one.queries):
+            found[f"topic {output}"] = cookbook.rows_in_sink(tmp_path, output)
         for output, wanted in cookbook.batch_answers(recipes, records).items():
-            is_sink = f"table {output}" in found
-            rows = cookbook.rows_in_sink(tmp_path, output) if is_sink else None
-            rows = cookbook.counted(found.get(f"topic {output}", []) if rows is None else rows)
+            rows = cookbook.counted(found.get(f"topic {output}", []))
             assert (output, rows - wanted, wanted - rows) == (output, {}, {})
             assert wanted or seed >= len(WAYS) * 2, f"the records give {output} no rows"
         assert noted_losses() == losses
@@ -43,7 +43,9 @@ def all_ways(test):
 
 @pytest.mark.thorough
 @all_ways
-@pytest.mark.parametrize("more", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (10, 20, 30))])
+@pytest.mark.parametrize(
+    "more", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (10, 20, 30))]
+)
 @pytest.mark.parametrize("section", SECTIONS)
 def test_the_recipes_of_a_section_in_one_app(check, section, way, partitions, seed, more):
     recipes = [one for one in cookbook.RECIPES.values() if one.section == section]

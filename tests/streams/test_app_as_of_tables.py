@@ -120,6 +120,28 @@ def test_the_latest_records_of_a_stream_are_versions_in_any_order(way, partition
     )
 
 
+@pytest.mark.parametrize(
+    ("ties", "rows", "row"),
+    [
+        (None, [1, 3, 2], 3),
+        (None, [1, None, 2], None),
+        (lambda row: -row, [2, 1, 3], 1),
+        ("arrival", [1, 3, 2], 2),
+        (lambda row: 1 / row, [1, 0], 1),
+    ],
+)
+def test_of_records_of_one_time_the_version_is_the_one_that_the_table_keeps(ties, rows, row):
+    app = fl.App("market", on_error=fl.dlq())
+    latest = app.topic("rows", value=int).to_table(name="latest", by_time=True, ties=ties)
+    app.join(app.topic("sales", value=Sale), latest, to="out", history="1h", how="left")(note)
+    with app.test() as t:
+        for one in rows:
+            t.send("rows", one, key="a", timestamp=10)
+        t.send("sales", Sale(10, "a", "a"), key="a", timestamp=10)
+        assert [one.value.found for one in t.read("out")] == [(row,)]
+        assert t.table(latest).get("a") == row
+
+
 def test_a_fold_has_a_version_for_each_record_and_reports_records_out_of_order(caplog):
     app = fl.App("market")
     sales, rows = app.topic("sales", value=Sale), app.topic("rows", value=int)

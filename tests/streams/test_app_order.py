@@ -2,6 +2,7 @@
 
 import random
 from collections import defaultdict
+from collections.abc import Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass
 from decimal import Decimal
@@ -285,6 +286,46 @@ def test_results_of_one_record_that_leave_in_different_commits_have_different_id
             t.send("words", word, key="k", timestamp=ms)
         t.finish()
         assert len({record.value for record in t.read("out")}) == 5
+
+
+@pytest.mark.parametrize("splits_first", [False, True])
+def test_a_record_that_has_waited_keeps_its_source_for_a_step_that_reads_ids(splits_first):
+    def seen(is_held):
+        app = fl.App("ids")
+        words = app.topic("words", key=str, value=str)
+
+        @app.stream(words if splits_first else words.in_order(name="sorted", grace=5))
+        def letters(word: str) -> Iterator[str]:
+            yield from word
+
+        @app.stream(letters.in_order(name="sorted", grace=5) if splits_first else letters, to="out")
+        def ids(letter: str, ctx: fl.Ctx) -> tuple[str, int, list[str]]:
+            return ctx.id, ctx.offset, [name for name, _ in ctx.headers]
+
+        with app.test() as t:
+            with nullcontext() if is_held else t.one_commit():
+                t.send(words, "ab", key="k", timestamp=1_000, headers=[("trace", b"1")])
+                t.send(words, "c", key="k", timestamp=2_000)
+            return [record.value for record in t.read("out")]
+
+    held = seen(is_held=True)
+    assert [one[1:] for one in held] == [(0, ["trace"])] * 2
+    assert held[0][0] != held[1][0]
+    assert splits_first or held == seen(is_held=False)
+
+
+def test_a_record_and_its_sorted_copy_have_different_ids():
+    app = fl.App("ids")
+    words = app.topic("words", key=str, value=str)
+
+    @app.stream(words.merge(words.in_order(name="sorted", grace=5)), to="out")
+    def ids(word: str, ctx: fl.Ctx) -> str:
+        return ctx.id
+
+    with app.test() as t:
+        t.send(words, "a", key="k", timestamp=1_000)
+        t.finish()
+        assert len({record.value for record in t.read("out")}) == 2
 
 
 def test_a_dead_letter_behind_it_has_the_source_record_and_can_be_replayed():

@@ -154,6 +154,14 @@ class AsOfJoin(Operator):
         self._add_version(table, key, timestamp_ms, value)
         self._drop_versions(key, before_ms=self._now_ms - self._history_ms)
 
+    def version_of(self, table: int, key: bytes, timestamp_ms: int) -> tuple[bool, bytes | None]:
+        """Whether the key has a version of exactly this time, and its row; None for a delete."""
+        versions = self._versions_of(table, key)
+        at = bisect_right(versions, timestamp_ms, key=_time_of)
+        return bool(at) and versions[at - 1][0] == timestamp_ms, self._row_at(
+            key, timestamp_ms, table
+        )
+
     def _release(self, input_ms: int, stream_time_ms: int) -> list[Joined]:
         results: list[Joined] = []
         self._now_ms = stream_time_ms

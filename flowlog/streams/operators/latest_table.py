@@ -21,7 +21,7 @@ class LatestTable(KeyedTable):
     ) -> None:
         """`deletes` has the time of each deleted key, so that no older record brings it back."""
         super().__init__(*arguments, **options)
-        self._deletes, self._rank = deletes, rank
+        self._deletes, self.rank = deletes, rank
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         self._read_ahead(rows)
@@ -51,7 +51,7 @@ class LatestTable(KeyedTable):
 
     def _wins(self, row: Row, held: Any) -> bool:
         try:
-            return self._rank is None or self._rank(row[1]) > self._rank(held)
+            return self.rank is None or self.rank(row[1]) > self.rank(held)
         except Exception as error:
             self._on_failure(error, row)
             return False

@@ -71,15 +71,11 @@ class Sorter(Operator):
         rank: Rank | None,
         stream_time_ms: int,
         on_failure: OnFailure,
-        keeps_causes: Callable[[], bool],
     ) -> None:
-        """Without a `rank`, records of equal times keep their order.
-
-        `keeps_causes`: whether a record may name its source message again after a commit.
-        """
+        """Without a `rank`, records of equal times keep their order."""
         super().__init__()
         self._store, self._serde, self._rank, self._grace_ms = store, serde, rank, grace_ms
-        self._on_failure, self._keeps_causes = on_failure, keeps_causes
+        self._on_failure = on_failure
         self._open_ms = max(0, stream_time_ms - grace_ms)
         """Earlier records are due, or late if they come now."""
         self._fresh: list[Record] = []
@@ -160,10 +156,10 @@ class Sorter(Operator):
         flushed = Flushed(
             [(at, None) for at in self._emitted], [(at, None, 0) for at in self._emitted]
         )
-        rows, keeps_causes = self._unwritten, self._keeps_causes()
+        rows = self._unwritten
         for record in self._fresh:
             try:
-                held = self._held(record, keeps_causes)
+                held = self._held(record)
             except Exception as error:  # A serde may raise anything.
                 self._on_failure(error, record)
                 continue
@@ -182,10 +178,10 @@ class Sorter(Operator):
     def written(self, stream_time_ms: int) -> None:
         self._unwritten = []
 
-    def _held(self, record: Record, keeps_cause: bool) -> bytes:
+    def _held(self, record: Record) -> bytes:
         _, value, _, cause, _, headers = record
         encoded = None if value is None else self._serde.encode(value)
-        if cause is None or not keeps_cause:
+        if cause is None:
             held = _Held(headers, None, None, encoded)
         elif type(cause) is TimerCause:
             held = _Held(headers, None, cause, encoded)

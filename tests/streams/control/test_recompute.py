@@ -513,3 +513,12 @@ def test_a_higher_version_starts_afresh(dev: Dev) -> None:
     assert dev.rows() == {"ada": 202, "bob": 20}
     assert sorted(dev.values("totals")) == [b"20", b"202"]
     assert "shop-spent-changelog" not in dev.worker.cluster.topics
+
+
+def test_a_sorter_with_another_grace_is_recomputed(dev: Dev) -> None:
+    code = SHOP + 'orders.in_order(grace="1h", name="ordered").to("sorted")\n'
+    dev.start(code)
+    dev.driver.send("orders", 5, key="ada", timestamp=dev.driver.now_ms + 60_000)
+    assert dev.values("sorted") == []
+    assert (dev.save(code.replace('"1h"', '"1s"')), dev.risks) == ("recompute", "")
+    assert sorted(dev.values("sorted")) == [b"1", b"10", b"100"]

@@ -3,7 +3,8 @@
 Users store these ids as idempotency keys: what is hashed must never change.
 
 A table's update gets a random id. Two updates with one id would lose an effect without an error,
-whereas two ids for one update only repeat it.
+whereas two ids for one update only repeat it. The same holds if a sorter may spread the results of one
+record over several commits, because they are counted only within a commit.
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ class RecordIds:
             map(may_read_id, node.senders)
         )
         """Whether a cause may give the step several records, and the step may ask for their ids."""
+        self._is_spread = self.is_numbered and _may_be_spread(node)
         self.has_repeatable_commands = False
         """Whether the step has sent a command that it would send again after a reset."""
         self.latest_number = 0
@@ -57,8 +59,8 @@ class RecordIds:
 
     def next_number(self, message: Any) -> int:
         """Count a record that has reached the step."""
-        if message is None:
-            self._update_count += 1
+        if message is None or self._is_spread:
+            self.latest_number = self._update_count = self._update_count + 1
             return self._update_count
         cause: Hashable
         if type(message) is TimerCause:
@@ -97,6 +99,8 @@ class RecordIds:
             cause = "window", key
         else:
             cause = "update", self._salt, number
+        if self._is_spread and message is not None:
+            cause = "update", self._salt, number
         digest = blake2b(ascii((*self._names, *cause)).encode(), digest_size=16).digest()
         return str(UUID(bytes=digest, version=4))
 
@@ -108,6 +112,27 @@ def _origin(node: Node, *, keeping_keys: bool = False) -> Node | None:
         if not node.passes_on or (keeping_keys and node.changes_key):
             return node
     return None
+
+
+def _may_be_spread(node: Node) -> bool:
+    """Whether a sorter may hold one result of a record while another reaches the step."""
+    for sorter in _steps_before(node):
+        if sorter.sorted_by is sorter:
+            origin = _origin(sorter)
+            if not (origin and origin.decodes_stream) or origin in _steps_before(node, sorter):
+                return True
+    return False
+
+
+def _steps_before(node: Node, avoided: Node | None = None) -> set[Node]:
+    """Those of its task whose records may reach it."""
+    found: set[Node] = set()
+    left = [node]
+    while left:
+        new = set(left.pop().parents) - found - {avoided}
+        found |= new
+        left += (one for one in new if not one.decodes_stream)
+    return found
 
 
 def _reads_topics(node: Node) -> bool:

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
-from flowlog.streams.operators.as_of_join import AS_OF_LAYOUT, AsOfJoin, RowReader
+from flowlog.base.logs import RARELY
+from flowlog.streams.losses import note_loss
+from flowlog.streams.operators.as_of_join import AS_OF_LAYOUT, AsOfJoin, RowReader, log
+from flowlog.streams.operators.latest_table import LatestTable
 from flowlog.streams.operators.operator import Operator, Table
 from flowlog.streams.operators.rows import Row
+from flowlog.streams.operators.sorter import Rank
 from flowlog.streams.operators.table_join import joined_row
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.layout import StoreLayout
@@ -18,6 +22,10 @@ from .base import Node, StoreNode
 from .folds import FoldNode
 from .joins import StreamJoinNode, TableJoinNode
 from .step_context import StepContext
+
+_UNRANKED: Final = (
+    "ties= cannot order two rows of key %.80r, so a join takes the one that came first"
+)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -73,6 +81,8 @@ class AsOfJoinNode(StreamJoinNode):
                 fold = context.operator_of(table, Table)
                 add = partial(join.add_row, number, is_sum=not table.keeps_latest)
                 watch = _records if table.keeps_latest else partial(_states, fold)
+                if isinstance(fold, LatestTable) and fold.rank is not None:
+                    add = partial(_add_unless_outranked, join, number, fold.rank, serde.decode)
                 fold.watchers[self.name] = partial(watch, serde.encode, add)
         return join
 
@@ -117,6 +127,29 @@ def _records(encode: Callable[[Any], bytes], add: AddRow, rows: Iterable[Row]) -
         if key is not None:
             add(key, timestamp_ms, encoded)
         yield row
+
+
+def _add_unless_outranked(
+    join: AsOfJoin,
+    table: int,
+    rank: Rank,
+    decode: Callable[[bytes], Any],
+    key: bytes,
+    timestamp_ms: int,
+    row: bytes | None,
+) -> None:
+    """Of a key's records of one time, the version is the one that a table with `by_time` keeps."""
+    is_tie, held = join.version_of(table, key, timestamp_ms)
+    if is_tie:
+        try:
+            new, old = (rank(None if one is None else decode(one)) for one in (row, held))
+            if not new > old:
+                return
+        except Exception:  # The user's `ties=` may raise anything.
+            note_loss("joined_rows")
+            log.warning(_UNRANKED, key, exc_info=True, extra=RARELY)
+            return
+    join.add_row(table, key, timestamp_ms, row, is_sum=False)
 
 
 def _states(

@@ -74,7 +74,6 @@ class SorterNode(StoreNode):
             rank=_rank(self.ties, serde),
             stream_time_ms=context.now_ms,
             on_failure=context.on_failure,
-            keeps_causes=context.may_split_causes,
         )
 
 
