@@ -110,7 +110,7 @@ def some_records(page, seed, start_ms=START_MS):
             add("products", f"p{pick.randrange(16)}", pick.choice([row, row, row, None]), time())
         for _ in range(25):
             row = page.Wish(pick.choice(categories[1] * 4 + categories[1:]), pick.randrange(2, 8))
-            add("wishes", f"w{pick.randrange(6)}", pick.choice([row, row, row, None]), time())
+            add("wishes", f"w{pick.randrange(9)}", pick.choice([row, row, row, None]), time())
     return records
 
 
