@@ -2,6 +2,11 @@
 
 For root on Linux. Rows are split into slices of a few minutes, each with its own cluster. Times are
 printed, not asserted.
+
+Beside the producer and the group, it runs a share group, deletions, and transactions of both versions
+with aborts, replayed and late requests, and fenced producers. A traceback in a broker's log fails a
+round, and so does a high watermark that goes back. On overloaded cores, run `slow-disks` alone, because
+a broker can take more than the test's 30 s to start. `--jobs 1` measures one cluster alone.
 """
 
 from __future__ import annotations

@@ -1,4 +1,14 @@
-"""Runs many seeds: python -m tests.streams.simulation --seeds 1000; or --planted, or --replay SEED."""
+"""Runs many seeds: python -m tests.streams.simulation --seeds 1000; or --planted, or --replay SEED.
+
+Up to three workers run a random app on a cluster in memory. They start, stop, die, freeze and run slowly,
+also within commits. Commits are refused, state folders are lost, and input is in open and aborted
+transactions. The real reset, rebuild and connector loops are killed after each change that they make.
+
+The results must equal a batch computation, except where the guide promises none: with live input, the row
+that a join sees after `by`; with faults too, the order after `by`; in a rebuild, also the row of any join
+without `history=`. Random faults rarely show the two planted bugs that trust outdated marks, so the tests
+find these by stalling a task.
+"""
 
 import argparse
 import sys
