@@ -8,4 +8,8 @@ because their topics come from a session and may be read long after the request.
 does so because it calls no handler.
 
 Source for what each API needs: `KafkaApis` and `ControllerApis` in apache/kafka.
+
+The rules are in one table because checks within eighty handlers could not be reviewed together, or
+tested for gaps. The price is that a listing is built whole and then filtered, and that refused rows
+come last in a response. Each change of the ACLs rebuilds their index, and empties the cached decisions.
 """

@@ -2,7 +2,8 @@
 
 It reads its own events and outcomes too, and both to their end before any command. Usually it knows
 them already. After a reset and in a rebuild it does not, and they bring back its states, the ids that it
-remembers, and which commands it has decided. For the topics see `command_records`.
+remembers, and which commands it has decided. So a start, a reset and a rebuild are the same code.
+For the topics see `command_records`.
 
 A state is stored as a `Snapshot`:
 

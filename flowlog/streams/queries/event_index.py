@@ -4,6 +4,10 @@
     the empty key                                                 ->  `LastEvent`, as msgpack
 
 It holds neither keys nor events, so an erasure leaves it as it is. It is derived from the topic alone.
+
+So it needs no topic, and no code for upgrades, restores or repartitioning. A second copy of the events,
+ordered by key, would double their size, and would have to be erased too. The task cannot write the
+index with its commit, because it does not know the events' offsets yet.
 """
 
 from __future__ import annotations
