@@ -10,8 +10,8 @@ HEADER: Final = """| key | API | versions | newest in Kafka 4.3 |
 """
 
 _TOKENS = "no: delegation tokens are not implemented"
-_NODES = "between the nodes of a cluster; not advertised to clients"
-_VOTERS = "by a cluster, whose voters can change; not by a standalone broker"
+_NODES = "only between nodes"
+_VOTERS = "only in a cluster"
 _METRICS = "no: as Kafka without a receiver of clients' metrics"
 _STREAMS = "no: groups of Kafka Streams' own protocol"
 
