@@ -1,12 +1,15 @@
-"""The stored format of backups; docs/operating/backup.md describes it for users.
+"""The stored format of backups.
 
     flowlog-backup.json     `Identity`: whose backups these are
     backups/00000001.json   a `Manifest`, written after its files; the backup exists from then on
     00000001.newest         written after that, so that a lost manifest is noticed
     data/NAME.log           whole record batches of one partition, as the broker stores them
     data/NAME.checkpoint    the cluster's metadata, as a snapshot of Kafka's
+    lock                    keeps other writers out
 
 Files never change. A manifest names every file that it needs, those of earlier backups too.
+Each JSON file is an `_Envelope`, and a newer format is refused. If a copy of the target lacks both the
+newest manifest and its `.newest` file, the previous backup appears to be the newest.
 """
 
 from __future__ import annotations
@@ -87,6 +90,7 @@ class Manifest(msgspec.Struct, frozen=True):
     copied_bytes: int
     """The size of the files that no earlier backup has."""
     broker_settings: dict[str, str]
+    """The settings for logs that the brokers were started with."""
     metadata: File
     partitions: tuple[PartitionCopy, ...]
 
