@@ -136,7 +136,7 @@ def _object(name: str, value: Any, shown: dict[Any, str]) -> Iterator[str]:
 def _class(name: str, kind: type, shown: dict[Any, str]) -> Iterator[str]:
     """`shown` has the heading of each member that the page has explained, for those inherited."""
     if issubclass(kind, Exception):
-        is_exported = name.startswith("fl.io.")
+        is_exported = name.startswith("fl.")
         yield "" if is_exported else fenced("python", f"from {kind.__module__} import {name}")
     elif kind.__name__ in CONSTRUCTED:
         yield fenced("python", _signature(name, kind.__init__, returns=False))

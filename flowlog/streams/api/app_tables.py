@@ -298,7 +298,7 @@ class TableMethods(AppCore):
             state: the type of a key's state. A new key starts as `state()`, or as `init()`.
             erasable: encrypt the events with a secret for each key, which `forget` destroys.
             remember: for at least this long, a command with a known id gets its first outcome again.
-            partitions: the partition count of its topics, if they are created. It must never change.
+            partitions: the partition count of its topics, if they are created. Only `flowlog app repartition` may change it.
             config: more settings for its topic of events, if that is created; for example, to tier it.
         """
         return Aggregate(
