@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 import pytest
@@ -140,6 +140,30 @@ def test_of_records_of_one_time_the_version_is_the_one_that_the_table_keeps(ties
         t.send("sales", Sale(10, "a", "a"), key="a", timestamp=10)
         assert [one.value.found for one in t.read("out")] == [(row,)]
         assert t.table(latest).get("a") == row
+
+
+def test_results_of_one_record_that_are_joined_in_different_commits_have_different_ids():
+    app = fl.App("market")
+
+    @app.stream(app.topic("words", key=str, value=str))
+    def letters(word: str, ctx: fl.Ctx) -> Iterator[str]:
+        for at, letter in enumerate(word):
+            yield fl.rec(letter, timestamp=ctx.timestamp + 10 * at)
+
+    @app.join(letters, app.table("rows", value=int), history="1h", grace=5, how="left")
+    def found(letter: str, row: int | None) -> str:
+        return letter
+
+    @app.stream(found, to="out")
+    def ids(letter: str, ctx: fl.Ctx) -> tuple[str, str, int]:
+        return letter, ctx.id, ctx.offset
+
+    with app.test() as t:
+        for word, ms in ("abc", 1_000), ("d", 1_005), ("e", 1_015), ("f", 2_000):
+            t.send("words", word, key="k", timestamp=ms)
+        out = [record.value for record in t.read("out")]
+    assert len({id_ for _, id_, _ in out}) == 5
+    assert [letter for letter, _, offset in out if offset >= 0] == ["a", "d", "e"]
 
 
 def test_a_fold_has_a_version_for_each_record_and_reports_records_out_of_order(caplog):

@@ -90,6 +90,7 @@ class AsOfJoin(Operator):
         grace_ms: int,
         on_failure: OnFailure,
         input_time: Callable[[], int],
+        may_split_causes: Callable[[], bool] = lambda: True,
         cache_entries: int = CACHE_ENTRIES,
     ) -> None:
         """`input_time`: the time that its records have reached, if stream time waits for its results."""
@@ -97,7 +98,8 @@ class AsOfJoin(Operator):
         super().__init__(cache_entries)
         self._name = name
         self._store = store
-        self._input_time = input_time
+        self._input_time, self._may_split_causes = input_time, may_split_causes
+        self._released: dict[int, Any] = {}  # by identity, the messages joined since the last flush
         self._left, self._right = left, right
         self._join = join
         self._is_inner = is_inner
@@ -171,6 +173,8 @@ class AsOfJoin(Operator):
             self._writes.delete(_RECORD.pack(b"r", timestamp_ms, sequence) + key, timestamp_ms)
             row = key, self._left.decode(encoded), timestamp_ms, message, stream_time_ms
             self._emit(row, partial(self._row_at, key, timestamp_ms), results)
+            if self._grace_ms:
+                self._released[id(message)] = message
             self._joined_ms[key] = max(timestamp_ms, self._joined_ms.get(key, -1))
             heappush(self._used, (timestamp_ms, key))
         while self._used and self._used[0][0] <= stream_time_ms:
@@ -187,6 +191,10 @@ class AsOfJoin(Operator):
 
     def flush(self) -> Flushed:
         """What changed since the last flush; results were emitted before."""
+        released, self._released = self._released, {}
+        if released and not self._may_split_causes():
+            # `ctx.id` counts a message's results within a commit, so the rest would repeat its ids.
+            self._waiting = [(*x[:4], None) if id(x[4]) in released else x for x in self._waiting]
         return self._writes.flush()
 
     def cached_count(self) -> int:

@@ -74,6 +74,7 @@ class AsOfJoinNode(StreamJoinNode):
             grace_ms=self.grace_ms,
             on_failure=context.on_failure,
             input_time=lambda: context.time_before_loop() - delay_ms,
+            may_split_causes=context.may_split_causes,
             cache_entries=context.cache_entries,
         )
         for number, (table, serde) in enumerate(zip(tables, serdes, strict=True)):
