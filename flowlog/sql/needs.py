@@ -140,7 +140,7 @@ def selection_of(scans: Sequence[Scan], partitions: Collection[int]) -> Selectio
     first_us, last_us = _hull([span for one in scans for span in one.spans("_timestamp")] or [_ALL])
     return Selection(
         offsets,
-        since_ms=None if first_us == _ALL[0] else first_us // 1000,
+        since_ms=None if first_us == _ALL[0] else -(-first_us // 1000),
         until_ms=None if last_us == _ALL[1] else last_us // 1000 + 1,
         field=_time_field(scans),
     )

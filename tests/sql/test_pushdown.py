@@ -2,9 +2,11 @@
 
 import os
 import random
+from contextlib import ExitStack
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from functools import partial
 from types import SimpleNamespace
 from uuid import UUID
 
@@ -18,6 +20,10 @@ from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.frames import app_table, table_finding
 from flowlog.frames.table_requests import TableRequests
+from flowlog.sql.catalog import Decoding
+from flowlog.sql.postgres import answers
+from flowlog.sql.postgres.requests import StatementRequest
+from flowlog.sql.session import Session
 from flowlog.streams.errors import IndexBuildingError
 from flowlog.streams.queries import filtered_rows, open_reads
 from flowlog.streams.runtime.serving.http_server import HttpServer
@@ -398,3 +404,17 @@ def test_a_statement_fails_if_all_its_windows_have_expired(game):
     with pytest.raises(FlowlogError, match="past their retention") as caught:
         game.ask(f"from game.brief where _window_start between {stamp(10)} and {stamp(30)}")
     assert caught.value.code == "WINDOWS_EXPIRED"
+
+
+@pytest.mark.parametrize("dialect", ["duckdb", "postgres"])
+def test_a_postgresql_client_gets_an_error_instead_of_a_partial_sum(game, dialect):
+    def replies(seconds):
+        text = f"select sum(value) from game.brief where _window_start >= {stamp(seconds)}"
+        variables = {"timezone": "UTC", "flowlog_dialect": dialect}
+        request = StatementRequest(text, variables, values=[])
+        with ExitStack() as stack:
+            open_session = partial(Session, game.ask.session.cluster, stack, is_locked=True)
+            return [type(one).__name__ for one in answers.answer(open_session, Decoding(), request)]
+
+    assert replies(41) == ["ResultHeading", "DataRows"]
+    assert replies(40) == ["ResultFailure"]

@@ -12,7 +12,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.errors import StateError
+from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.state_maps import StateMaps
 from flowlog.streams.runtime.jobs import due_results
@@ -632,3 +632,50 @@ def test_check_warns_if_the_order_of_arrival_has_changed_a_result():
     check(with_state)  # Its results are the same in any order.
     with pytest.warns(UserWarning, match="step got a record after one of the same key"):
         check(with_fold)
+
+
+@pytest.mark.parametrize(("method", "options"), [("in_order", {}), ("distinct", {"within": "1h"})])
+def test_a_sorted_record_sees_its_own_fold_as_it_was_before_that_record(method, options):
+    app = fl.App("app")
+    numbers = getattr(app.topic("numbers", value=int), method)(grace=3, name="sorted", **options)
+
+    @app.join(numbers, numbers.count(name="counts"), how="left", to="out")
+    def before(_: int, count: int | None) -> int:
+        return count or 0
+
+    with app.test() as t:
+        for at in 2, 1, 3, 10, 11, 12:
+            t.send("numbers", at, key="a", timestamp=at)
+        t.finish()
+        assert [one.value for one in t.read("out")] == list(range(6))
+
+
+@pytest.mark.parametrize("history", [None, "1h"])
+def test_a_table_behind_a_sorter_is_joined_only_with_a_history(history):
+    app = fl.App("app")
+    counts = app.topic("numbers", value=int).in_order(grace=100, name="sorted").count(name="counts")
+
+    @app.join(app.topic("asks", value=int), counts, history=history, to="out")
+    def answer(_: int, count: int) -> int:
+        return count
+
+    if history is None:
+        with pytest.raises(TopologyError, match="that sorted still holds back"):
+            app.topology()
+        return
+    with app.test() as t:
+        for topic, at in ("numbers", 30), ("asks", 20), ("numbers", 10), ("asks", 40):
+            t.send(topic, 0, key="a", timestamp=at)
+        t.finish()
+        assert [one.value for one in t.read("out")] == [1, 2]
+
+
+def test_a_map_keeps_the_order_of_equal_times():
+    app = fl.App("app")
+    ordered = app.topic("numbers", value=int).in_order(grace=3, name="sorted", ties=lambda n: -n)
+    ordered.map(lambda n: n, value=int).lag(name="pairs").to("out")
+    with app.test() as t:
+        for number in 2, 1, 3:
+            t.send("numbers", number, key="a", timestamp=5)
+        t.finish()
+        assert [one.value for one in t.read("out")] == [(3, None), (2, 3), (1, 2)]

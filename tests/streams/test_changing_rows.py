@@ -4,6 +4,8 @@ import os
 import random
 from collections import Counter, defaultdict
 from dataclasses import dataclass
+from datetime import datetime
+from decimal import Decimal
 from operator import attrgetter
 
 import pytest
@@ -274,3 +276,32 @@ def test_steps_are_chained_without_a_table_between_them(story):
         assert rows(lowest) == {
             f"{g}{at}": n for g, ns in groups.items() for at, n in enumerate(sorted(ns)[:3], 1)
         }
+
+
+@pytest.mark.parametrize("is_own_key", [False, True])
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        (Decimal("1.5"), Decimal("1.50")),
+        (Decimal("1E+2"), Decimal("100.0")),
+        (0.0, -0.0),
+        (
+            datetime.fromisoformat("2026-01-01T12:00Z"),
+            datetime.fromisoformat("2026-01-01T14:00+02"),
+        ),
+    ],
+)
+def test_equal_values_match_however_they_are_spelled(one, other, is_own_key):
+    app, kind = fl.App("app"), type(one)
+    left = app.table("left", value=kind).by(lambda row: row, key=kind, name="l")
+    right = app.table("right", key=kind, value=kind)
+    right_side = right if is_own_key else right.by(lambda row: row, key=kind, name="r")
+
+    @app.join(left, right_side, how="semi")
+    def matched(_: object) -> bool:
+        return True
+
+    with app.test(partitions=3) as t:
+        t.send("left", one, key="a")
+        t.send(right, other, key=other)
+        assert dict(t.table(matched).items()) == {"a": True}

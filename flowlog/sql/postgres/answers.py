@@ -128,6 +128,10 @@ def _result(
     query: Query, writer: _RowWriter, request: StatementRequest, parameters: BoundParameters
 ) -> Iterator[ChildReply]:
     with query.run(writer.select_list, rows_max=0 if request.values is None else None) as result:
+        for text, is_sure in query.watch.gaps.items():  # Most clients show no notice.
+            if is_sure or request.is_postgres:
+                hint = "ask for a later time; retention= of the window keeps future ones for longer"
+                raise PgError(SqlState.BAD_DATA, text, hint)
         yield ResultHeading(writer.columns, parameters.oids, bool(query.catalog.sources))
         for batch in result.batches():
             yield from writer.rows(batch)

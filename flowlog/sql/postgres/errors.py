@@ -57,6 +57,7 @@ _BY_CODE: Final = {
     "SQL_ERROR": SqlState.BAD_QUERY,
     "SQL_LIMIT": SqlState.OUT_OF_MEMORY,
     "SQL_REFUSED": SqlState.NOT_ALLOWED,
+    "WINDOWS_EXPIRED": SqlState.BAD_DATA,
 }
 _BY_MESSAGE: Final = {
     "there is no topic or table": SqlState.NO_TABLE,

@@ -533,6 +533,13 @@ def _check_keys(left: Node, right: Node) -> None:
         first, second = (
             s.name if one.type == other.type else type_name(s.type) for s in (one, other)
         )
+        if Any in (one.type, other.type):
+            vague = left if one.type is Any else right
+            raise TopologyError(
+                f"the type of the keys of {vague.name} is not known, and a join compares their bytes",
+                code="TYPE_MISMATCH",
+                hint=f"give {vague.name} the other side's type, as in key=str",
+            )
         raise TopologyError(
             f"{left.name} has keys of type {first}, {right.name} of type {second}:"
             " no record would match",

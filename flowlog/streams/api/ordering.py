@@ -128,7 +128,7 @@ class Ordered:
             state_key_serde=parent.key_serde or STR,
             state_serde=self._serde,
             wait_ms=to_ms(self.grace or 0),
-            ties=_ties(self.ties, self._serde),
+            ties=_ties(self.ties or ("arrival" if _keeps_order(parent) else None), self._serde),
             late_topic=late_topic(self.app, parent, self.late),
             idle_close_ms=None if self.idle_close is None else to_ms(self.idle_close),
             on_error=self.on_error,
@@ -200,6 +200,13 @@ def add_latest_by_time(
         return LatestNode(**fields, ties=order, deletes=DeletesNode(name=f"{name}-deletes"))
 
     return add_latest(app, source, name, kind)
+
+
+def _keeps_order(node: Node) -> bool:
+    """Whether a sorter has settled the order of equal times, although a function may have set other times."""
+    if node.sorted_by or node.changes_key or len(node.parents) != 1:
+        return node.sorted_by is not None
+    return _keeps_order(node.parents[0])
 
 
 def _inputs(agg: Aggregation[Any]) -> list[Of | None]:

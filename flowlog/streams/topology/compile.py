@@ -464,7 +464,10 @@ def compile_stage(node: Node, repartitions: Repartitions, *, has_marks: bool) ->
         else:
             segment = fuser.fuse_results(node)
     return Stage(
-        node, segment, input_delay_ms(node, repartitions) if node.depends_on_time else None
+        node,
+        segment,
+        input_delay_ms(node, repartitions) if node.depends_on_time else None,
+        is_one_by_one=bool(node.sorted_by) and _joins_own_table([*_reachable(node, repartitions)]),
     )
 
 

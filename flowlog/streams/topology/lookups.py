@@ -10,6 +10,8 @@ import logging
 from collections.abc import Iterable, Iterator
 from typing import Final, TypeGuard
 
+from flowlog.streams.errors import TopologyError
+
 from .nodes import (
     FoldNode,
     MapNode,
@@ -29,6 +31,7 @@ def update_joined_tables_at_once(nodes: Iterable[Node]) -> None:
     for join in nodes:
         if not isinstance(join, MapNode) or join.table is None:
             continue
+        _check_sorters(join, join.table)
         origins = list(_origins_of(join.table))
         topic_tables = [one for one in origins if _may_emit_each_row(one)]
         for table in topic_tables:
@@ -40,6 +43,21 @@ def update_joined_tables_at_once(nodes: Iterable[Node]) -> None:
                 join.name,
                 join.table.name,
             )
+
+
+def sorters_before(node: Node) -> set[Node]:
+    """The sorters that a step's records have passed, in any task."""
+    own = {node} if node.sorted_by is node else set()
+    return own.union(*map(sorters_before, node.parents))
+
+
+def _check_sorters(join: MapNode, table: StoreNode) -> None:
+    """Raises TopologyError if a sorter holds the table's rows back, and not the join's records."""
+    for sorter in sorters_before(table) - sorters_before(join):
+        raise TopologyError(
+            f"{join.name} would look up rows of {table.name} that {sorter.name} still holds back",
+            hint='give the join history=, such as history="1h": its records then wait for their rows',
+        )
 
 
 def _may_emit_each_row(node: Node) -> TypeGuard[TableSourceNode]:

@@ -170,7 +170,7 @@ def plan_input(topology: Topology, source: Source) -> InputPlan:
     elif node.mirrors_topic and not source.moves_time:
         kind = "timeless table"
     elif source.is_looked_up and not node.mirrors_topic and not source.is_repartition:
-        kind = "folded"
+        kind = "plain" if all(child.sorted_by for child in node.children) else "folded"
     is_plain_table = isinstance(node, TableSourceNode) and not node.as_of_joins
     timestamp_of = None if is_plain_table else topic.timestamp_of
     is_table = node.mirrors_topic or source.is_looked_up

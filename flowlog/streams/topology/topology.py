@@ -72,11 +72,13 @@ class Stage:
 
     delay_ms: how far behind stream time its rows may be at a commit, because tables or joins of
         the same task held them back; None where no such step is before it, or time does not count.
+    is_one_by_one: as for a `Source`; it sorts, and so emits many records at once.
     """
 
     node: OperatorNode | MapNode
     segment: Segment | None
     delay_ms: int | None = None
+    is_one_by_one: bool = False
 
 
 @dataclass(frozen=True, slots=True)

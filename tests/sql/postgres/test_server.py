@@ -80,8 +80,8 @@ def test_a_parameter_stays_a_value_and_is_not_rounded(ask):
         (number, Decimal("0.12345"), 0.123456789012)
     ]
     assert ask("select 1.23 = %s, 1.23 = %s", "1.234", "1.230") == [(False, True)]
-    with pytest.raises(errors.InvalidTextRepresentation):
-        ask("select now() > %s", "2024-01-01 00:00:00.1234567")
+    same = "select '2024-01-01 00:00:00.123456Z'::timestamptz = %s"
+    assert ask(same, "2024-01-01T02:00:00.123456789+02:00") == [(True,)]  # as records are cut
     for value in "1.4", Decimal("0." + "1" * 39):
         with pytest.raises(errors.InvalidTextRepresentation):
             ask("select n from range(3) t(n) where n = %s", value)

@@ -121,13 +121,23 @@ class Pipeline:
 
     def bind(self, time_arguments: TimeArguments) -> None:
         """Connect the generated code to the stages, the outputs and the task's time."""
-        for stage in self.sub_topology.stages:
-            self._followers[stage.node] = self._bind(stage.segment, stage.node, time_arguments)
+        for at, stage in enumerate(self.sub_topology.stages, 1):
+            run = self._bind(stage.segment, stage.node, time_arguments)
+            if stage.is_one_by_one:
+                run = partial(self._run_one_by_one, run, self._in_order[at:])
+            self._followers[stage.node] = run
         for source in self.sub_topology.sources:
             topic = source.topic.name
             self._runs[topic] = self._bind(source.segment, source.node, time_arguments, topic)
         if self.writer.traces is None:
             self._bind_ways(time_arguments)
+
+    def _run_one_by_one(
+        self, run: Callable[[Sequence[Any]], None], later: Sequence[TaskStage], rows: Sequence[Any]
+    ) -> None:
+        for row in rows:
+            run((row,))
+            self._process(later)
 
     def _bind_ways(self, time_arguments: TimeArguments) -> None:
         """See `batch_ways`."""

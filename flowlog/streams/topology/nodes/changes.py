@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
 from typing import Any
 
 from flowlog.streams.errors import TopologyError
@@ -78,7 +81,7 @@ class RowKeyNode(ChangeStepNode):
     """Gives each row a key: by `key_of` the row, by `key_of_identity`, or else the one that it has.
 
     keeps_keyless: a row whose key is None goes on under `NO_KEY`, for a join to show it unmatched.
-    has_sql_nulls: a tuple that holds None counts as None.
+    has_sql_nulls: a tuple that holds None counts as None, and equal values have the same bytes.
     """
 
     key_of: Callable[[Any], Any] | None = None
@@ -101,9 +104,10 @@ class RowKeyNode(ChangeStepNode):
     def changer(self) -> Changer:
         if (of_identity := self.key_of_identity) is not None:
             return lambda _, change: _by_identity(of_identity, change)
-        if self.key_of is None:
-            return lambda key, change: () if change[0] is change[1] is None else ((key, change),)
         assert self.key_serde is not None, self.name
+        if self.key_of is None:
+            spell = _respeller(self.key_serde) if self.has_sql_nulls else lambda key: key
+            return lambda key, one: () if one[0] is one[1] is None else ((spell(key), one),)
         key_of, encode = repeatable(self.name, self.key_of), self.key_serde.encode
         decode, keyless = self.row_serde.decode, NO_KEY if self.keeps_keyless else None
         has_sql_nulls = self.has_sql_nulls
@@ -111,7 +115,7 @@ class RowKeyNode(ChangeStepNode):
         def group_of(row: bytes) -> bytes | None:
             key = key_of(decode(row))
             is_null = key is None or (has_sql_nulls and isinstance(key, tuple) and None in key)
-            return keyless if is_null else encode(key)
+            return keyless if is_null else encode(one_spelling(key) if has_sql_nulls else key)
 
         def rekey(_key: Any, change: RowChange) -> Iterator[tuple[Any, RowChange]]:
             before, now, identity, count = change
@@ -119,6 +123,32 @@ class RowKeyNode(ChangeStepNode):
                 yield key + identity if key is NO_KEY else key, (old, new, identity, count)
 
         return rekey
+
+
+def one_spelling(value: Any) -> Any:
+    """An equal value, which is encoded as all equal ones are: 1.50 as 1.5, and an instant in UTC."""
+    kind = type(value)
+    if kind is tuple:
+        return tuple(map(one_spelling, value))
+    if kind is Decimal and value.is_finite():
+        text = f"{value:f}"
+        return (
+            Decimal(text.rstrip("0").rstrip(".") if "." in text else text) if value else Decimal(0)
+        )
+    if kind is datetime and value.tzinfo is not None:
+        return value.astimezone(UTC)
+    return value + 0.0 if kind is float else value
+
+
+def _respeller(serde: Serde[Any]) -> Callable[[bytes], bytes]:
+    """For the keys of a table. One that cannot be read stays as it is."""
+
+    def spell(key: bytes) -> bytes:
+        with suppress(Exception):  # A serde may raise anything.
+            return serde.encode(one_spelling(serde.decode(key)))
+        return key
+
+    return (lambda key: key) if serde.type in (str, int, bytes) else spell
 
 
 def _by_identity(

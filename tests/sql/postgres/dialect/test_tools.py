@@ -1,5 +1,6 @@
 """Dashboards and data frame libraries on `--dialect postgres`, with their default settings."""
 
+import re
 import subprocess
 import sys
 from datetime import timedelta
@@ -160,9 +161,14 @@ def test_the_types_are_those_of_the_selected_records(server, flowlog_broker):
     moment = "2024-01-01T10:00:00.123456789+02:00"
     write(flowlog_broker, "_calls", [{"ms": one, "at": moment} for one in ("n/a", 95, 1501)])
     text = f"""select max(ms) / 2 from _calls
-        where _timestamp > to_timestamp({START_MS + 500} / 1000.0) and "at" = '{moment}'"""
+        where _timestamp > to_timestamp({START_MS} / 1000.0) and "at" = '{moment}'"""
     with connect(server) as connection:
         assert connection.execute(text).fetchall() == [(750,)]
+        with pytest.raises(psycopg.errors.DatatypeMismatch, match="95 would sort") as caught:
+            connection.execute("select max(ms) from _calls")
+        hinted = re.findall(r'substring.*float8|"ms"::text', caught.value.diag.message_hint)
+        found = connection.execute(f"select max({'), max('.join(hinted)}), count(ms) from _calls")
+        assert found.fetchall() == [(1501, "n/a", 3)]
 
 
 @pytest.mark.parametrize("engine", ["connectorx", "adbc"])
