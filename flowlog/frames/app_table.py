@@ -71,10 +71,13 @@ class AppTable(Source):
         if not self.schema.equals(before, check_metadata=True):
             raise ColumnsChangedError(f"a row of {self.name} needs other columns", lambda: None)
 
-    def check_retention(self, *, start_ms: int, since_ms: int, until_ms: int) -> None:
+    def check_retention(
+        self, *, start_ms: int, since_ms: int, until_ms: int, compares_times: bool
+    ) -> None:
         """A use of the table asks for the windows that start from one time on, and overlap the others.
 
         The first two are 0 if it names none. It warns if some of those windows are past their retention.
+        A statement that names none but `compares_times` may ask for old windows in another way.
 
         Raises:
             StateError: WINDOWS_EXPIRED, all of them are.
@@ -87,12 +90,13 @@ class AppTable(Source):
             oldest.setdefault(entry["partition"], entry["start"])
         if until_ms <= min([kept_ms, *oldest.values()]):
             raise expired_error(self.name, kept_ms)
-        if asked_ms := max(start_ms, since_ms):
+        asked_ms = max(start_ms, since_ms)
+        if asked_ms or (compares_times and any(one <= kept_ms for one in oldest.values())):
             text = self._watch.warnings[f"expired {self.name}"] = incomplete_text(
                 self.name, kept_ms
             )
             # A young table lacks old windows too, but it has none that are about to expire.
-            is_sure = any(asked_ms < one <= kept_ms for one in oldest.values())
+            is_sure = any(0 < asked_ms < one <= kept_ms for one in oldest.values())
             self._watch.gaps[text] = is_sure or self._watch.gaps.get(text, False)
 
     def read_whole(self) -> None:

@@ -226,7 +226,7 @@ class Catalog:
             name = f"{app}.{name}"
         elif (refusal := self._cluster.missing(name, ())).code == NOT_ALLOWED:
             return refusal
-        known = {one: as_typed(one) for one in self.topic_names}
+        known = {one: as_typed(one) for one in self.topic_names if not one.endswith("-changelog")}
         for place in self._workers:
             known |= dict.fromkeys((place[1], ".".join(place)), as_typed(*place))
         hints = [f"did you mean {known[one]}?" for one in get_close_matches(name, known, n=1)]

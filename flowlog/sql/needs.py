@@ -63,6 +63,8 @@ class Needs:
     """Whether a field that has no column yet could change the result."""
     is_row_by_row: bool = False
     """Whether each row of the result comes from one row of one table."""
+    compares_times: bool = False
+    """Whether a condition of a filter, a join or an aggregate has a date or a time."""
 
 
 def find_needs(connection: Any, text: str) -> Needs:
@@ -87,7 +89,19 @@ def find_needs(connection: Any, text: str) -> Needs:
     has_star = tree["error"] or any(
         one.get("class") == "STAR" or one.get("ref_type") == "NATURAL" for one in nodes(tree)
     )
-    return Needs(scans, has_star, len(reads) == 1 and {o["type"] for o in operators} <= _ROW_BY_ROW)
+    is_row_by_row = len(reads) == 1 and {one["type"] for one in operators} <= _ROW_BY_ROW
+    return Needs(scans, has_star, is_row_by_row, any(map(_compares_times, operators)))
+
+
+def _compares_times(operator: Node) -> bool:
+    conditions = [operator.get(name) for name in ("table_filters", "conditions", "condition")]
+    if operator["type"] == "LOGICAL_FILTER":
+        conditions += operator["expressions"]
+    elif operator["type"] in ("LOGICAL_AGGREGATE_AND_GROUP_BY", "LOGICAL_WINDOW"):
+        conditions += (
+            one.get("filter") or one.get("filter_expr") for one in operator["expressions"]
+        )
+    return any(str(one.get("id")).startswith(("TIMESTAMP", "DATE")) for one in nodes(conditions))
 
 
 def describes(tree: Node) -> bool:

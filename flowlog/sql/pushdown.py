@@ -53,10 +53,10 @@ def select_rows(
         has_filters = is_known and needs_rows
         table.select(columns, [_filter_of(table, one) for one in scans] if has_filters else None)
         for scan in scans if has_filters and "_window_start" in table.schema.names else ():
-            _check_retention(table, scan)
+            _check_retention(table, scan, compares_times=needs.compares_times)
 
 
-def _check_retention(table: AppTable, scan: Scan) -> None:
+def _check_retention(table: AppTable, scan: Scan, *, compares_times: bool) -> None:
     """A window's `_timestamp` lies between its start and its end."""
     spans = [scan.spans(name) for name in ("_window_start", "_window_end", "_timestamp")]
     if all(spans):
@@ -66,7 +66,10 @@ def _check_retention(table: AppTable, scan: Scan) -> None:
         )
         end_ms, last_ms = others_ms
         table.check_retention(
-            start_ms=start_ms, since_ms=max(end_ms - 1, last_ms), until_ms=until_ms
+            start_ms=start_ms,
+            since_ms=max(end_ms - 1, last_ms),
+            until_ms=until_ms,
+            compares_times=compares_times,
         )
 
 

@@ -385,6 +385,10 @@ def stamp(seconds):
     ("condition", "gaps"),
     [
         ("true", []),
+        ("value > 1", []),
+        ("epoch(_window_start) > 20", [False]),
+        (f"_window_start >= (select {stamp(20)})", [False]),
+        (f"_window_start >= {stamp(50)} and epoch(_window_start) > 20", []),
         (f"_window_start >= {stamp(41)}", []),
         (f"_window_end > {stamp(50)}", []),
         (f"_window_start >= {stamp(40)}", [True]),

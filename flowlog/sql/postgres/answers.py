@@ -38,6 +38,7 @@ _LISTING: Final = re.compile(
     r"""(?i)\s*(show\s+tables|describe\s+(\w+|"[^"]+")(\.(\w+|"[^"]+"))?)\s*"""
 )
 """PostgreSQL has neither statement, so its dialect leaves them to DuckDB."""
+_ADVICE: Final = re.compile(r"; (write try_cast|give its format).*")
 _TIME_FUNCTIONS: Final = {
     "to_timestamp": """(a) as system.main.to_timestamp(a), (a, b) as if(
         b = 'YYYY-MM-DD HH24:MI:SS.US', a::timestamptz, error('use strptime for this format'))""",
@@ -130,12 +131,13 @@ def _result(
     with query.run(writer.select_list, rows_max=0 if request.values is None else None) as result:
         for text, is_sure in query.watch.gaps.items():  # Most clients show no notice.
             if is_sure or request.is_postgres:
-                hint = "ask for a later time; retention= of the window keeps future ones for longer"
+                hint = "compare _window_start itself with a later time; retention= of the window keeps future ones for longer"
                 raise PgError(SqlState.BAD_DATA, text, hint)
         yield ResultHeading(writer.columns, parameters.oids, bool(query.catalog.sources))
         for batch in result.batches():
             yield from writer.rows(batch)
-    yield from map(ResultWarning, query.watch.warnings.values())
+    for text in query.watch.warnings.values():  # The advice is in DuckDB's dialect.
+        yield ResultWarning(_ADVICE.sub("", text) if request.is_postgres else text)
 
 
 class _RowWriter:

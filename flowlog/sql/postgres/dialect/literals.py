@@ -15,6 +15,7 @@ from .values import (
     DIGITS_MAX,
     INTEGERS,
     UNKNOWN,
+    UnsupportedTypesError,
     Value,
     duckdb_type,
     string,
@@ -86,7 +87,8 @@ def typed_literal(text: str, kind: str) -> Value:
         spelled = text if kind == "text" else _for_duckdb(text.strip(), kind)
     except (ValueError, LookupError, ArithmeticError):
         hint = "write it in ISO 8601" if kind.startswith(("date", "time")) else ""
-        raise unsupported(f"the literal {text!r} as {type_name(kind)}", hint) from None
+        hint = hint or "to compare a field with any text, cast the field, as in ms::text"
+        raise UnsupportedTypesError(f"the literal {text!r} as {type_name(kind)}", hint) from None
     return Value(f"{string(spelled)}::{duckdb_type(kind)}", kind, constant=text)
 
 

@@ -199,13 +199,6 @@ def _check(node: Any) -> None:
         raise unsupported(f"the order of operators in {shown(node.parent)}", "add parentheses")
 
 
-def ordered_columns(text: str) -> set[str]:
-    """The names of the columns whose values a statement sorts, or compares by their order."""
-    orders = exp.Ordered, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between
-    columns = parse(text).find_all(exp.Column)
-    return {
-        one.name if one.this.args.get("quoted") else one.name.lower()
-        for one in columns
-        if isinstance(one.parent, orders)
-        or (one.parent and one.parent.name.lower() in (f"{_PREFIX}min", f"{_PREFIX}max"))
-    }
+def function_name(node: Any) -> str:
+    """In lower case; "" if the node is no call."""
+    return node.name.lower().removeprefix(_PREFIX) if isinstance(node, exp.Anonymous) else ""

@@ -462,7 +462,10 @@ def choose(name: str, values: Sequence[Value]) -> tuple[Signature, list[Value]]:
         if name == "round" and len(kinds) == 2:
             raise PgError(SqlState.NO_FUNCTION, f"there is no {call}", "cast the number to numeric")
         raise UnsupportedTypesError(
-            call, "cast the argument to float8" if is_numeric else "a cast may help"
+            call,
+            "cast the argument to float8"
+            if is_numeric
+            else "check the types of its arguments with DESCRIBE",
         )
     return best[0], [
         _argument(value, kind)

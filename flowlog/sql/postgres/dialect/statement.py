@@ -22,7 +22,8 @@ from ..parameters import BoundParameters
 from ..system_tables import PUBLIC
 from ..types import BY_NAME, JSON, PgType, pg_type
 from .conversions import known
-from .parsing import ordered_columns, parse
+from .odd_values import check_odd_values
+from .parsing import parse
 from .queries import Table, TableName, Translator
 from .scopes import NamedValue, Scope
 from .texts import without_zeros
@@ -103,31 +104,20 @@ class TranslatedStatement:
                 is_misfit = error.state in _MISFITS or isinstance(error, UnsupportedTypesError)
                 if is_misfit and self._query.widen():
                     continue
+                if is_misfit:
+                    check_odd_values(self._query.catalog.sources.values(), self._text)
+                    for topic in (one for one in self._query.catalog.topics if one.is_blank):
+                        error.hint = f"{topic.name} has no values to take columns from"
                 raise
             except RecursionError:
                 raise unsupported("a statement that is nested so deeply") from None
             sampled = [one for one in self._query.catalog.topics if one.is_sampled]
             if not (found.reads_outer_name and sampled):
-                self._check_mixed_columns()
+                check_odd_values(self._query.catalog.sources.values(), self._text)
                 self._columns = found.columns
                 return found
             for topic in sampled:  # The name may be that of a rare field of the inner topic.
                 topic.learn_all()
-
-    def _check_mixed_columns(self) -> None:
-        """Numbers that a few words have made text would be ordered as text, with only a notice."""
-        for source in self._query.catalog.sources.values():
-            for caveat in source.caveats():
-                name, is_mixed = caveat.path[0], caveat.problem.startswith("has mixed types")
-                is_text = is_mixed and caveat.path == (name,) and caveat.looks_like == "number"
-                if is_text and name in ordered_columns(self._text):
-                    column = quoted(str(name))
-                    raise PgError(
-                        SqlState.TYPE_MISMATCH,
-                        f"{caveat.text(source.name)}, and 95 would sort after 1500",
-                        f"for its numbers, write substring({column} from '^-?[0-9.]+$')::float8;"
-                        f" to sort it as text, {column}::text",
-                    )
 
     def _translation(self) -> Translation:
         found = _cache.pop(self._text, None)

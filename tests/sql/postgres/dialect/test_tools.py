@@ -3,7 +3,7 @@
 import re
 import subprocess
 import sys
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import psycopg
 import pytest
@@ -164,11 +164,35 @@ def test_the_types_are_those_of_the_selected_records(server, flowlog_broker):
         where _timestamp > to_timestamp({START_MS} / 1000.0) and "at" = '{moment}'"""
     with connect(server) as connection:
         assert connection.execute(text).fetchall() == [(750,)]
-        with pytest.raises(psycopg.errors.DatatypeMismatch, match="95 would sort") as caught:
-            connection.execute("select max(ms) from _calls")
-        hinted = re.findall(r'substring.*float8|"ms"::text', caught.value.diag.message_hint)
-        found = connection.execute(f"select max({'), max('.join(hinted)}), count(ms) from _calls")
-        assert found.fetchall() == [(1501, "n/a", 3)]
+
+
+def test_odd_values_never_make_numbers_or_times_compare_as_text(server, flowlog_broker):
+    create_topic(cluster_of(flowlog_broker), NewTopic("_odd", 1))
+    times = "", "2024-01-01T13:00:00+02:00", "2024-01-01T12:00:00Z"
+    rows = [{"ms": ms, "seen": at} for ms, at in zip(("n/a", 5e-7, 1500), times, strict=True)]
+    write(flowlog_broker, "_odd", rows)
+    with connect(server) as connection:
+        hinted = {}
+        for column, text in [
+            ("ms", "select max(ms) from _odd"),
+            ("ms", "select ms from _odd order by 1"),
+            ("ms", "select ms as d from _odd order by d"),
+            ("ms", "select min(d) from (select ms d from _odd) x"),
+            ("ms", "select sum(ms) from _odd"),
+            ("seen", "select count(*) from _odd where seen > '2024-01-01T12:30:00Z'"),
+        ]:
+            with pytest.raises(psycopg.errors.DatatypeMismatch, match="as text") as caught:
+                connection.execute(text)
+            hinted[column] = re.search("case .* end", caught.value.diag.message_hint)[0]
+        for recent in "", f"where _timestamp > to_timestamp({START_MS // 1000})":
+            found = connection.execute(
+                f"select min({hinted['ms']}), max({hinted['seen']}) from _odd {recent}"
+            )
+            assert found.fetchall() == [(5e-7, datetime(2024, 1, 1, 12, tzinfo=UTC))]
+        assert len(connection.execute("select ms, seen from _odd order by _offset").fetchall()) == 3
+        text = "select sum(nullif(ms, 'n/a')::float8) from _odd where ms <> '1500'"
+        assert connection.execute(text).fetchall() == [(5e-7,)]
+        assert connection.execute("select count(*) from _odd where ms = 'n/a'").fetchall() == [(1,)]
 
 
 @pytest.mark.parametrize("engine", ["connectorx", "adbc"])
