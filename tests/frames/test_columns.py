@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from flowlog.errors import FlowlogError
 from flowlog.frames import records
+from flowlog.frames.fine_times import without_nanoseconds
 from flowlog.frames.formats import Formats
 from flowlog.frames.layout import MisfitError, is_json
 from flowlog.frames.published import SourceTypes
@@ -327,7 +328,7 @@ def test_any_values_get_a_column_under_any_declaration(rounds):
             [cell] = columns.convert(raw, plan)["x"].to_pylist()
             assert str([cell]) == str(value_array(described, [value]).to_pylist()), (hint, values)
             if value is not None and described.column_kind not in ("json", "text") and cell == cell:
-                expected = read_scalar(described, value)
+                expected = read_scalar(described, without_nanoseconds(value))
                 if described.kind == "datetime":
                     cell, expected = in_utc(cell), in_utc(expected)
                 assert cell == expected, (hint, values)
