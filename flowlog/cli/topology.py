@@ -32,6 +32,9 @@ def as_text(document: Document) -> str:
             f"  {store['name']}  {store['kind']}  changelog {store['changelog']}"
             for store in document["stores"]
         ]
+    for view in document.get("views", ()):
+        lines += ["", f"view {view['name']}", *(f"  {one}" for one in view["plan"].splitlines())]
+        lines += [f"  store {name} keeps {bound}" for name, bound in view["bounds"].items()]
     if connectors := document.get("connectors"):
         lines += ["", "connectors", *map(_connector_line, connectors)]
     return "\n".join(lines) + "\n"

@@ -116,6 +116,7 @@ def layout_of(run: SinkRun, *, key: KeyNames = None, timestamp: str | None = Non
     if is_windowed:
         (key_type,) = typing.get_args(key_type)
     of_key, of_value = describe(key_type), describe(run.value_type)
+    key = run.key_names if key is None else key
     keys = _key_cells(of_key, "key", key)
     if run.is_table and not keys:
         raise ConnectorError("the rows of a table need their key", hint="leave out key=()")

@@ -99,6 +99,10 @@ class Column:
     scale: int | None = None
 
 
+GROUP_KEY: Final = Column("key")
+"""The encoded key of a group without windows, for a result that includes it. The table sets it."""
+
+
 def count(of: Of | None = None) -> Column:
     """The number of records; with a field, the number of records that have it."""
     return Column("count", of)
@@ -253,6 +257,7 @@ class ReadyAggregation:
     sorted_columns: the fields that a `GroupTable` sets, if it `subtracts`.
     readers: the functions that its columns are of.
     in_groups: None unless it can take its values from columns.
+    key_field: the field of the state for `GROUP_KEY`; "" without that column.
     """
 
     state_serde: Serde[Any]
@@ -271,6 +276,7 @@ class ReadyAggregation:
     sorted_columns: tuple[SortedColumn, ...]
     readers: tuple[Callable[[Any], Any], ...]
     in_groups: GroupFold | None
+    key_field: str
     _subtract: Callable[[Any, Any], Any]
 
     def undo(self, table: str) -> Callable[[Any, Any], Any]:
@@ -298,7 +304,9 @@ _NUMBERS: Final = ("sum", "mean", "quantile")
 _ORDERED: Final = ("first", "last", "collect")
 _PLAIN_RESULTS: Final = ("count", "distinct", "count_distinct", "quantile")
 _SORTED: Final = ("min", "max", "distinct", "count_distinct", "top")
-_UNDOABLE: Final = ("count", "sum", "mean", "quantile", *_SORTED)
+_UNDOABLE: Final = ("count", "sum", "mean", "quantile", "key", *_SORTED)
+_KEY_FIELD: Final = "group_key"
+_KEY_PART: Final = Part(bytes, b"")
 
 
 class _Generator:
@@ -361,6 +369,7 @@ class _Generator:
             sorted_columns=tuple(self._sorted.values()),
             readers=tuple(of for of in self._reads if callable(of)),
             in_groups=self._in_groups(functions["update_group"]),
+            key_field=_KEY_FIELD if _KEY_FIELD in self._parts else "",
             _subtract=functions["subtract"],
         )
 
@@ -379,7 +388,7 @@ class _Generator:
             bests = tuple(part.best for part in parts if part.best)
             needs_records = any(part.needs_records for part in parts)
             inputs.append(GroupInput(function, _atoms(kind), proof_for(kind), bests, needs_records))
-        keeps_extremes = all(part.best for _, part, _ in self._parts.values())
+        keeps_extremes = all(part.best or part is _KEY_PART for _, part, _ in self._parts.values())
         return GroupFold(
             update, inputs, keeps_extremes and all(one.is_comparable for one in inputs)
         )
@@ -439,6 +448,8 @@ class _Generator:
 
     def _column(self, name: str, column: Column) -> str:
         """Add a column's fields to the state; return the expression for its result from `s`."""
+        if column == GROUP_KEY:
+            return "s." + self._part(_KEY_FIELD, "", _KEY_PART)
         if column.of is None:
             return "s." + self._part("records", "", COUNT)
         x, kind = self._read(name, column.of)

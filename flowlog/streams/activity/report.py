@@ -58,6 +58,14 @@ class GraphTable(Struct, frozen=True):
     indexes: tuple[ListedIndex, ...] = ()
 
 
+class GraphView(Struct, frozen=True):
+    """An SQL view. `bounds` says, by the name of each of its stores, what that store keeps."""
+
+    name: str
+    plan: str
+    bounds: dict[str, str]
+
+
 class Edge(Struct, frozen=True):
     """Between the ids of steps and topics. `is_lookup`: the target reads the source's table."""
 
@@ -73,6 +81,7 @@ class Graph(Struct, frozen=True):
     topics: tuple[GraphTopic, ...] = ()
     tables: tuple[GraphTable, ...] = ()
     edges: tuple[Edge, ...] = ()
+    views: tuple[GraphView, ...] = ()
 
 
 class StepReport(Struct, frozen=True):

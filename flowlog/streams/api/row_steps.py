@@ -4,8 +4,8 @@ Each function adds a step after the nodes that it is given, and returns it. Name
 
     into the algebra    table_rows, stream_rows, regrouped
     without a store     map_rows (also filters), key_rows, merge_rows
-    with a store        join_rows, top_rows
-    out of it           rows_table; or a fold: `app.table(Stream(app, node), agg=..., drop_empty=True)`
+    with a store        join_rows, top_rows, single_rows
+    out of it           rows_table, added_rows; or a fold: `app.table(Stream(app, node), agg=..., drop_empty=True)`
 
 **What travels** is a `RowChange` under a key: an encoded row with the weight -1, one with +1, or both, and
 their *identity*. Steps with a store net their results at each commit.
@@ -42,6 +42,7 @@ from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.topology.names import checked_name
 from flowlog.streams.topology.nodes import Node, StoreNode, TableKeyNode
 from flowlog.streams.topology.nodes.changes import (
+    AddedRowsNode,
     ChangesNode,
     RowKeyNode,
     RowMapNode,
@@ -50,7 +51,7 @@ from flowlog.streams.topology.nodes.changes import (
     StreamRowsNode,
     TableRowsNode,
 )
-from flowlog.streams.topology.nodes.row_stores import RowJoinNode, RowTableNode, TopRowsNode
+from flowlog.streams.topology.nodes.row_stores import RowCopiesNode, RowJoinNode, RowTableNode, TopRowsNode
 from flowlog.streams.windows.kinds import WindowKind
 
 
@@ -103,14 +104,19 @@ def stream_rows(
 
 
 def map_rows(
-    rows: ChangesNode, function: Callable[[Any], Any], serde: Serde[Any], *, name: str
+    rows: ChangesNode, function: Callable[..., Any], serde: Serde[Any], *, name: str, takes_key: bool = False
 ) -> RowMapNode:
-    """The function's results, which have this serde. None leaves a row out."""
+    """The function's results, which have this serde. None leaves a row out.
+
+    Args:
+        takes_key: the function gets the row and its key.
+    """
     node = RowMapNode(
         name=checked_name(name, "step"),
         key_serde=rows.key_serde,
         row_serde=serde,
         function=function,
+        takes_key=takes_key,
     )
     rows.add(node)
     return node
@@ -213,6 +219,31 @@ def top_rows(
         row_serde=numbered_serde(rows.row_serde) if rules.is_numbered else rows.row_serde,
         order_of=order_of,
         rules=rules,
+    )
+    rows.add(node)
+    return node
+
+
+def single_rows(rows: ChangesNode, *, name: str) -> RowCopiesNode:
+    """The same rows, each copy with an identity of its own, so that a table can show duplicates."""
+    assert rows.key_serde is not None, rows.name
+    node = RowCopiesNode(
+        name=checked_name(name, "step"),
+        key_serde=rows.key_serde,
+        state_key_serde=rows.key_serde,
+        row_serde=rows.row_serde,
+    )
+    rows.add(node)
+    return node
+
+
+def added_rows(rows: ChangesNode, *, name: str) -> AddedRowsNode:
+    """A stream without keys, from rows that only grow. Put a `map` between it and a fold."""
+    node = AddedRowsNode(
+        name=checked_name(name, "step"),
+        key_serde=None,
+        value_serde=rows.row_serde,
+        row_serde=rows.row_serde,
     )
     rows.add(node)
     return node

@@ -171,6 +171,7 @@ class SourceRun:
     serde: Serde[Any] = BYTES
     serve: Callable[[ASGIApp], AbstractContextManager[object]] = nullcontext
     is_resync: bool = False
+    key_names: tuple[str, ...] | None = None
     report_held_bytes: Callable[[int], object] = lambda size: None
     report_unreadable: Callable[[int], object] = lambda count: None
     is_once: bool = False
@@ -248,6 +249,7 @@ class SinkRun:
     is_table: a row replaces the one with its key. Otherwise rows are appended.
     has_sessions: the windows are sessions, so a key's `end` is part of what identifies its row.
     is_resync: `flowlog sink resync` opens it, so a target that is gone is no error.
+    key_names: the fields of the value that the key consists of, if that is known, as for a view.
     """
 
     id: str

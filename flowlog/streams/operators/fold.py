@@ -14,10 +14,14 @@ Bind = Callable[[Any, bytes, int], None]
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """Derives the visible result from a state, such as a mean from sum and count."""
+    """Derives the visible result from a state, such as a mean from sum and count.
+
+    key_field: `of` expects the encoded key in this field of the state.
+    """
 
     of: Callable[[Any], Any]
     encode: Callable[[Any], bytes]
+    key_field: str = ""
 
 
 @dataclass(frozen=True, slots=True)

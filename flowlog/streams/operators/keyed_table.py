@@ -70,8 +70,10 @@ class KeyedStates(Table):
             value = None
         elif not self._serde.is_immutable:
             value = self._serde.decode(self._serde.encode(value))
-            if self._fold.result is not None:
-                value = self._fold.result.of(value)
+            if (result := self._fold.result) is not None:
+                if result.key_field:
+                    setattr(value, result.key_field, key)
+                value = result.of(value)
         return value, entry.timestamp_ms
 
     def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
@@ -95,6 +97,7 @@ class KeyedStates(Table):
         flushed = Flushed()
         changes, changelog, updates = flushed.changes, flushed.changelog, flushed.updates
         encode, result = self._serde.encode, self._fold.result
+        key_field = "" if result is None else result.key_field
         for entry in self._dirty:
             entry.is_dirty = False
             key, value, timestamp_ms = entry.key, entry.value, entry.timestamp_ms
@@ -104,6 +107,8 @@ class KeyedStates(Table):
                 updates.append((key, Tombstone, timestamp_ms, None, entry.last_sent))
                 entry.last_sent = None
                 continue
+            if key_field:
+                setattr(value, key_field, key)
             encoded = encode(value)
             changes.append((key, pack_timestamp(timestamp_ms) + encoded))
             changelog.append((key, encoded, timestamp_ms))

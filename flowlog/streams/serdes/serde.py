@@ -50,6 +50,8 @@ class Serde(Generic[T]):
     """Gives the type of the format's own schema, which may say more than `type`."""
     options: Mapping[str, Any] | None = None
     """Those of its format that a reader without this serde needs."""
+    key_names: tuple[str, ...] | None = None
+    """For keys that repeat fields of their rows, those fields. Sinks keep both in one column."""
 
     def data_type(self) -> DataType:
         """All that is declared about the values."""

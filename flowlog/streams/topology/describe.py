@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from flowlog.streams.windows.kinds import WindowKind
 
+from .compile import all_steps
 from .connectors import DeclaredConnector
 from .names import repartition_topic
 from .nodes import (
@@ -35,6 +36,8 @@ def describe(topology: Topology) -> dict[str, Any]:
     An app with sources or sinks also has `"connectors": [{"name", "kind", "description", "guarantee",
     "topic"}]`.
 
+    One with SQL views has `"views": [{"name", "plan", "bounds": {store: text}}]`.
+
     `inputs` of a step are names of steps or of topics. `may_write_more`: it passes a topic to
     `ctx.send` that its source code does not show.
     """
@@ -56,7 +59,20 @@ def describe(topology: Topology) -> dict[str, Any]:
             if topology.connectors
             else {}
         ),
+        **({"views": views} if (views := describe_views(topology)) else {}),
     }
+
+
+def describe_views(topology: Topology) -> list[dict[str, Any]]:
+    """Each SQL view's plan, and what bounds each of its stores."""
+    views: dict[str, dict[str, Any]] = {}
+    for node in all_steps(topology):
+        if (part := node.in_view) is None:
+            continue
+        view = views.setdefault(part.view, {"name": part.view, "plan": part.plan, "bounds": {}})
+        stores = [node] * node.has_store + [*node.side_stores]
+        view["bounds"] |= {store.name: part.bound for store in stores}
+    return list(views.values())
 
 
 def _connector(connector: DeclaredConnector) -> dict[str, Any]:

@@ -30,6 +30,8 @@ from .topology import Topology
 WHOLE_APP: Final = "app settings"
 _NOT_RESULTS: Final = "children", "indexes", "backfill", "backfilled_outputs"
 """The fields of a step that do not change what it computes from the whole input."""
+_VIEW_FIELDS: Final = "in_view", "parents", "on_error", "value_serde", "late_topic", "idle_close_ms"
+"""All else in a step of a view is generated from these."""
 _TOPIC_FIELDS: Final = "key_serde", "value_serde", "timestamp_of", "partitions", "partitioner"
 _FIELD_OPTIONS: Final = "__struct_defaults__", "__struct_encode_fields__", "__pydantic_fields__"
 _LIBRARY_FOLDERS: Final = (
@@ -50,6 +52,8 @@ def step_digests(topology: Topology) -> dict[str, str]:
     stores = [node for _, node in topology.stores()]
     for node in dict.fromkeys([*all_steps(topology), *stores, *topology.global_tables]):
         own = {x.name: getattr(node, x.name) for x in fields(node) if x.name not in _NOT_RESULTS}
+        if node.in_view is not None:
+            own = {name: own[name] for name in _VIEW_FIELDS}
         topics = [_declaration(one) for one in own.values() if isinstance(one, Topic)]
         parts[f"step {node.name}"].append((type(node), own, topics))
     for one in topology.connectors:

@@ -32,11 +32,15 @@ KEY_FIELD: Final = "key field"
 def wiring(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
     """By store. These texts are stored, and appear in errors."""
     facts = {
-        stage.node.name: tuple(sorted(set(stage.node.wiring(stage.delay_ms or 0))))
+        stage.node.name: tuple(sorted(_facts(stage.node, stage.delay_ms or 0)))
         for stage in sub_topology.stages
         if isinstance(stage.node, StoreNode)
     }
     return {name: found for name, found in facts.items() if found}
+
+
+def _facts(node: StoreNode, delay_ms: int) -> set[str]:
+    return {*node.wiring(delay_ms), *([] if node.in_view is None else [node.in_view.fact])}
 
 
 def code_checksums(sub_topology: SubTopology) -> dict[str, list[str]]:
@@ -59,6 +63,9 @@ def _definition(node: Node) -> Iterator[str]:
     function = getattr(node, "key_of", None) or getattr(node, "function", None)
     if isinstance(function, Function):
         function = function.call
+    if node.in_view is not None:
+        function = None
+        yield from (node.in_view.fact, *_user_code(node.in_view.functions))
     cells = getattr(function, "__closure__", None) or ()  # A table's filter is wrapped.
     with suppress(ValueError):  # An empty cell.
         for one in (function, *(cell.cell_contents for cell in cells), *node.more_code):
@@ -79,6 +86,9 @@ def row_functions(node: StoreNode) -> dict[str, str]:
     """
     python = f"{sys.hexversion:x}.{sys.flags.optimize}"
     own = [getattr(node, name, None) for name in ("function", "undo")]
+    if node.takes_changes and node.in_view is not None:
+        code = repr(list(_user_code(node.in_view.functions))).encode()
+        return {"function": f"{python}:{crc32(code):x}"}
     if node.takes_changes:
         repeated = node.repeated_functions
         fields = [x.__reduce__()[1] for x in repeated if isinstance(x, attrgetter | itemgetter)]

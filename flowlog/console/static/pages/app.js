@@ -91,7 +91,21 @@ function Steps({ app, openLetters }) {
   ];
   return html`<${Busiest} activity=${activity} />
     ${topology}
-    <${Card} title="Steps" note=${TOTALS}><${Table} columns=${columns} rows=${rows} /><//>`;
+    <${Card} title="Steps" note=${TOTALS}><${Table} columns=${columns} rows=${rows} /><//>
+    ${(activity.graph.views ?? []).map((view) => html`<${View} view=${view} />`)}`;
+}
+
+const BOUND_COLUMNS = [
+  { title: "Store", cell: ([name]) => html`<b>${name}</b>` },
+  { title: "Keeps", grow: true, cell: ([, bound]) => bound },
+];
+
+function View({ view }) {
+  const bounds = Object.entries(view.bounds);
+  return html`<${Card} title=${`View ${view.name}`}>
+    <pre class="block">${view.plan}</pre>
+    ${bounds.length > 0 && html`<${Table} columns=${BOUND_COLUMNS} rows=${bounds} />`}
+  <//>`;
 }
 
 function progressOf(task) {

@@ -83,6 +83,7 @@ def run_of(sink: DeclaredSink, topic_id: str, partitions: Sequence[int]) -> Sink
         value_type=topic.value_serde.row_type or topic.value_serde.type,
         is_table=sink.is_table,
         has_sessions=topic.key_serde_or_text.format == "session",
+        key_names=topic.key_serde_or_text.key_names,
     )
 
 

@@ -10,9 +10,11 @@ from flowlog.streams.activity.report import (
     GraphStep,
     GraphTable,
     GraphTopic,
+    GraphView,
     TopicRole,
 )
 from flowlog.streams.on_error import Dlq
+from flowlog.streams.topology.describe import describe_views
 from flowlog.streams.topology.names import dlq_topic
 from flowlog.streams.topology.nodes import (
     MapNode,
@@ -53,7 +55,8 @@ def graph_of(topology: Topology) -> Graph:
         for sub, node in topology.tables()
     )
     topics = _topics(topology, list(edges))
-    return Graph(tuple(steps.values()), tuple(topics), tuple(tables), tuple(edges))
+    views = tuple(GraphView(**view) for view in describe_views(topology))
+    return Graph(tuple(steps.values()), tuple(topics), tuple(tables), tuple(edges), views)
 
 
 def _in_order(sub: SubTopology) -> list[Node]:

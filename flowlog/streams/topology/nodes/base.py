@@ -10,6 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, is_dataclass, replace
 from functools import cached_property
+from hashlib import sha256
 from typing import Any, Final
 
 from flowlog.streams.errors import StateError, TopologyError
@@ -50,6 +51,26 @@ SORT_FIRST: Final = 'put .in_order(grace="1m", name="...") before it, after any 
 """See `Node.order_remedy`."""
 
 
+@dataclass(frozen=True, slots=True)
+class ViewPart:
+    """What a step is in an SQL view. Its functions are generated, so changes are judged by this instead.
+
+    plan: the text of the view's whole plan, with the version of its format.
+    functions: the user's functions that the view calls.
+    bound: for a step with a store, what limits its size, in words.
+    """
+
+    view: str
+    plan: str
+    functions: tuple[Callable[..., Any], ...] = ()
+    bound: str = ""
+
+    @property
+    def fact(self) -> str:
+        """A text of `wiring`."""
+        return f"the SQL of view {self.view} with the plan {sha256(self.plan.encode()).hexdigest()[:12]}"
+
+
 @dataclass(eq=False, kw_only=True)
 class Node:
     """One step; what it emits has keys and values of these serdes (None: not known).
@@ -74,6 +95,7 @@ class Node:
     idle_close_ms: int | None = None
     schedule: ScheduleNode | None = None
     owner: Node | None = None
+    in_view: ViewPart | None = None
 
     # What holds for all steps of a class
     decodes_stream = False

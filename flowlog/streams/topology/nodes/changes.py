@@ -186,9 +186,11 @@ class RowMapNode(ChangeStepNode):
     """Applies a function to each row, and leaves the row out if the result is None.
 
     tag: it is put before each identity, to tell the inputs of a merge apart.
+    takes_key: the function also gets the row's decoded key.
     """
 
-    function: Callable[[Any], Any] | None = None
+    function: Callable[..., Any] | None = None
+    takes_key: bool = False
     tag: int | None = None
 
     kind = "map"
@@ -212,18 +214,22 @@ class RowMapNode(ChangeStepNode):
         function = repeatable(self.name, self.function) if reads_old else self.function
         encode = with_round_trips(self.row_serde, "value", self.name).encode
 
-        def mapped(row: bytes) -> bytes | None:
-            return None if (result := function(decode(row))) is None else encode(result)
+        decode_key = self.key_serde.decode if self.takes_key and self.key_serde else None
+
+        def mapped(key: bytes, row: bytes) -> bytes | None:
+            value = decode(row)
+            result = function(value) if decode_key is None else function(value, decode_key(key))
+            return None if result is None else encode(result)
 
         def map_change(key: Any, change: RowChange) -> Iterator[tuple[Any, RowChange]]:
             old, new, identity, count = change
             if old is not None:
                 try:
-                    old = mapped(old) if reads_old else b""
+                    old = mapped(key, old) if reads_old else b""
                 except Exception:
                     old = None  # It was reported when it was new, and has not gone on.
             try:
-                new = None if new is None else mapped(new)
+                new = None if new is None else mapped(key, new)
             except Exception:
                 if old is not None:
                     yield key, (old, None, identity, count)
@@ -232,6 +238,22 @@ class RowMapNode(ChangeStepNode):
                 yield key, (old, new, identity, count)
 
         return map_change
+
+
+@dataclass(eq=False, kw_only=True)
+class AddedRowsNode(ChangeStepNode):
+    """Emits each row of a step that only grows as a record without a key."""
+
+    kind = "records"
+    changes_key = True
+    emits_changes = reads_old_rows = False
+
+    def check(self) -> None:
+        assert self.only_grows, self.name
+
+    def changer(self) -> Changer:
+        decode = self.row_serde.decode
+        return lambda _, change: ((None, decode(change[1])) for _ in range(change[3]))
 
 
 @dataclass(eq=False, kw_only=True)

@@ -10,6 +10,7 @@ from typing import Any
 from flowlog.streams.operators.group_table import GroupTable, SortedColumn
 from flowlog.streams.operators.operator import Table
 from flowlog.streams.operators.row_changes import CHANGES
+from flowlog.streams.operators.row_copies import RowCopies
 from flowlog.streams.operators.row_join import ROW_JOIN_LAYOUT, JoinRules, RowHow, RowJoin
 from flowlog.streams.operators.row_table import RowTable
 from flowlog.streams.operators.sorted_rows import SortedRows
@@ -153,6 +154,19 @@ class TopRowsNode(PrivateRowsNode):
         )
         top.after_flush = _sweep(self, self.expires_with, context)
         return top
+
+
+@dataclass(eq=False, kw_only=True)
+class RowCopiesNode(PrivateRowsNode):
+    """Gives each copy of a row an identity of its own."""
+
+    kind = "copies"
+
+    def declare_rows(self) -> StoreLayout:
+        return _lists_layout(None)
+
+    def build(self, context: StepContext) -> RowCopies:
+        return RowCopies(context.stores[self.name], context.cache_entries)
 
 
 @dataclass(eq=False, kw_only=True)
