@@ -1,0 +1,320 @@
+"""SQL's aggregates, as columns of one `fl.agg` and expressions over its results.
+
+The same plan serves a stream and changing rows. Decimals and squares are summed as integers, so that
+taking a row back leaves nothing behind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from math import isfinite, nan, sqrt
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.schema.model import DECIMAL_PRECISION
+from flowlog.streams import aggregates as fl
+from flowlog.streams.state.index_values import encode_value
+from flowlog.streams.topology.nodes.changes import one_spelling
+
+from . import numbers
+from .code import ClassInput, Input, compile_value
+from .declared import columns_of, python_type
+from .errors import SqlValueError, UnsupportedSqlError
+from .functions import call
+from .rows import row_serde
+from .sql_types import BIGINT, BLOB, BOOLEAN, DECIMAL, DOUBLE, HUGEINT, SqlType
+from .syntax import Functions, Node, Resolve, bind, bind_condition, parts_of
+from .tree import Call, Column, Constant, Expr, Function, constant
+
+_NAMES: Final = {
+    "Count": "count", "Sum": "sum", "Avg": "avg", "Min": "min", "Max": "max",
+    "LogicalAnd": "bool_and", "LogicalOr": "bool_or", "CountIf": "count_if",
+    "Stddev": "stddev_samp", "StddevSamp": "stddev_samp", "StddevPop": "stddev_pop",
+    "Variance": "var_samp", "VariancePop": "var_pop", "ArgMin": "arg_min", "ArgMax": "arg_max",
+}
+"""By the class of SQLGlot's node."""
+_OTHER_NAMES: Final = {"mean": "avg", "count_star": "count"}
+_DISTINCT: Final = "count distinct"
+_FLOAT_UNIT: Final = 2**1074
+"""Every double times this is an integer."""
+
+
+def is_aggregate(node: Node) -> bool:
+    """Whether it is the call of an aggregate, also of one that views lack."""
+    node = node.this if type(node).__name__ == "Filter" else node
+    return bool(_name_of(node)) or any(one.__name__ == "AggFunc" for one in type(node).__mro__)
+
+
+def _name_of(node: Node) -> str | None:
+    kind = type(node).__name__
+    return _OTHER_NAMES.get(node.name.lower()) if kind == "Anonymous" else _NAMES.get(kind)
+
+
+def bind_aggregate(
+    node: Node, resolve: Resolve, functions: Functions, *, may_be_empty: bool = False
+) -> Call:
+    """The call of an aggregate. A FILTER becomes a CASE in its first argument.
+
+    Args:
+        resolve: for the arguments.
+        may_be_empty: there is a result for no rows too, as without GROUP BY.
+    """
+    try:
+        inner, where = node, None
+        if type(node).__name__ == "Filter":
+            inner, clause = parts_of(node, "this expression")
+            where = bind_condition(clause.this, resolve, functions)
+        name, parts = _name_and_arguments(inner)
+        args = [bind(one, resolve, functions) for one in parts]
+        if where is not None:
+            args[:1] = [call("case", where, args[0] if args else constant(True))]
+        return _aggregate(name, args, may_be_empty)
+    except UnsupportedSqlError as error:
+        raise error.at(node) from None
+
+
+def _name_and_arguments(node: Node) -> tuple[str, list[Node]]:
+    if (name := _name_of(node)) is None:
+        known = ", ".join(dict.fromkeys(_NAMES.values()))
+        shown = node.sql(dialect="duckdb").partition("(")[0].lower()
+        raise UnsupportedSqlError(
+            f"views have no aggregate {shown}", hint=f"use {known}, or app.table with fl.agg"
+        )
+    if type(node).__name__ == "Anonymous":
+        parts = parts_of(node, "this expressions")[1:]
+    else:
+        parts = parts_of(node, "this expression" if name.startswith("arg_") else "this")
+    first = type(parts[0]).__name__ if parts else ""
+    if first == "Star" and name == "count":
+        return name, parts_of(parts[0], "")
+    if first != "Distinct":
+        return name, parts
+    if name not in ("count", "min", "max", "bool_and", "bool_or"):
+        raise UnsupportedSqlError(
+            f"views have no {name}(distinct ...)", hint="aggregate a subquery with SELECT DISTINCT"
+        )
+    return _DISTINCT if name == "count" else name, parts_of(parts[0], "expressions")
+
+
+def _aggregate(name: str, args: list[Expr], may_be_empty: bool) -> Call:
+    if any(isinstance(x, Call) and x.function.is_aggregate for one in args for x in one.walk()):
+        raise UnsupportedSqlError("an aggregate is within another", hint="use a subquery")
+    if (kind := _result_type(name, [one.type for one in args])) is None:
+        types = ", ".join(one.type.text() for one in args)
+        raise UnsupportedSqlError(f"views have no {name} for ({types})", hint="cast the argument")
+    nulls: Any = "maybe" if may_be_empty or name.endswith("_samp") else "any"
+    spelling = "count(distinct {0})" if name == _DISTINCT else "" if args else "count(*)"
+    nulls = "never" if name in ("count", _DISTINCT) else nulls
+    return Function(name, "", spelling, nulls=nulls, is_aggregate=True).of(args, kind)
+
+
+def _result_type(name: str, types: list[SqlType]) -> SqlType | None:
+    if name == "count":
+        return BIGINT if len(types) < 2 else None
+    if len(types) != 1 + name.startswith("arg_") or not types[-1].is_ordered:
+        return None
+    kind = types[0]
+    if name in (_DISTINCT, "min", "max", "arg_min", "arg_max"):
+        return BIGINT if name == _DISTINCT else kind
+    if kind.kind == "boolean":
+        return {"bool_and": BOOLEAN, "bool_or": BOOLEAN, "count_if": HUGEINT, "sum": HUGEINT}.get(
+            name
+        )
+    if not kind.is_number or name in ("bool_and", "bool_or", "count_if"):
+        return None
+    if name != "sum" or kind.kind == "double":
+        return DOUBLE
+    if kind.is_integer:
+        return HUGEINT
+    return DECIMAL if kind.scale is None else replace(kind, precision=DECIMAL_PRECISION)
+
+
+@dataclass(frozen=True, slots=True)
+class AggregatePlan:
+    """How aggregates are computed.
+
+    agg: takes the rows of the input. Its results are objects of the class `output.declared`.
+    output: reads those results.
+    results: for each call, its value as an expression over `output`.
+    empty: the result of `agg` for no rows.
+    text: what `agg` keeps, for stored plans.
+    """
+
+    agg: fl.Aggregation[Any]
+    output: ClassInput
+    results: Mapping[Expr, Expr]
+    empty: Any
+    text: str
+
+
+def plan_aggregates(
+    calls: Iterable[Expr], source: Input, *, table: str = "aggregates"
+) -> AggregatePlan:
+    """Plan the results of `bind_aggregate` over one input. Without calls, it counts the rows."""
+    planner = _Planner(source, table)
+    results = {one: planner.result(one) for one in calls}
+    if not planner.kept:
+        planner.count(None)
+    columns = {held.name: column for held, column in planner.kept.values()}
+    fields = [
+        (held.name, python_type(held.type), None if held.type.nullable else 0)
+        for held, _ in planner.kept.values()
+    ]
+    into = msgspec.defstruct("Aggregates", fields, frozen=True, gc=False)
+    text = ", ".join(f"{kind}({of.text() if of else '*'})" for kind, of in planner.kept)
+    return AggregatePlan(fl.agg(into, **columns), ClassInput(into, table), results, into(), text)
+
+
+def _computed(name: str, code: Callable[..., Any] | str, kind: SqlType, *args: Expr) -> Expr:
+    return Function(name, code).of(args, kind)
+
+
+class _Planner:
+    """Calls share the columns that they have in common."""
+
+    def __init__(self, source: Input, table: str) -> None:
+        self.kept: dict[tuple[str, Expr | None], tuple[Column, fl.Column]] = {}
+        self._source = source
+        self._table = table
+        self._readers: dict[Expr, fl.Of] = {}
+
+    def result(self, aggregate: Expr) -> Expr:
+        assert isinstance(aggregate, Call), aggregate
+        name, kind, args = aggregate.name, aggregate.type, aggregate.args
+        if name == "count":
+            return self.count(args[0] if args else None)
+        value = args[0]
+        if name == _DISTINCT:
+            is_double = value.type.kind == "double"  # A set would hold each NaN.
+            counted = _computed("sorted", encode_value, BLOB, value) if is_double else value
+            return self._keep("distinct", counted, BIGINT)
+        if name in ("min", "max"):
+            found = self._extreme(name, value)
+        elif name.startswith("arg_"):
+            found = self._at_extreme(name.removeprefix("arg_"), *args)
+        else:
+            found = self._of_sums(name, value, kind)
+            if kind.nullable:
+                enough = call(">", self.count(value), constant(int(name.endswith("_samp"))))
+                found = call("case", enough, found)
+        return (
+            found
+            if kind.nullable
+            else Function("known", "{0}", "{0}", nulls="never").of([found], kind)
+        )
+
+    def count(self, value: Expr | None) -> Expr:
+        """The number of rows in which it is not NULL."""
+        if value is None or not (value.type.nullable or self._source.may_be_none):
+            return self._keep("count", None, BIGINT)
+        if not value.type.is_ordered:
+            value = _computed("present", "True", BOOLEAN, value)
+        return self._keep("count", value, BIGINT)
+
+    def _count_if(self, condition: Expr) -> Expr:
+        return self.count(call("case", condition, constant(True)))
+
+    def _of_sums(self, name: str, value: Expr, kind: SqlType) -> Expr:
+        """The result for a group that has values."""
+        if name == "bool_and":
+            return call("=", self._count_if(call("not", value)), constant(0))
+        if name == "bool_or":
+            return call(">", self._count_if(value), constant(0))
+        if value.type.kind == "boolean":
+            return _computed("hugeint", "{0}", HUGEINT, self._count_if(value))
+        if value.type.kind == "double" and name in ("sum", "avg"):
+            total = _computed("double", float, DOUBLE, self._keep("sum", value, DOUBLE))
+            return total if name == "sum" else call("/", total, self.count(value))
+        whole, unit = _as_integer(value)
+        total = self._keep("sum", whole, HUGEINT)
+        if name == "sum":
+            return total if value.type.is_integer else _as_decimal(total, kind)
+        if name == "avg":
+            return _computed(name, lambda s, n: s / (n * unit), DOUBLE, total, self.count(value))
+        squares = self._keep("sum", _computed("square", "{0} * {0}", HUGEINT, whole), HUGEINT)
+        return _computed(name, _spread(name, unit), DOUBLE, self.count(value), total, squares)
+
+    def _extreme(self, name: str, value: Expr) -> Expr:
+        """`fl.min` and `fl.max` skip NaN, which is SQL's greatest double."""
+        found = self._keep(name, value, value.type.or_null())
+        if value.type.kind != "double":
+            return found
+        has_nan = call(">", self._count_if(call("isnan", value)), constant(0))
+        if_nan = call("case", has_nan, Constant(nan, DOUBLE))
+        return call("coalesce", *((if_nan, found) if name == "max" else (found, if_nan)))
+
+    def _at_extreme(self, name: str, value: Expr, by: Expr) -> Expr:
+        """The least or greatest of: the sort bytes of `by`, the value's bytes, and their length."""
+        serde = row_serde([value.type])
+
+        def pack(value: Any, by: Any) -> bytes:
+            packed = serde.encode((value,))
+            return encode_value(by) + packed + len(packed).to_bytes(4)
+
+        def unpack(entry: bytes) -> Any:
+            return serde.decode(entry[-4 - int.from_bytes(entry[-4:]) : -4])[0]
+
+        found = self._keep(name, _computed("sorted", pack, BLOB, value, by), BLOB.or_null())
+        return _computed("value", unpack, value.type, found)
+
+    def _keep(self, kind: str, of: Expr | None, result: SqlType) -> Expr:
+        if (kind, of) not in self.kept:
+            held = Column(f"{kind}_{len(self.kept)}", result, self._table)
+            self.kept[kind, of] = held, fl.Column(kind, None if of is None else self._reader(of))
+        return self.kept[kind, of][0]
+
+    def _reader(self, value: Expr) -> fl.Of:
+        """The name of a field if it holds the SQL value, so that batches can be read by column."""
+        source = self._source
+        if isinstance(value, Column) and isinstance(source, ClassInput) and not source.may_be_none:
+            own = next(one for one in columns_of(source.declared) if one.name == value.name)
+            if own.attribute and not (own.convert or own.may_be_unset or own.by_key):
+                return own.attribute
+        if value not in self._readers:
+            read = self._readers[value] = compile_value(value, source)
+            read.__annotations__["return"] = python_type(value.type.or_null())
+        return self._readers[value]
+
+
+def _scale_of(kind: SqlType) -> int:
+    return DECIMAL_PRECISION if kind.scale is None else kind.scale
+
+
+def _as_integer(value: Expr) -> tuple[Expr, int]:
+    """The number times a unit that makes it whole, and that unit."""
+    if value.type.is_integer:
+        return value, 1
+    if value.type.kind == "double":
+        return _computed("units", _float_units, HUGEINT, value), _FLOAT_UNIT
+    scale, scaleb = _scale_of(value.type), numbers.EXACT.scaleb
+    return _computed("units", lambda x: int(scaleb(x, scale)), HUGEINT, value), 10**scale
+
+
+def _float_units(value: float) -> int:
+    if not isfinite(value):
+        raise SqlValueError(f"a variance or a standard deviation cannot take {value}")
+    numerator, denominator = value.as_integer_ratio()
+    return numerator * (_FLOAT_UNIT // denominator)
+
+
+def _as_decimal(total: Expr, kind: SqlType) -> Expr:
+    scale = _scale_of(kind)
+    fit = one_spelling if kind.scale is None else numbers.to_decimal(kind)
+    return _computed(
+        "decimal", lambda n: fit(Decimal(n).scaleb(-scale, numbers.EXACT)), kind, total
+    )
+
+
+def _spread(name: str, unit: int) -> Callable[[int, int, int], float]:
+    def spread(count: int, total: int, squares: int) -> float:
+        divisor = count * (count - name.endswith("_samp")) * unit * unit
+        try:
+            variance = (count * squares - total * total) / divisor
+        except OverflowError:
+            raise SqlValueError(f"{name} is out of range for double") from None
+        return sqrt(variance) if name.startswith("stddev") else variance
+
+    return spread

@@ -1,0 +1,309 @@
+"""Writes one Python function for a filter or a projection.
+
+The source is our own templates. Constants and functions are its globals, and the only input in it is
+the names of attributes that are identifiers.
+"""
+
+from __future__ import annotations
+
+import keyword
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from itertools import count
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from . import numbers, texts, times
+from .declared import DeclaredColumn, columns_of
+from .errors import SqlValueError, UnsupportedSqlError
+from .sql_types import MOMENTS
+from .tree import Call, Column, Constant, Expr
+
+_HELPERS: Final = {
+    "numbers": numbers, "texts": texts, "times": times, "SqlValueError": SqlValueError,
+    "Decimal": Decimal, "datetime": datetime, "timedelta": timedelta, "UTC": UTC,
+    "UNSET": msgspec.UNSET,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class TupleInput:
+    """Rows that are tuples of SQL values. With `is_bare`, a row is the value of its only column."""
+
+    columns: Sequence[Column]
+    may_be_none: bool = False
+    is_bare: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ClassInput:
+    """Rows of a declared type, whose columns are those of `columns_of`, with this `table`."""
+
+    declared: Any
+    table: str = ""
+    may_be_none: bool = False
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        return tuple(
+            Column(one.name, one.type.or_null(one.type.nullable or self.may_be_none), self.table)
+            for one in columns_of(self.declared)
+        )
+
+
+Input = TupleInput | ClassInput
+Inputs = Input | Sequence[Input]
+
+
+def compile_filter(condition: Expr, inputs: Inputs, *, as_pair: bool = False) -> Callable[..., Any]:
+    """A function whose result is True if the condition holds, and else False or None."""
+    writer = _Writer(inputs)
+    return writer.finish(writer.truth(condition), as_pair)
+
+
+def compile_value(expr: Expr, inputs: Inputs, *, as_pair: bool = False) -> Callable[..., Any]:
+    """A function that gives the value of one expression."""
+    writer = _Writer(inputs)
+    return writer.finish(writer.value(expr).code, as_pair)
+
+
+def compile_row(
+    exprs: Sequence[Expr],
+    inputs: Inputs,
+    *,
+    into: Any = tuple,
+    names: Sequence[str] = (),
+    where: Expr | None = None,
+    as_pair: bool = False,
+) -> Callable[..., Any]:
+    """A function that gives a row, or None unless `where` holds.
+
+    Args:
+        into: `tuple`, `dict`, or a class. It is called with `names` as keywords, or else by position.
+    """
+    writer = _Writer(inputs)
+    if where is not None:
+        condition = writer.truth(where)
+        writer.lines.append(f"if not {condition}: return None")
+    values = [writer.value(one).code for one in exprs]
+    if into is tuple or not names:
+        row = f"({''.join(f'{one}, ' for one in values)})"
+    elif into is not dict and all(map(_is_name, names)):
+        row = f"({', '.join(f'{n}={one}' for n, one in zip(names, values, strict=True))})"
+    else:
+        items = (f"{writer.bind(n)}: {one}" for n, one in zip(names, values, strict=True))
+        row = f"({'' if into is dict else '**'}{{{', '.join(items)}}})"
+    return writer.finish(row if into in (tuple, dict) else writer.bind(into) + row, as_pair)
+
+
+def is_constant(expr: Expr) -> bool:
+    """Whether it reads no column, and calls no aggregate and none of the app's functions."""
+    if isinstance(expr, Call):
+        function = expr.function
+        return not (function.is_python or function.is_aggregate) and all(
+            map(is_constant, expr.args)
+        )
+    return isinstance(expr, Constant)
+
+
+def value_of(expr: Expr) -> Any:
+    """The value of an expression that `is_constant`. Raises SqlValueError if it has none."""
+    if isinstance(expr, Constant):
+        return expr.value
+    writer = _Writer((), folds=False)
+    return writer.finish(writer.value(expr).code, as_pair=False)()
+
+
+def _is_name(name: str) -> bool:
+    return name.isascii() and name.isidentifier() and not keyword.iskeyword(name)
+
+
+class _Value(NamedTuple):
+    """A Python expression that is a name or has parentheses around it."""
+
+    code: str
+    nullable: bool
+
+
+class _Writer:
+    """Columns are read into variables, by `lines`. All else is expressions, so CASE and AND are lazy."""
+
+    def __init__(self, inputs: Inputs, *, folds: bool = True) -> None:
+        self.lines: list[str] = []
+        self._inputs = [inputs] if isinstance(inputs, TupleInput | ClassInput) else list(inputs)
+        self._declared = [
+            {one.name: one for one in columns_of(source.declared)}
+            if isinstance(source, ClassInput)
+            else {}
+            for source in self._inputs
+        ]
+        self._folds = folds
+        self._globals: dict[str, Any] = dict(_HELPERS)
+        self._variables: dict[str, str] = {}
+        self._numbers = count()
+        self._computes_times = False
+
+    def finish(self, result: str, as_pair: bool) -> Callable[..., Any]:
+        rows = ", ".join(f"row{at}" for at in range(len(self._inputs)))
+        lines = [*([f"{rows}, = pair"] if as_pair else []), *self.lines, f"return {result}"]
+        if self._computes_times:
+            lines = ["try:", *(f"    {line}" for line in lines), "except OverflowError as error:"]
+            lines.append("    raise SqlValueError(f'a time is out of range: {error}') from error")
+        source = "\n    ".join([f"def view({'pair' if as_pair else rows}):", *lines])
+        try:
+            exec(compile(source, "<flowlog view>", "exec"), self._globals)
+        except (SyntaxError, RecursionError, MemoryError) as error:
+            raise UnsupportedSqlError(
+                "an expression is nested too deeply", hint="compute a part of it in another view"
+            ) from error
+        function: Callable[..., Any] = self._globals["view"]
+        return function
+
+    def bind(self, value: Any) -> str:
+        """The name of a new global."""
+        self._globals[name := f"k{next(self._numbers)}"] = value
+        return name
+
+    def truth(self, expr: Expr) -> str:
+        """Code for a place where NULL counts as false."""
+        if isinstance(expr, Call) and expr.name in ("and", "or"):
+            return "(" + f" {expr.name} ".join(map(self.truth, expr.args)) + ")"
+        return self.value(expr).code
+
+    def value(self, expr: Expr) -> _Value:
+        if isinstance(expr, Constant) or (self._folds and is_constant(expr)):
+            with suppress(SqlValueError):  # It fails only for the rows that reach it.
+                value = value_of(expr)
+                return _Value(self.bind(value), value is None)
+        if found := self._declared_place(expr):
+            return self._converted(*found)
+        if isinstance(expr, Column):
+            return self._tuple_item(expr)
+        assert isinstance(expr, Call), expr
+        assert not expr.function.is_aggregate, f"{expr.text()} was not replaced by its result"
+        self._computes_times |= expr.type.kind in (*MOMENTS, "time", "interval")
+        if expr.function.code:
+            return self._call(expr)
+        if expr.name == "case":
+            return self._case(expr.args)
+        args = [self.value(one) for one in expr.args]
+        return self._coalesce(args) if expr.name == "coalesce" else self._logic(expr.name, args)
+
+    # Columns
+
+    def _variable(self, code: str) -> str:
+        if code not in self._variables:
+            self._variables[code] = f"c{next(self._numbers)}"
+            self.lines.append(f"{self._variables[code]} = {code}")
+        return self._variables[code]
+
+    def _part(self, whole: _Value, code: str, nullable: bool) -> _Value:
+        guarded = f"None if {whole.code} is None else {code}" if whole.nullable else code
+        return _Value(self._variable(guarded), nullable or whole.nullable)
+
+    def _tuple_item(self, column: Column) -> _Value:
+        for at, source in enumerate(self._inputs):
+            for index, one in enumerate(source.columns if isinstance(source, TupleInput) else ()):
+                if (one.table, one.name) == (column.table, column.name):
+                    row = _Value(f"row{at}", source.may_be_none)
+                    is_bare = isinstance(source, TupleInput) and source.is_bare
+                    code = row.code if is_bare else f"{row.code}[{index}]"
+                    return self._part(row, code, one.type.nullable or column.type.nullable)
+        raise AssertionError(f"no input has the column {column.text()}")
+
+    def _declared_place(self, expr: Expr) -> tuple[_Value, DeclaredColumn] | None:
+        """The Python value of a class's column, or of a field within one, whose struct is not built."""
+        if isinstance(expr, Column):
+            for at, source in enumerate(self._inputs):
+                is_own = isinstance(source, ClassInput) and source.table == expr.table
+                if is_own and (column := self._declared[at].get(expr.name)):
+                    return self._attribute(_Value(f"row{at}", source.may_be_none), column), column
+        elif isinstance(expr, Call) and expr.name == "struct_extract":
+            struct = self._declared_place(expr.args[0])
+            for field in struct[1].fields if struct else ():
+                if struct and field.name == expr.function.bound:
+                    return self._attribute(struct[0], field), field
+        return None
+
+    def _attribute(self, whole: _Value, column: DeclaredColumn) -> _Value:
+        name, nullable = column.attribute, column.type.nullable
+        if not name:
+            return _Value(whole.code, whole.nullable or nullable)
+        if column.by_key:
+            key = self.bind(name)
+            code = f"{whole.code}.get({key})" if nullable else f"{whole.code}[{key}]"
+        elif _is_name(name):
+            code = f"{whole.code}.{name}"
+        else:
+            code = f"getattr({whole.code}, {self.bind(name)})"
+        if column.may_be_unset:
+            code = f"(None if {code} is UNSET else {code})"
+        return self._part(whole, code, nullable)
+
+    def _converted(self, held: _Value, column: DeclaredColumn) -> _Value:
+        if column.convert is None:
+            return held
+        self._globals[convert := f"read_{held.code}_{id(column)}"] = column.convert
+        code = f"{convert}({held.code})"
+        if column.convert is times.in_utc:
+            code = f"({held.code} if {held.code}.tzinfo is UTC else {code})"
+        return self._part(held, code, column.type.nullable)
+
+    # Calls
+
+    def _named(self, value: _Value) -> tuple[str, str]:
+        """Code for the first use of a value, and for the later ones."""
+        if value.code.isidentifier():
+            return value.code, value.code
+        name = f"t{next(self._numbers)}"
+        return f"({name} := {value.code})", name
+
+    def _call(self, call: Call) -> _Value:
+        function, args = call.function, [self.value(one) for one in call.args]
+        if isinstance(function.code, str):
+            template = function.code
+        else:
+            holes = ", ".join(f"{{{at}}}" for at in range(len(args)))
+            template = f"{self.bind(function.code)}({holes})"
+        tests, names = [], []
+        for at, arg in enumerate(args):
+            name, is_tested = arg.code, arg.nullable and not function.takes_nulls
+            if is_tested or (template.count(f"{{{at}}}") > 1 and not name.isidentifier()):
+                first, name = self._named(arg)
+                tests.append(f"{first} is {'UNSET' if function.takes_nulls else None}")
+            names.append(name)
+        bound = self.bind(function.bound) if "{k}" in template else ""
+        code = template.format(*names, t=f"t{next(self._numbers)}", k=bound)
+        nullable = function.nulls == "maybe" or (
+            function.nulls != "never" and any(one.nullable for one in args)
+        )
+        return _Value(
+            f"(None if {' or '.join(tests)} else {code})" if tests else f"({code})", nullable
+        )
+
+    def _case(self, args: Sequence[Expr]) -> _Value:
+        results = [self.value(one) for one in args[1::2]]
+        last = self.value(args[-1]) if len(args) % 2 else _Value("None", True)
+        branches = (
+            f"{result.code} if {self.truth(condition)} else "
+            for condition, result in zip(args[::2], results, strict=False)
+        )
+        nullable = any(one.nullable for one in (*results, last))
+        return _Value(f"({''.join(branches)}{last.code})", nullable)
+
+    def _coalesce(self, args: Sequence[_Value]) -> _Value:
+        named = map(self._named, args[:-1])
+        branches = "".join(f"{name} if {first} is not None else " for first, name in named)
+        return _Value(f"({branches}{args[-1].code})", all(one.nullable for one in args))
+
+    def _logic(self, name: str, args: Sequence[_Value]) -> _Value:
+        if not any(one.nullable for one in args):
+            return _Value("(" + f" {name} ".join(one.code for one in args) + ")", False)
+        decides, named = name == "or", [self._named(one) for one in args]
+        decided = " or ".join(f"{first} is {decides}" for first, _ in named)
+        unknown = " or ".join(f"{later} is None" for _, later in named)
+        return _Value(f"({decides} if {decided} else None if {unknown} else {not decides})", True)

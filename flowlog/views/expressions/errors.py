@@ -1,0 +1,38 @@
+"""The two errors of a view: one at its declaration, and one for a row."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from flowlog.errors import FlowlogError
+from flowlog.streams.errors import TopologyError
+
+USE_PYTHON: Final = "write it as a Python function with annotations, and call that in the view"
+
+
+class UnsupportedSqlError(TopologyError):
+    """SQL that a view cannot run. `line` and `column` count from 1, and are 0 if they are not known."""
+
+    def __init__(self, reason: str, *, hint: str = USE_PYTHON, node: Any = None) -> None:
+        self.reason = reason
+        self.line, self.column = _position(node)
+        place = f"line {self.line}, column {self.column}: " if self.line else ""
+        super().__init__(place + reason, hint=hint)
+
+    def at(self, node: Any) -> UnsupportedSqlError:
+        """This error, with the position of a node of SQLGlot unless it has one."""
+        return self if self.line else UnsupportedSqlError(self.reason, hint=self.hint, node=node)
+
+
+class SqlValueError(FlowlogError):
+    """A row for which an expression has no value, as with an overflow or a bad cast."""
+
+
+def _position(node: Any) -> tuple[int, int]:
+    """Only names and literals know their tokens, and a token's column is that of its end."""
+    while node is not None:
+        if tokens := [one.meta for one in node.walk() if one.meta.get("line")]:
+            first = min(tokens, key=lambda token: token["start"])
+            return first["line"], max(1, first["col"] - (first["end"] - first["start"]))
+        node = node.parent
+    return 0, 0

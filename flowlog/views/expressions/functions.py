@@ -1,0 +1,214 @@
+"""The table of functions with fixed types, and `call`, which chooses a form for its arguments."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial
+from typing import Any, Final
+
+from . import numbers, texts, times
+from .casts import implicit, is_text_literal, widens
+from .errors import USE_PYTHON, UnsupportedSqlError
+from .operators import RULES, fixed, infix
+from .sql_types import VARCHAR, SqlType
+from .tree import Expr, Function, constant
+
+
+@dataclass(frozen=True, slots=True)
+class Form:
+    """A function for some types.
+
+    constants: the places of the arguments that must be constant. If there are any, `code` is called with
+        their values at the declaration, and gives the function of the other arguments.
+    """
+
+    takes: tuple[SqlType, ...]
+    gives: SqlType
+    code: Any
+    constants: tuple[int, ...]
+
+
+def _bucket(width: timedelta | int) -> Callable[..., Any]:
+    if width <= type(width)(0):  # type: ignore[operator]  # both have one type
+        raise UnsupportedSqlError("a bucket's width must be positive", hint="interval 5 minutes")
+    return partial(times.bucket, width)
+
+
+def _day_bucket(width: timedelta | int) -> Callable[..., Any]:
+    bucket = _bucket(width)
+    return lambda *days: bucket(*map(times.midnight, days)).date()
+
+
+def _unit(unit: str) -> str:
+    if unit not in times.LENGTHS and unit not in times.MONTHS:
+        known = ", ".join([*times.LENGTHS, *times.MONTHS])
+        raise UnsupportedSqlError(f"views lack the unit {unit!r}", hint=f"use {known}")
+    return unit
+
+
+def _truncate(unit: str) -> Callable[..., Any]:
+    return _bucket(times.MONTHS.get(_unit(unit)) or times.LENGTHS[unit])
+
+
+def _matcher(method: str) -> Callable[..., Any]:
+    def make(pattern: str, flags: str = "") -> Callable[[str], bool]:
+        find = getattr(texts.regex(pattern, flags), method)
+        return lambda text: find(text) is not None
+
+    return make
+
+
+_TABLE: Final[list[tuple[str, str, Any]]] = [
+    # In a signature, ! marks a constant, ? an argument that may be left out, and T is a timestamp with or
+    # without a zone. The first form that takes the arguments counts.
+    ("round", "double integer? -> double", numbers.round_float),
+    ("floor", "double -> double", numbers.whole(math.floor)),
+    ("ceil", "double -> double", numbers.whole(math.ceil)),
+    ("trunc", "double -> double", numbers.whole(math.trunc)),
+    ("sign", "double -> tinyint", "({0} > 0) - ({0} < 0)"),
+    ("power", "double double -> double", numbers.power),
+    ("sqrt", "double -> double", numbers.sqrt),
+    ("exp", "double -> double", numbers.exp),
+    ("ln", "double -> double", numbers.logarithm(math.log)),
+    ("log10", "double -> double", numbers.logarithm(math.log10)),
+    ("log2", "double -> double", numbers.logarithm(math.log2)),
+    ("isnan", "double -> boolean", math.isnan),
+    ("isinf", "double -> boolean", math.isinf),
+    ("isfinite", "double -> boolean", math.isfinite),
+    ("lower", "varchar -> varchar", texts.lower),
+    ("upper", "varchar -> varchar", texts.upper),
+    ("length", "varchar -> bigint", "len({0})"),
+    ("substring", "varchar bigint bigint? -> varchar", texts.substring),
+    ("left", "varchar bigint -> varchar", "{0}[:{1}]"),
+    ("right", "varchar bigint -> varchar", texts.right),
+    ("trim", "varchar varchar? -> varchar", texts.trimmer(str.strip)),
+    ("ltrim", "varchar varchar? -> varchar", texts.trimmer(str.lstrip)),
+    ("rtrim", "varchar varchar? -> varchar", texts.trimmer(str.rstrip)),
+    ("lpad", "varchar integer varchar -> varchar", "texts.padding({0}, {1}, {2}) + {0}[:max({1}, 0)]"),
+    ("rpad", "varchar integer varchar -> varchar", "{0}[:max({1}, 0)] + texts.padding({0}, {1}, {2})"),
+    ("replace", "varchar varchar varchar -> varchar", "{0}.replace({1}, {2}) if {1} else {0}"),
+    ("starts_with", "varchar varchar -> boolean", "{0}.startswith({1})"),
+    ("ends_with", "varchar varchar -> boolean", "{0}.endswith({1})"),
+    ("contains", "varchar varchar -> boolean", "{1} in {0}"),
+    ("strpos", "varchar varchar -> bigint", "{0}.find({1}) + 1"),
+    ("split_part", "varchar varchar bigint -> varchar", texts.split_part),
+    ("string_split", "varchar varchar -> varchar[]", texts.split),
+    ("md5", "varchar -> varchar", texts.md5_of),
+    ("regexp_matches", "varchar varchar! varchar!? -> boolean", _matcher("search")),
+    ("regexp_full_match", "varchar varchar! varchar!? -> boolean", _matcher("fullmatch")),
+    ("regexp_extract", "varchar varchar! integer!? varchar!? -> varchar", texts.extractor),
+    ("regexp_replace", "varchar varchar! varchar! varchar!? -> varchar", texts.replacer),
+    ("+", "date integer -> date", "{0} + timedelta({1})"),
+    ("+", "integer date -> date", "{1} + timedelta({0})"),
+    ("-", "date integer -> date", "{0} - timedelta({1})"),
+    ("-", "date date -> bigint", "({0} - {1}).days"),
+    ("+", "interval interval -> interval", "{0} + {1}"),
+    ("-", "interval interval -> interval", "{0} - {1}"),
+    ("+", "T interval -> T", "{0} + {1}"),
+    ("+", "interval T -> T", "{0} + {1}"),
+    ("-", "T interval -> T", "{0} - {1}"),
+    ("+", "T months -> T", times.add_months),
+    ("+", "months T -> T", "times.add_months({1}, {0})"),
+    ("-", "T months -> T", "times.add_months({0}, -{1})"),
+    ("-", "T T -> interval", "{0} - {1}"),
+    ("*", "interval bigint -> interval", "{0} * {1}"),
+    ("*", "bigint interval -> interval", "{0} * {1}"),
+    ("*", "months bigint -> months", "{0} * {1}"),
+    ("*", "bigint months -> months", "{0} * {1}"),
+    *((part, f"{kind} -> bigint", code) for part, code in times.PARTS.items() for kind in ("date", "T")),
+    *((part, f"{kind} -> bigint", code) for part, code in times.CLOCK_PARTS.items() for kind in ("T", "time")),
+    ("epoch", "T -> double", "times.since_epoch({0}).total_seconds()"),
+    ("epoch", "interval -> double", "{0}.total_seconds()"),
+    ("epoch_ms", "T -> bigint", times.epoch_ms),
+    ("epoch_ms", "bigint -> timestamp", "times.EPOCH + times.MILLISECOND * {0}"),
+    ("epoch_us", "T -> bigint", "times.since_epoch({0}) // times.MICROSECOND"),
+    ("to_timestamp", "double -> timestamptz", times.from_seconds),
+    ("make_date", "bigint bigint bigint -> date", times.make_date),
+    ("last_day", "T -> date", times.last_day),
+    ("dayname", "T -> varchar", times.formatter("%A")),
+    ("monthname", "T -> varchar", times.formatter("%B")),
+    ("date_trunc", "varchar! T -> T", _truncate),
+    ("date_diff", "varchar! T T -> bigint", lambda unit: partial(times.difference, _unit(unit))),
+    ("time_bucket", "interval! date date? -> date", _day_bucket),
+    ("time_bucket", "months! date -> date", _day_bucket),
+    ("time_bucket", "interval! T T? -> T", _bucket),
+    ("time_bucket", "months! T -> T", _bucket),
+    ("strftime", "T varchar! -> varchar", times.formatter),
+    ("timezone", "varchar! timestamp -> timestamptz", times.from_local),
+    ("timezone", "varchar! timestamptz -> timestamp", times.to_local),
+]  # fmt: skip
+
+_ALIASES: Final = {
+    "prefix": "starts_with", "suffix": "ends_with", "array_extract": "list_extract",
+    "datepart": "date_part", "weekday": "dayofweek", "array_length": "length",
+}
+
+
+def _forms() -> dict[str, list[Form]]:
+    forms: dict[str, list[Form]] = {}
+    for name, signature, code in _TABLE:
+        for moment in ("timestamp", "timestamptz") if "T" in signature else ("",):
+            *words, _, result = signature.replace("T", moment).split()
+            takes = tuple(SqlType(word.rstrip("!?")) for word in words)
+            gives = SqlType("list", item=VARCHAR) if result == "varchar[]" else SqlType(result)
+            for size in range(sum("?" not in word for word in words), len(words) + 1):
+                constants = tuple(at for at in range(size) if "!" in words[at])
+                forms.setdefault(name, []).append(Form(takes[:size], gives, code, constants))
+    return forms
+
+
+FORMS: Final = _forms()
+
+
+def is_built_in(name: str) -> bool:
+    """Whether `call` knows the name."""
+    return name in FORMS or name in RULES or name in _ALIASES or name == "date_part"
+
+
+def call(name: str, *args: Expr) -> Expr:
+    """An operator or a function, by its name in lower case, with the casts that its arguments need.
+
+    Raises:
+        UnsupportedSqlError: views lack it, or its form for these types.
+    """
+    name = _ALIASES.get(name, name)
+    if name in ("date_part", "date_trunc", "date_diff") and args and args[0].type.kind == "varchar":
+        unit = times.unit_named(fixed(args[0], f"the unit of {name}"))
+        if name == "date_part" and unit not in (*times.PARTS, *times.CLOCK_PARTS, "epoch"):
+            raise UnsupportedSqlError(f"views cannot extract {unit}")
+        name, args = (
+            (unit, args[1:]) if name == "date_part" else (name, (constant(unit), *args[1:]))
+        )
+    if not is_built_in(name):
+        raise UnsupportedSqlError(f"views have no function {name}")
+    rule, counts = RULES.get(name, (None, ()))
+    if rule and len(args) in counts and (found := rule(name, args)):
+        return found
+    for form in FORMS.get(name, ()):
+        if len(form.takes) == len(args) and _takes(name, form, args):
+            return _apply(name, form, args)
+    types = ", ".join(one.type.text() for one in args)
+    raise UnsupportedSqlError(
+        f"views have no {name} for ({types})", hint=f"cast the arguments, or {USE_PYTHON}"
+    )
+
+
+def _takes(name: str, form: Form, args: Sequence[Expr]) -> bool:
+    """A text literal may stand for a time beside another time, as in date_diff('day', '2025-01-01', t)."""
+    moments = {one.type.kind for one in args} & {"timestamp", "timestamptz"}
+    return all(
+        widens(one, kind) or (name == "date_diff" and is_text_literal(one) and kind.kind in moments)
+        for one, kind in zip(args, form.takes, strict=True)
+    )
+
+
+def _apply(name: str, form: Form, args: Sequence[Expr]) -> Expr:
+    args = [implicit(one, kind) for one, kind in zip(args, form.takes, strict=True)]
+    if not form.constants:
+        return (Function if name.isidentifier() else infix)(name, form.code).of(args, form.gives)
+    bound = form.code(*(fixed(args[at], f"argument {at + 1} of {name}") for at in form.constants))
+    others = ", ".join(f"{{{at}}}" for at in range(len(args)) if at not in form.constants)
+    return Function(name, f"{{k}}({others})", bound=bound).of(args, form.gives)

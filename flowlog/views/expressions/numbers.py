@@ -1,0 +1,178 @@
+"""What DuckDB does with numbers, where Python does something else. Generated code calls these."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable
+from decimal import ROUND_HALF_UP, Context, Decimal
+from math import copysign, inf, isfinite, nan
+from typing import Any, Final, NoReturn
+
+from flowlog.schema.model import DECIMAL_PRECISION
+
+from .errors import SqlValueError
+from .sql_types import SqlType
+
+EXACT: Final = Context(prec=120, rounding=ROUND_HALF_UP)
+"""The thread's own context rounds to 28 digits, and an app may change it."""
+
+_NUMBER: Final = re.compile(r"[+-]?(\d+(_\d+)*\.?|\.\d)(\d+(_\d+)*)?([eE][+-]?\d+)?", re.ASCII)
+_NOT_FINITE: Final = re.compile(r"[+-]?(nan|inf|infinity)", re.IGNORECASE)
+_OTHER_BASE: Final = re.compile(r"0[xX][0-9a-fA-F]+|0[bB][01]+")
+SPACES: Final = " \t\n\v\f\r"
+
+
+def overflow(value: Any, type_name: str) -> NoReturn:
+    raise SqlValueError(f"{value} is out of range for {type_name}", hint="cast to a wider type")
+
+
+def bad_cast(value: Any, type_name: str) -> NoReturn:
+    raise SqlValueError(f"cannot cast {value!r:.80} to {type_name}", hint="try_cast gives NULL")
+
+
+def _by_zero(value: Any) -> NoReturn:
+    raise SqlValueError(f"{value} is divided by zero", hint="nullif(divisor, 0) gives NULL")
+
+
+def divide_by_zero(a: float, zero: float) -> float:
+    return nan if a == 0 or a != a else copysign(inf, a) * copysign(1, zero)
+
+
+def quotient(a: int, b: int) -> int:
+    """Rounds towards zero."""
+    if not b:
+        _by_zero(a)
+    return a // b if (a < 0) == (b < 0) else -(-a // b)
+
+
+def float_quotient(a: float, b: float) -> float:
+    return a / b if b else _by_zero(a)
+
+
+def remainder(a: int, b: int) -> int:
+    """Has the sign of `a`."""
+    if not b:
+        _by_zero(a)
+    return a % abs(b) if a >= 0 else -(-a % abs(b))
+
+
+def decimal_remainder(a: Decimal, b: Decimal) -> Decimal:
+    return EXACT.plus(EXACT.remainder(a, b)) if b else _by_zero(a)
+
+
+def float_remainder(a: float, b: float) -> float:
+    return math.fmod(a, b) if b and isfinite(a) else nan
+
+
+def whole(to_int: Callable[[float], int]) -> Callable[[float], float]:
+    """floor, ceil or trunc of a double."""
+    return lambda x: copysign(to_int(x), x) if isfinite(x) else x
+
+
+def _nearest(x: float) -> float:
+    """Halves go away from zero."""
+    if not isfinite(x):
+        return x
+    fraction, below = math.modf(abs(x))
+    return copysign(below + (fraction >= 0.5), x)
+
+
+def round_float(x: float, digits: int = 0) -> float:
+    factor = power(10.0, abs(digits))
+    if digits < 0:
+        return rounded if isfinite(rounded := _nearest(x / factor) * factor) else 0.0
+    return rounded if isfinite(rounded := _nearest(x * factor) / factor) else x
+
+
+def round_decimal(x: Decimal, digits: int, rounding: str) -> Decimal:
+    rounded = x.quantize(Decimal((0, (1,), -digits)), rounding, EXACT)
+    return EXACT.add(rounded, 0)  # No -0, and no 1E+2.
+
+
+def power(a: float, b: float) -> float:
+    try:
+        return math.pow(a, b)
+    except (OverflowError, ValueError):
+        if a < 0 and b % 1:
+            return nan
+        return copysign(inf, a) if b % 2 == 1 else inf
+
+
+def exp(x: float) -> float:
+    try:
+        return math.exp(x)
+    except OverflowError:
+        return inf
+
+
+def sqrt(x: float) -> float:
+    return math.sqrt(x) if x >= 0 else nan
+
+
+def logarithm(log: Callable[[float], float]) -> Callable[[float], float]:
+    return lambda x: log(x) if x > 0 else -inf if x == 0 else nan
+
+
+def to_decimal(target: SqlType) -> Callable[[Any], Decimal]:
+    """The function that fits a decimal or an integer to a type."""
+    name, scale = target.text(), target.scale
+    whole_digits = (target.precision or DECIMAL_PRECISION) - (scale or 0)
+    unit, plus, quantize = Decimal((0, (1,), -(scale or 0))), EXACT.plus, EXACT.quantize
+
+    def fit(value: Any) -> Decimal:
+        number = plus(value)
+        if not number.is_finite() or (number.adjusted() >= whole_digits and number):
+            overflow(value, name)
+        if scale is None or number.same_quantum(unit):
+            return number
+        number = plus(quantize(number, unit))
+        return number if number.adjusted() < whole_digits else overflow(value, name)
+
+    return fit
+
+
+def float_as_decimal(x: float, scale: int | None) -> Decimal:
+    if scale is None:
+        return Decimal(repr(x))
+    return Decimal(_nearest(x * 10.0**scale)).scaleb(-scale, EXACT)
+
+
+def float_as_integer(x: float) -> int:
+    """Halves go to the even number, unlike those of decimals."""
+    return round(x) if isfinite(x) else bad_cast(x, "an integer")
+
+
+def decimal_as_integer(x: Decimal) -> int:
+    if x and x.adjusted() > DECIMAL_PRECISION:
+        overflow(x, "an integer")
+    return int(x.to_integral_value(ROUND_HALF_UP))
+
+
+def parse_decimal(text: str) -> Decimal:
+    if not _NUMBER.fullmatch(bare := text.strip(SPACES)):
+        bad_cast(text, "a number")
+    try:
+        return Decimal(bare)
+    except ArithmeticError:
+        bad_cast(text, "a number")
+
+
+def parse_integer(text: str) -> int:
+    if len(text) < 40 and text.isascii() and text.isdigit():
+        return int(text)
+    if _OTHER_BASE.fullmatch(bare := text.lstrip(SPACES)):
+        return int(bare, 0)
+    return decimal_as_integer(parse_decimal(text))
+
+
+def parse_float(text: str) -> float:
+    bare = text.strip(SPACES)
+    is_number = _NUMBER.fullmatch(bare) or _NOT_FINITE.fullmatch(bare)
+    return float(bare) if is_number else bad_cast(text, "double")
+
+
+def extreme(choose: Callable[..., Any], *, of_floats: bool) -> Callable[..., Any]:
+    """greatest or least, which skip NULL. NaN is the greatest double."""
+    key = (lambda x: (x != x, x)) if of_floats else None
+    return lambda *values: choose([x for x in values if x is not None], key=key, default=None)

@@ -1,0 +1,331 @@
+"""The type rules and the code of operators, and of the functions that take values of many types.
+
+A rule takes a name and arguments. It gives None if it has no form for their types.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP
+from typing import Any, Final
+
+from flowlog.schema.model import DECIMAL_PRECISION
+
+from . import numbers, texts
+from .casts import checked, common_type, digits_of, implicit, unified
+from .code import is_constant, value_of
+from .errors import SqlValueError, UnsupportedSqlError
+from .sql_types import BIGINT, BOOLEAN, DECIMAL, DOUBLE, VARCHAR, SqlType, quoted
+from .tree import Call, Constant, Expr, Function
+
+Args = Sequence[Expr]
+Rule = Callable[[str, Args], Expr | None]
+
+_COMPARISONS: Final = {
+    "=": ("{0} == {1}", "{0} == {1} or {0} != {0} and {1} != {1}"),
+    "<>": ("{0} != {1}", "{0} != {1} and ({0} == {0} or {1} == {1})"),
+    "<": ("{0} < {1}", "{0} < {1} or {1} != {1} and {0} == {0}"),
+    "<=": ("{0} <= {1}", "{0} <= {1} or {1} != {1}"),
+    ">": ("{0} > {1}", "{0} > {1} or {0} != {0} and {1} == {1}"),
+    ">=": ("{0} >= {1}", "{0} >= {1} or {0} != {0}"),
+}
+"""The second is for doubles: NaN equals itself, and is greater than all else."""
+_ROUNDINGS: Final = {
+    "round": ROUND_HALF_UP,
+    "floor": ROUND_FLOOR,
+    "ceil": ROUND_CEILING,
+    "trunc": ROUND_DOWN,
+}
+
+
+def infix(name: str, code: str | Callable[..., Any] = "", **more: Any) -> Function:
+    """An operator that stands between its arguments."""
+    return Function(name, code, f" {name} ".join, is_operator=True, **more)
+
+
+def fixed(expr: Expr, what: str) -> Any:
+    """The value of an argument that must be the same for all rows."""
+    with suppress(SqlValueError):
+        if is_constant(expr) and (value := value_of(expr)) is not None:
+            return value
+    raise UnsupportedSqlError(f"{what} must be a constant that is not NULL")
+
+
+def condition(expr: Expr) -> Expr:
+    """The expression as a boolean."""
+    if expr.type.kind not in ("boolean", "null"):
+        raise UnsupportedSqlError(
+            f"a condition must be a boolean, and this is {expr.type.text()}",
+            hint="compare it with something, as in x <> 0",
+        )
+    return implicit(expr, BOOLEAN)
+
+
+# Logic and comparisons
+
+
+def _logic(name: str, args: Args) -> Expr:
+    parts = [
+        part
+        for one in args
+        for part in (one.args if isinstance(one, Call) and one.name == name else [condition(one)])
+    ]
+    return infix(name).of(parts, BOOLEAN) if len(parts) > 1 else parts[0]
+
+
+def _not(name: str, args: Args) -> Expr:
+    return Function(name, "not {0}", "not {0}", is_operator=True).of([condition(*args)], BOOLEAN)
+
+
+def _is(name: str, args: Args) -> Expr:
+    code = "{0} is " + {"is null": "None", "is true": "True", "is false": "False"}[name]
+    function = Function(
+        name, code, f"{{0}} {name}", nulls="never", takes_nulls=True, is_operator=True
+    )
+    return function.of(args if name == "is null" else [condition(*args)], BOOLEAN)
+
+
+def _compare(name: str, args: Args) -> Expr:
+    args = unified(args, to_compare=True)
+    is_double = args[0].type.kind == "double"
+    if name in _COMPARISONS:
+        return infix(name, _COMPARISONS[name][is_double]).of(args, BOOLEAN)
+    code = _COMPARISONS["=" if "not" in name else "<>"][is_double]
+    return infix(name, code, nulls="never", takes_nulls=True).of(args, BOOLEAN)
+
+
+def _in(name: str, args: Args) -> Expr:
+    tested, *items = args = unified(args, to_compare=True)
+    with suppress(SqlValueError):
+        values = frozenset(value_of(one) if is_constant(one) else None for one in items)
+        if all(one is not None and one == one for one in values):
+            function = Function(name, "{0} in {k}", _in_text, values, is_operator=True)
+            return function.of(args, BOOLEAN)
+    return _logic("or", [_compare("=", [tested, one]) for one in items])
+
+
+def _in_text(parts: Sequence[str]) -> str:
+    return f"{parts[0]} in ({', '.join(parts[1:])})"
+
+
+def _case(name: str, args: Args) -> Expr:
+    """The arguments are conditions and results in turn, and then perhaps the result of ELSE."""
+    places = [at for at in range(len(args)) if at % 2 or at == len(args) - 1]
+    results = [args[at] for at in places]
+    cast = dict(zip(places, unified(results), strict=True))
+    typed = [cast[at] if at in cast else condition(one) for at, one in enumerate(args)]
+    return Function(name, "", _case_text, nulls="branches").of(typed, common_type(results))
+
+
+def _case_text(parts: Sequence[str]) -> str:
+    branches = "".join(f" when {a} then {b}" for a, b in zip(parts[::2], parts[1::2], strict=False))
+    return f"case{branches}{f' else {parts[-1]}' if len(parts) % 2 else ''} end"
+
+
+def _coalesce(name: str, args: Args) -> Expr:
+    return Function(name, nulls="all").of(unified(args), common_type(args))
+
+
+def _nullif(name: str, args: Args) -> Expr:
+    return _case("case", [_compare("=", args), Constant(None, args[0].type.or_null()), args[0]])
+
+
+def _extreme(name: str, args: Args) -> Expr | None:
+    kind = common_type(args)
+    code = numbers.extreme(max if name == "greatest" else min, of_floats=kind.kind == "double")
+    function = Function(name, code, nulls="all", takes_nulls=True)
+    return function.of(unified(args), kind) if kind.is_ordered else None
+
+
+# Numbers
+
+
+def _arithmetic(name: str, args: Args) -> Expr | None:
+    if not all(one.type.is_number or one.type.kind == "null" for one in args):
+        return None
+    kind = common_type(args)
+    kind = BIGINT if kind.kind == "null" else kind
+    code: str | Callable[..., Any] = f"{{0}} {name} {{1}}"
+    if name == "/":
+        kind, code = DOUBLE, "{0} / {1} if {1} else numbers.divide_by_zero({0}, {1})"
+    elif kind.is_integer and name == "%":
+        code = "{0} % {1} if {0} >= 0 < {1} else numbers.remainder({0}, {1})"
+    elif kind.is_integer:
+        code = checked("numbers.quotient({0}, {1})" if name == "//" else str(code), kind)
+    elif name == "//":
+        kind, code = DOUBLE, numbers.float_quotient
+    elif kind.kind == "decimal":
+        return _decimal_arithmetic(
+            name, [implicit(x, kind) if x.type.kind == "null" else x for x in args]
+        )
+    elif name == "%":
+        code = numbers.float_remainder
+    return infix(name, code).of([implicit(one, kind) for one in args], kind)
+
+
+def _decimal_arithmetic(name: str, args: Args) -> Expr:
+    """The context's methods take integers too. `fma` adds 0, so that no product is -0."""
+    kind, may_overflow = DECIMAL, True
+    if all(one.type.text() != "decimal" for one in args):
+        wholes, scales = zip(*(digits_of(one.type) for one in args), strict=True)
+        scale = sum(scales) if name == "*" else max(scales)
+        needed = scale + (sum(wholes) if name == "*" else max(wholes) + (name != "%"))
+        if scale > DECIMAL_PRECISION:
+            raise UnsupportedSqlError(
+                f"the product has {scale} digits after the point, and a decimal has at most 38",
+                hint="cast a factor to double, or to a decimal with a smaller scale",
+            )
+        if name == "%" and needed > DECIMAL_PRECISION:
+            doubles = [implicit(one, DOUBLE) for one in args]
+            return infix(name, numbers.float_remainder).of(doubles, DOUBLE)
+        is_small = (
+            name == "*" and scale < 18 and max(map(sum, zip(wholes, scales, strict=True))) <= 18
+        )
+        precision = min(needed, 18 if is_small else DECIMAL_PRECISION)
+        kind = SqlType("decimal", precision=precision, scale=scale)
+        may_overflow = precision < needed
+    exact = numbers.EXACT
+    method = {"+": exact.add, "-": exact.subtract, "*": exact.fma, "%": numbers.decimal_remainder}
+    code = "{k}({0}, {1}, 0)" if name == "*" else "{k}({0}, {1})"
+    return infix(name, checked(code, kind) if may_overflow else code, bound=method[name]).of(
+        args, kind
+    )
+
+
+def _bits(name: str, args: Args) -> Expr | None:
+    kind = common_type(args)
+    return infix(name, f"{{0}} {name} {{1}}").of(unified(args), kind) if kind.is_integer else None
+
+
+def _signed(name: str, args: Args) -> Expr | None:
+    """Negation and abs."""
+    kind, is_abs = args[0].type, name == "abs"
+    code = "abs({0})" if is_abs else "-{0}"
+    if kind.is_integer:
+        code = checked(code, kind)
+    elif kind.kind == "decimal":
+        code = "{0}.copy_abs()" if is_abs else "numbers.EXACT.minus({0})"
+    elif kind.kind not in ("double", "interval") or (is_abs and kind.kind == "interval"):
+        return None
+    return Function(name, code, "" if is_abs else "-{0}", is_operator=not is_abs).of(args, kind)
+
+
+def _round(name: str, args: Args) -> Expr | None:
+    """For decimals and integers. The table of functions has the forms for doubles."""
+    kind = args[0].type
+    if not kind.is_exact or (kind.is_integer and name in ("floor", "ceil")):
+        return None
+    if len(args) > 1 and (name != "round" or not args[1].type.is_integer):
+        return None
+    digits = fixed(args[1], "the number of digits") if len(args) > 1 else 0
+    digits = max(-40, min(digits, DECIMAL_PRECISION if kind.scale is None else kind.scale))
+    code = f"numbers.round_decimal(Decimal({{0}}), {digits}, {_ROUNDINGS[name]!r})"
+    if kind.is_integer:
+        code = checked(f"int({code})", kind) if digits < 0 else "{0}"
+    elif kind.scale is not None:
+        kind = SqlType("decimal", precision=kind.precision, scale=max(digits, 0))
+    else:
+        kind = SqlType("decimal", precision=DECIMAL_PRECISION, scale=max(digits, 0))
+        code = checked(code, kind)
+    return Function(name, code).of(args, kind)
+
+
+# Text, structs and lists
+
+
+def _concat(name: str, args: Args) -> Expr:
+    args = [implicit(one, VARCHAR) for one in args]
+    if name == "||":
+        return infix(name, "{0} + {1}").of(args, VARCHAR)
+    if name == "concat":
+        return Function(name, texts.concat, nulls="never", takes_nulls=True).of(args, VARCHAR)
+    return Function(name, texts.concat_ws, takes_nulls=True).of(args, VARCHAR)
+
+
+def _like(name: str, args: Args) -> Expr | None:
+    if any(one.type.kind not in ("varchar", "null") for one in args):
+        return None
+    code: str | Callable[..., Any] = texts.like if name == "like" else texts.ilike
+    bound: Any = None
+    if name == "like" and len(args) == 2 and isinstance(args[1], Constant) and args[1].value:
+        pattern = args[1].value
+        bound, ends = pattern.strip("%"), (pattern[0] == "%", pattern[-1] == "%")
+        code = {
+            (False, False): "{0} == {k}",
+            (False, True): "{0}.startswith({k})",
+            (True, False): "{0}.endswith({k})",
+            (True, True): "{k} in {0}",
+        }[ends]
+        if "%" in bound or "_" in bound:
+            code, bound = "{k}({0}) is not None", texts.like_matcher(pattern, "")
+    spelling = f"{{0}} {name} {{1}}" + " escape {2}" * (len(args) == 3)
+    return Function(name, code, spelling, bound, is_operator=True).of(args, BOOLEAN)
+
+
+def _field(name: str, args: Args) -> Expr | None:
+    if args[0].type.kind != "struct" or args[1].type.kind != "varchar":
+        return None
+    wanted, fields = fixed(args[1], "the name of a field"), dict(args[0].type.fields)
+    similar = (one for one in fields if one.lower() == wanted.lower())
+    if (own := wanted if wanted in fields else next(similar, None)) is None:
+        raise UnsupportedSqlError(
+            f"{args[0].text()} has no field {wanted}", hint=f"its fields are {', '.join(fields)}"
+        )
+    function = Function(
+        "struct_extract",
+        "{0}[{k}]",
+        lambda parts: f"{parts[0]}.{quoted(own)}",
+        own,
+        nulls="maybe" if fields[own].nullable else "any",
+    )
+    return function.of([args[0], Constant(own, VARCHAR)], fields[own])
+
+
+def _element(name: str, args: Args) -> Expr | None:
+    if (item := args[0].type.item) is None:
+        return _field(name, args)
+    function = Function("list_extract", texts.element, "{0}[{1}]", nulls="maybe")
+    return function.of(args, item) if args[1].type.is_integer else None
+
+
+def _list_length(name: str, args: Args) -> Expr | None:
+    return Function(name, "len({0})").of(args, BIGINT) if args[0].type.item else None
+
+
+def _list_contains(name: str, args: Args) -> Expr | None:
+    if (item := args[0].type.item) is None or not item.is_ordered:
+        return None
+    kind = common_type([Call(Function("item"), (), item), args[1]])
+    if not (kind.text() == item.text() or (kind.is_exact and item.is_exact)):
+        return None
+    wanted = args[1] if args[1].type.is_exact and kind.is_exact else implicit(args[1], kind)
+    code = "{1} in {0}" + " or {1} != {1} and any(x != x for x in {0})" * (kind.kind == "double")
+    return Function("list_contains", code).of([args[0], wanted], BOOLEAN)
+
+
+_MANY: Final = range(1, 1 << 31)
+RULES: Final[dict[str, tuple[Rule, Sequence[int]]]] = {
+    **dict.fromkeys(("and", "or"), (_logic, _MANY)),
+    "not": (_not, [1]),
+    **dict.fromkeys(("is null", "is true", "is false"), (_is, [1])),
+    **dict.fromkeys((*_COMPARISONS, "is distinct from", "is not distinct from"), (_compare, [2])),
+    "in": (_in, _MANY[1:]),
+    "case": (_case, _MANY[1:]),
+    "coalesce": (_coalesce, _MANY),
+    "nullif": (_nullif, [2]),
+    **dict.fromkeys(("greatest", "least"), (_extreme, _MANY)),
+    **dict.fromkeys(("+", "-", "*", "/", "//", "%"), (_arithmetic, [2])),
+    **dict.fromkeys(("&", "|"), (_bits, [2])),
+    **dict.fromkeys(("negate", "abs"), (_signed, [1])),
+    **dict.fromkeys(_ROUNDINGS, (_round, [1, 2])),
+    "||": (_concat, [2]),
+    "concat": (_concat, _MANY),
+    "concat_ws": (_concat, _MANY[1:]),
+    **dict.fromkeys(("like", "ilike"), (_like, [2, 3])),
+    "struct_extract": (_field, [2]),
+    "list_extract": (_element, [2]),
+    "length": (_list_length, [1]),
+    **dict.fromkeys(("contains", "list_contains"), (_list_contains, [2])),
+}
+"""Each with the numbers of arguments that it takes."""

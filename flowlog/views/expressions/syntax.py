@@ -1,0 +1,340 @@
+"""From SQLGlot's nodes to typed expressions. A node, or a part of one, that is not named here is refused."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from datetime import timedelta
+from decimal import Decimal
+from math import isfinite
+from typing import Any, Final
+
+from flowlog.schema.model import DECIMAL_PRECISION
+
+from . import times
+from .casts import cast, implicit, is_text_literal
+from .errors import UnsupportedSqlError
+from .functions import call
+from .operators import condition
+from .python_functions import call_python
+from .sql_types import BIGINT, SqlType
+from .tree import Constant, Expr, constant
+
+Node = Any
+Resolve = Callable[[Node], Expr | None]
+Functions = Mapping[str, Callable[..., Any]]
+
+_TWO: Final = "this expression"
+_CALLS: Final[dict[str, tuple[str, str]]] = {
+    # By the class of the node: our name, and the parts that are its arguments.
+    **{node: (name, _TWO) for node, name in {
+        "Add": "+", "Sub": "-", "Mul": "*", "Div": "/", "IntDiv": "//", "Mod": "%", "Pow": "power",
+        "BitwiseAnd": "&", "BitwiseOr": "|", "DPipe": "||", "EQ": "=", "NEQ": "<>", "LT": "<",
+        "LTE": "<=", "GT": ">", "GTE": ">=", "NullSafeEQ": "is not distinct from",
+        "NullSafeNEQ": "is distinct from", "Nullif": "nullif", "StartsWith": "starts_with",
+        "EndsWith": "ends_with", "Contains": "contains", "Left": "left", "Right": "right",
+        "Split": "string_split", "ArrayContains": "list_contains", "StructExtract": "struct_extract",
+    }.items()},
+    **{node: (name, "this") for node, name in {
+        "Not": "not", "Abs": "abs", "Sign": "sign", "Floor": "floor", "Ceil": "ceil", "Trunc": "trunc",
+        "Sqrt": "sqrt", "Exp": "exp", "Ln": "ln", "IsNan": "isnan", "IsInf": "isinf", "Lower": "lower",
+        "Upper": "upper", "Length": "length", "ArraySize": "length", "MD5": "md5", "Year": "year",
+        "Quarter": "quarter", "Month": "month", "Week": "week", "WeekOfYear": "week", "Day": "day",
+        "DayOfMonth": "day", "DayOfWeek": "dayofweek", "DayOfWeekIso": "isodow",
+        "DayOfYear": "dayofyear", "Hour": "hour", "Minute": "minute", "Second": "second",
+        "TimeToUnix": "epoch", "LastDay": "last_day", "Dayname": "dayname", "Monthname": "monthname",
+    }.items()},
+    "If": ("case", "this true false"),
+    "Coalesce": ("coalesce", "this expressions"),
+    "Greatest": ("greatest", "this expressions"),
+    "Least": ("least", "this expressions"),
+    "In": ("in", "this expressions"),
+    "Round": ("round", "this decimals"),
+    "Concat": ("concat", "expressions"),
+    "ConcatWs": ("concat_ws", "expressions"),
+    "Substring": ("substring", "this start length"),
+    "SplitPart": ("split_part", "this delimiter part_index"),
+    "Replace": ("replace", "this expression replacement"),
+    "StrPosition": ("strpos", "this substr"),
+    "RegexpLike": ("regexp_matches", "this expression flag"),
+    "RegexpFullMatch": ("regexp_full_match", "this expression options"),
+    "RegexpExtract": ("regexp_extract", "this expression group parameters"),
+    "RegexpReplace": ("regexp_replace", "this expression replacement modifiers"),
+    "Bracket": ("list_extract", "this expressions"),
+    "Extract": ("date_part", _TWO),
+    "DateTrunc": ("date_trunc", "unit this"),
+    "TimestampTrunc": ("date_trunc", "unit this"),
+    "DateDiff": ("date_diff", "unit expression this"),
+    "DateBin": ("time_bucket", "this expression origin"),
+    "TimeToStr": ("strftime", "this format"),
+    "AtTimeZone": ("timezone", "zone this"),
+    "DateFromParts": ("make_date", "year month day"),
+}  # fmt: skip
+_MARKS: Final = frozenset((
+    "typed", "safe", "coalesce", "ignore_nulls", "null_if_pos_overflow", "single_replace", "zero_based",
+    "date_part_boundary", "source_offset", "big_int", "nested", "is_string",
+))  # fmt: skip
+"""With these, SQLGlot notes what DuckDB's dialect means. No query sets them."""
+_TYPES: Final = {
+    "BOOLEAN": "boolean", "TINYINT": "tinyint", "SMALLINT": "smallint", "INT": "integer",
+    "BIGINT": "bigint", "INT128": "hugeint", "DOUBLE": "double", "TEXT": "varchar",
+    "VARCHAR": "varchar", "VARBINARY": "blob", "UUID": "uuid", "DATE": "date", "TIME": "time",
+    "TIMESTAMP": "timestamp", "TIMESTAMPNTZ": "timestamp", "TIMESTAMPTZ": "timestamptz",
+    "INTERVAL": "interval",
+}
+_CHANGING: Final = frozenset((
+    "currentdate", "currenttime", "currenttimestamp", "localtime", "localtimestamp", "rand", "uuid",
+    "now", "today", "get_current_timestamp", "transaction_timestamp", "current_localtimestamp",
+    "random", "uuidv4", "uuidv7", "gen_random_uuid", "nextval",
+))  # fmt: skip
+_SPAN: Final = re.compile(r"\s*(-?\d{1,18}(?:\.\d+)?)\s*([a-zA-Z]+)\s*", re.ASCII)
+
+
+def bind(node: Node, resolve: Resolve, functions: Functions) -> Expr:
+    """The expression of a node that SQLGlot has read in DuckDB's dialect.
+
+    Args:
+        resolve: is asked first for every node. It gives None for those that it leaves to us. For a
+            column of several parts that it leaves, the last part is taken to be a struct's field.
+        functions: the app's, by name.
+
+    Raises:
+        UnsupportedSqlError: with the position of the node that views cannot run.
+    """
+    return _Binder(resolve, functions).bind(node)
+
+
+def bind_condition(node: Node, resolve: Resolve, functions: Functions) -> Expr:
+    """Like `bind`, for what must be a boolean."""
+    try:
+        return condition(bind(node, resolve, functions))
+    except UnsupportedSqlError as error:
+        raise error.at(node) from None
+
+
+def parts_of(node: Node, names: str) -> list[Node]:
+    """The parts with these names, of which the last may be missing. Any other part is refused."""
+    known = names.split()
+    given = {key: one for key, one in node.args.items() if one not in (None, False, [])}
+    present = [key for key in known if key in given]
+    if given.keys() - _MARKS - {*known} or present != known[: len(present)]:
+        raise UnsupportedSqlError(f"views cannot run this form of {_shown(node)}", node=node)
+    found = [given[key] if isinstance(given[key], list) else [given[key]] for key in present]
+    return [one for several in found for one in several]
+
+
+def _shown(node: Node) -> str:
+    text: str = node.sql(dialect="duckdb", comments=False)
+    return text if len(text) <= 60 else f"{text[:57]}..."
+
+
+def _class_of(node: Node) -> str:
+    return type(node).__name__
+
+
+class _Binder:
+    def __init__(self, resolve: Resolve, functions: Functions) -> None:
+        self._resolve = resolve
+        self._functions = {name.lower(): one for name, one in functions.items()}
+
+    def bind(self, node: Node) -> Expr:
+        try:
+            found = self._resolve(node)
+            return self._bind(node) if found is None else found
+        except UnsupportedSqlError as error:
+            raise error.at(node) from None
+
+    def _args(self, node: Node, names: str) -> list[Expr]:
+        return [self.bind(one) for one in parts_of(node, names)]
+
+    def _bind(self, node: Node) -> Expr:
+        kind = _class_of(node)
+        if kind == "Anonymous" and node.name.lower() in self._functions:
+            args = [self.bind(one) for one in parts_of(node, "this expressions")[1:]]
+            return call_python(node.name.lower(), self._functions[node.name.lower()], args)
+        if (node.name if kind == "Anonymous" else kind).lower() in _CHANGING:
+            raise UnsupportedSqlError(
+                f"{_shown(node)} changes from call to call, so a row could not be taken back",
+                hint="put the value into the record, in a step before the view",
+            )
+        self._check_not_hidden(node)
+        if kind in _CALLS:
+            name, parts = _CALLS[kind]
+            return call(name, *self._args(node, parts))
+        found = (
+            self._literal(kind, node) or self._operator(kind, node) or self._function(kind, node)
+        )
+        if found is None:
+            raise UnsupportedSqlError(f"views cannot run {_shown(node)} here")
+        return found
+
+    def _check_not_hidden(self, node: Node) -> None:
+        """SQLGlot gives its own node for a function that it knows, whatever the app means by the name."""
+        is_call = hasattr(node, "sql_names") and _class_of(node) != "Anonymous"
+        names = {*node.sql_names(), _CALLS.get(_class_of(node), ("",))[0]} if is_call else ()
+        if hidden := sorted(self._functions.keys() & {name.lower() for name in names}):
+            raise UnsupportedSqlError(
+                f"{hidden[0]} is a function of SQL", hint="give the Python function another name"
+            )
+
+    def _literal(self, kind: str, node: Node) -> Expr | None:
+        match kind:
+            case "Null":
+                return constant(None)
+            case "Boolean":
+                return constant(bool(node.this))
+            case "Literal" if not node.is_string:
+                return _number(node.this)
+            case "Literal" | "RawString":
+                return constant(node.this)
+            case "Var" if node.arg_key == "unit" or _class_of(node.parent) == "Extract":
+                return constant(node.name)
+            case "Interval":
+                amount, *unit = parts_of(node, "this unit")
+                count = self.bind(amount)
+                if isinstance(count, Constant) and is_text_literal(count):
+                    return _interval(" ".join([count.value, *(one.name for one in unit)]))
+                if unit and count.type.is_integer:
+                    return call("*", _interval(f"1 {unit[0].name}"), implicit(count, BIGINT))
+        return None
+
+    def _operator(self, kind: str, node: Node) -> Expr | None:
+        match kind:
+            case "Paren":
+                return self._args(node, "this")[0]
+            case "And" | "Or":  # A long chain would be too deep for recursion.
+                return call(kind.lower(), *map(self.bind, node.flatten(unnest=False)))
+            case "Neg":
+                [value] = self._args(node, "this")
+                if isinstance(value, Constant) and value.type.is_integer:
+                    return Constant(-value.value, value.type)
+                return call("negate", value)
+            case "Is" if _class_of(node.expression) in ("Null", "Boolean"):
+                value, tested, *_ = parts_of(node, "this expression negate")
+                return _negated(node, call(f"is {tested.sql().lower()}", self.bind(value)))
+            case "Between":
+                value, low, high = self._args(node, "this low high")
+                return call("and", call(">=", value, low), call("<=", value, high))
+            case "Like" | "ILike":
+                return self._like(node)
+            case "Escape" if _class_of(node.this) in ("Like", "ILike"):
+                like, escape = parts_of(node, _TWO)
+                return self._like(like, self.bind(escape))
+            case "Case":
+                return self._case(node)
+            case "Cast" | "TryCast":
+                value, target = parts_of(node, "this to")
+                return _cast(self.bind(value), _type(target), or_null=kind == "TryCast")
+            case "Dot" if _class_of(node.expression) == "Identifier":
+                return call("struct_extract", self.bind(node.this), constant(node.expression.name))
+            case "Column":
+                return self._field_of_column(node)
+        return None
+
+    def _function(self, kind: str, node: Node) -> Expr | None:
+        match kind:
+            case "Anonymous":
+                args = map(self.bind, parts_of(node, "this expressions")[1:])
+                return call(node.name.lower(), *args)
+            case "Trim":
+                side = {"LEADING": "l", "TRAILING": "r"}.get(node.args.get("position"), "")
+                parts = (node.this, node.expression)
+                return call(f"{side}trim", *(self.bind(one) for one in parts if one is not None))
+            case "Pad":
+                parts = parts_of(node, "this expression fill_pattern is_left")[:3]
+                return call("lpad" if node.args["is_left"] else "rpad", *map(self.bind, parts))
+            case "Log":
+                *base, value = self._args(node, _TWO)
+                if base in ([], [constant(10)], [constant(2)]):
+                    return call("log2" if base == [constant(2)] else "log10", value)
+            case "UnixToTime":
+                value, *scale = self._args(node, "this scale")
+                if scale in ([], [constant(3)]):
+                    return call("epoch_ms" if scale else "to_timestamp", value)
+            case "Date" if node.this is not None:
+                return cast(self._args(node, "this")[0], SqlType("date"))
+        return None
+
+    def _like(self, node: Node, *escape: Expr) -> Expr:
+        args = map(self.bind, parts_of(node, "this expression negate")[:2])
+        return _negated(node, call(_class_of(node).lower(), *args, *escape))
+
+    def _case(self, node: Node) -> Expr:
+        args: list[Expr] = []
+        for branch in node.args["ifs"]:
+            test, result = self._args(branch, "this true")
+            args += test if node.this is None else call("=", self.bind(node.this), test), result
+        default = node.args.get("default")
+        return call("case", *args, *([] if default is None else [self.bind(default)]))
+
+    def _field_of_column(self, node: Node) -> Expr:
+        *owner, field = node.parts
+        if not owner or _class_of(field) != "Identifier":
+            raise UnsupportedSqlError(f"there is no column {_shown(node)}", hint="check its name")
+        keys = ("this", "table", "db")
+        shorter = type(node)(**{k: one.copy() for k, one in zip(keys, owner[::-1], strict=False)})
+        shorter.parent = node.parent
+        try:
+            struct = self.bind(shorter)
+        except UnsupportedSqlError as error:
+            if len(owner) > 1:
+                raise
+            raise UnsupportedSqlError(
+                f"there is no column {_shown(node)}", hint=error.hint
+            ) from None
+        return call("struct_extract", struct, constant(field.name))
+
+
+def _negated(node: Node, expr: Expr) -> Expr:
+    return call("not", expr) if node.args.get("negate") else expr
+
+
+def _number(text: str) -> Expr:
+    if "e" not in text.lower():
+        return constant(Decimal(text) if "." in text else int(text))
+    if not isfinite(value := float(text)):
+        raise UnsupportedSqlError(f"{text} is too large for a double", hint="'inf'::double")
+    return constant(value)
+
+
+def _cast(expr: Expr, target: SqlType, *, or_null: bool) -> Expr:
+    if target.kind == "interval" and isinstance(expr, Constant) and is_text_literal(expr):
+        return _interval(expr.value)
+    return cast(expr, target, or_null=or_null)
+
+
+def _type(node: Node) -> SqlType:
+    name = getattr(node.this, "name", "")
+    if name == "DECIMAL":
+        precision, scale, *_ = [int(one.name) for one in node.expressions] + [0, 0]
+        if 0 <= scale <= precision <= DECIMAL_PRECISION and precision:
+            return SqlType("decimal", precision=precision, scale=scale)
+    elif name in _TYPES and not node.expressions:
+        return SqlType(_TYPES[name])
+    known = ", ".join(dict.fromkeys(_TYPES.values()))
+    raise UnsupportedSqlError(f"views have no type {_shown(node)}", hint=f"use decimal, {known}")
+
+
+def _interval(text: str) -> Expr:
+    months, length = 0, timedelta()
+    refusal = UnsupportedSqlError(
+        f"views cannot read the interval {text!r}",
+        hint="write it like interval '1 day 2 hours', and add months and years on their own",
+    )
+    if not text or _SPAN.sub("", text):
+        raise refusal
+    for amount, name in _SPAN.findall(text):
+        unit = times.unit_named(name)
+        if "." in amount and unit != "second":  # DuckDB cuts some such numbers, and not others.
+            raise refusal
+        try:
+            if unit in times.MONTHS:
+                months += int(amount) * times.MONTHS[unit]
+            else:
+                micros = times.LENGTHS[unit] // times.MICROSECOND
+                length += times.MICROSECOND * int(Decimal(amount) * micros)
+        except (KeyError, OverflowError):
+            raise refusal from None
+    if months and length:
+        raise refusal
+    return Constant(months, SqlType("months")) if months else constant(length)

@@ -1,0 +1,175 @@
+"""What DuckDB does with text and lists. Positions count code points, from 1."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Callable
+from functools import lru_cache
+from hashlib import md5
+from typing import Any, Final
+from uuid import UUID
+
+from .errors import SqlValueError, UnsupportedSqlError
+from .numbers import bad_cast
+
+_BOOLEANS: Final = {
+    **dict.fromkeys(("true", "t", "yes", "y", "1"), True),
+    **dict.fromkeys(("false", "f", "no", "n", "0"), False),
+}
+_SPACES: Final = "".join(c for c in map(chr, range(0x3001)) if unicodedata.category(c) == "Zs")
+_UUID: Final = re.compile(r"[0-9a-fA-F]{32}")
+
+
+def upper(text: str) -> str:
+    """Each letter stays one letter."""
+    return text.upper() if text.isascii() else "".join(map(_upper_letter, text))
+
+
+def _upper_letter(letter: str) -> str:
+    if letter == "ß":
+        return "ẞ"
+    return next(one for one in (letter.upper(), letter.title(), letter) if len(one) == 1)
+
+
+def lower(text: str) -> str:
+    return text.lower() if text.isascii() else "".join(letter.lower()[0] for letter in text)
+
+
+def trimmer(strip: Callable[[str, str], str]) -> Callable[..., str]:
+    return lambda text, letters=_SPACES: strip(text, letters)
+
+
+def substring(text: str, start: int, length: int = 2**32 - 1) -> str:
+    """A negative start counts from the end, and a negative length goes back from the start."""
+    if not (-(2**32) <= start < 2**32 and -(2**32) <= length < 2**32):
+        raise SqlValueError(f"substring({start}, {length}) is out of range")
+    at = start - 1 if start >= 0 else len(text) + start
+    low, high = (at, at + length) if length >= 0 else (at + length, at)
+    return text[max(low, 0) : max(high, 0)]
+
+
+def right(text: str, count: int) -> str:
+    return text[-count:] if count else ""
+
+
+def split(text: str, separator: str) -> list[str]:
+    return text.split(separator) if separator else list(text) or [""]
+
+
+def split_part(text: str, separator: str, position: int) -> str:
+    return element(split(text, separator), position) or ""
+
+
+def element(items: list[Any], position: int) -> Any:
+    """A negative position counts from the end."""
+    return items[position - (position > 0)] if 0 < abs(position) <= len(items) else None
+
+
+def padding(text: str, size: int, fill: str) -> str:
+    if (missing := size - len(text)) <= 0:
+        return ""
+    if not fill or size >= 2**31:
+        raise SqlValueError(f"cannot pad text to {size} letters with {fill!r:.80}")
+    return (fill * (missing // len(fill) + 1))[:missing]
+
+
+def concat(*parts: str | None) -> str:
+    return "".join(filter(None, parts))
+
+
+def concat_ws(separator: str | None, *parts: str | None) -> str | None:
+    return None if separator is None else separator.join(x for x in parts if x is not None)
+
+
+def md5_of(text: str) -> str:
+    return md5(text.encode(), usedforsecurity=False).hexdigest()
+
+
+def parse_boolean(text: str) -> bool:
+    found = _BOOLEANS.get(text.lower())
+    return bad_cast(text, "boolean") if found is None else found
+
+
+def parse_uuid(text: str) -> UUID:
+    digits = (text[1:-1] if text[:1] + text[-1:] == "{}" else text).replace("-", "")
+    return UUID(digits) if _UUID.fullmatch(digits) else bad_cast(text, "uuid")
+
+
+def like(text: str, pattern: str, escape: str = "") -> bool:
+    return like_matcher(pattern, escape)(text) is not None
+
+
+def ilike(text: str, pattern: str, escape: str = "") -> bool:
+    return like(lower(text), lower(pattern), escape)
+
+
+@lru_cache(maxsize=256)
+def like_matcher(pattern: str, escape: str) -> Callable[[str], Any]:
+    """Each piece between two % takes its first match and keeps it, so no pattern is slow."""
+    if len(escape) > 1:
+        raise SqlValueError(f"the escape {escape!r:.80} is longer than one letter")
+    pieces, letters = [""], iter(pattern)
+    for letter in letters:
+        if letter == escape:
+            if (escaped := next(letters, None)) is None:
+                raise SqlValueError(f"the pattern {pattern!r:.80} ends with its escape")
+            pieces[-1] += re.escape(escaped)
+        elif letter == "%":
+            pieces.append("")
+        else:
+            pieces[-1] += "." if letter == "_" else re.escape(letter)
+    middle = "".join(f"(?>.*?{piece})" for piece in pieces[1:-1])
+    last = f".*{pieces[-1]}" if len(pieces) > 1 else ""
+    return re.compile(pieces[0] + middle + last, re.DOTALL).fullmatch
+
+
+def regex(pattern: str, flags: str) -> Any:
+    """DuckDB has RE2 too."""
+    import re2
+
+    if set(flags) - set("cis"):
+        raise UnsupportedSqlError(f"views lack the options {flags!r}", hint="use c, i or s")
+    options = re2.Options()
+    options.log_errors, options.dot_nl = False, "s" in flags
+    options.case_sensitive = flags.rfind("i") <= flags.rfind("c")
+    try:
+        return re2.compile(pattern, options)
+    except re2.error:
+        raise UnsupportedSqlError(
+            f"{pattern!r} is not a regular expression", hint="use the syntax of RE2"
+        ) from None
+
+
+def extractor(pattern: str, group: int = 0, flags: str = "") -> Callable[[str], str]:
+    compiled = regex(pattern, flags)
+    if not 0 <= group <= min(compiled.groups, 9):
+        raise UnsupportedSqlError(f"the pattern has no group {group}", hint="0 is the whole match")
+    return lambda text: (found.group(group) or "") if (found := compiled.search(text)) else ""
+
+
+def replacer(pattern: str, new: str, flags: str = "") -> Callable[[str], str]:
+    compiled = regex(pattern, flags.replace("g", ""))
+    pieces = re.split(r"\\(.?)", new, flags=re.DOTALL)
+    if not {"\\", *map(str, range(compiled.groups + 1))}.issuperset(pieces[1::2]):
+        raise UnsupportedSqlError(f"{new!r} names no group", hint=r"\1 is a group, and \\ is \ ")
+
+    def filled(found: Any) -> str:
+        return "".join(
+            found.group(int(piece)) or "" if at % 2 and piece != "\\" else piece
+            for at, piece in enumerate(pieces)
+        )
+
+    def replace(text: str) -> str:
+        parts: list[str] = []
+        end = 0
+        for found in compiled.finditer(text):
+            if parts and found.end() == end:  # RE2 skips an empty match directly after another.
+                continue
+            parts += text[end : found.start()], filled(found)
+            end = found.end()
+            if "g" not in flags:
+                break
+        return "".join(parts) + text[end:]
+
+    return replace

@@ -1,0 +1,242 @@
+"""What DuckDB does with dates and times in the zone UTC, for Python's years 1 to 9999."""
+
+from __future__ import annotations
+
+import re
+from calendar import monthrange
+from collections.abc import Callable
+from datetime import UTC, date, datetime, time, timedelta, timezone
+from typing import Any, Final
+from zoneinfo import ZoneInfo
+
+from .errors import SqlValueError, UnsupportedSqlError
+from .numbers import SPACES, bad_cast, float_as_integer
+
+EPOCH: Final = datetime(1970, 1, 1)
+EPOCH_UTC: Final = EPOCH.replace(tzinfo=UTC)
+MICROSECOND: Final = timedelta(microseconds=1)
+MILLISECOND: Final = timedelta(milliseconds=1)
+_MONDAY: Final = datetime(2000, 1, 3)
+"""Buckets begin here, and those of months at the start of this year."""
+
+LENGTHS: Final = {
+    unit: timedelta(**{f"{unit}s": 1})
+    for unit in ("microsecond", "millisecond", "second", "minute", "hour", "day", "week")
+}
+MONTHS: Final = {"month": 1, "quarter": 3, "year": 12}
+PARTS: Final = {
+    "year": "{0}.year",
+    "quarter": "({0}.month + 2) // 3",
+    "month": "{0}.month",
+    "week": "{0}.isocalendar()[1]",
+    "day": "{0}.day",
+    "dayofweek": "{0}.isoweekday() % 7",
+    "isodow": "{0}.isoweekday()",
+    "isoyear": "{0}.isocalendar()[0]",
+    "dayofyear": "{0}.timetuple().tm_yday",
+}
+CLOCK_PARTS: Final = {
+    "hour": "{0}.hour",
+    "minute": "{0}.minute",
+    "second": "{0}.second",
+    "millisecond": "{0}.second * 1000 + {0}.microsecond // 1000",
+    "microsecond": "{0}.second * 1000000 + {0}.microsecond",
+}
+_SHORT_UNITS: Final = {
+    "y": "year", "yr": "year", "mon": "month", "w": "week", "d": "day", "h": "hour",
+    "hr": "hour", "m": "minute", "min": "minute", "s": "second", "sec": "second",
+    "ms": "millisecond", "msec": "millisecond", "us": "microsecond", "usec": "microsecond",
+    "dow": "dayofweek", "weekday": "dayofweek", "doy": "dayofyear",
+    "dayofmonth": "day", "weekofyear": "week",
+}
+_CLOCK: Final = r"(\d\d?):(\d\d?)(?::(\d\d?)(?:\.(\d*))?)?"
+_ZONE: Final = r"(?:Z| UTC|([+-])(\d\d)(?::?(\d\d))?)?"
+_TIME: Final = re.compile(_CLOCK + _ZONE, re.ASCII)
+_MOMENT: Final = re.compile(rf"(\d{{4}})([-/])(\d\d?)\2(\d\d?)(?:[T ]{_CLOCK}{_ZONE})?", re.ASCII)
+_OTHER_MOMENT: Final = re.compile(r"-?\d+([-/\\ ])\d\d?\1\d|-?inf|epoch", re.IGNORECASE)
+
+
+def unit_named(name: str) -> str:
+    """One name for "MINUTES", "mins" and "minute"."""
+    name = name.lower()
+    name = name if name in _SHORT_UNITS else name.removesuffix("s")
+    return _SHORT_UNITS.get(name, name)
+
+
+def in_utc(moment: datetime) -> datetime:
+    """A time without a zone is taken to be in UTC."""
+    return moment.replace(tzinfo=UTC) if moment.tzinfo is None else moment.astimezone(UTC)
+
+
+def without_zone(moment: datetime) -> datetime:
+    return moment if moment.tzinfo is None else moment.astimezone(UTC).replace(tzinfo=None)
+
+
+def midnight(day: date) -> datetime:
+    return datetime(day.year, day.month, day.day)
+
+
+def since_epoch(moment: datetime) -> timedelta:
+    return moment - (EPOCH_UTC if moment.tzinfo else EPOCH)
+
+
+def epoch_ms(moment: datetime) -> int:
+    return since_epoch(moment) // MILLISECOND
+
+
+def from_seconds(seconds: float) -> datetime:
+    return EPOCH_UTC + MICROSECOND * float_as_integer(seconds * 1e6)
+
+
+def make_date(year: int, month: int, day: int) -> date:
+    try:
+        return date(year, month, day)
+    except ValueError:
+        raise SqlValueError(f"{year}-{month}-{day} is not a date of the years 1 to 9999") from None
+
+
+def last_day(day: date) -> date:
+    return date(day.year, day.month, monthrange(day.year, day.month)[1])
+
+
+def _month_number(moment: date) -> int:
+    return moment.year * 12 + moment.month - 1
+
+
+def _month_start(number: int) -> date:
+    return make_date(number // 12, number % 12 + 1, 1)
+
+
+def add_months(moment: datetime, count: int) -> datetime:
+    last = last_day(_month_start(_month_number(moment) + count))
+    return moment.replace(last.year, last.month, min(moment.day, last.day))
+
+
+def bucket(width: timedelta | int, moment: datetime, origin: datetime | None = None) -> datetime:
+    """The start of the bucket. An int is a width in months."""
+    if origin is None:
+        origin = _MONDAY.replace(tzinfo=moment.tzinfo)
+    if isinstance(width, timedelta):
+        return moment - (moment - origin) % width
+    number = _month_number(moment)
+    start = _month_start(number - (number - _month_number(origin)) % width)
+    return datetime.combine(start, time(), moment.tzinfo)
+
+
+def difference(unit: str, start: datetime, end: datetime) -> int:
+    """The number of boundaries between two times; for weeks, the whole weeks between their days."""
+    if unit in MONTHS:
+        return _month_number(end) // MONTHS[unit] - _month_number(start) // MONTHS[unit]
+    if unit == "week":
+        return int((end.toordinal() - start.toordinal()) / 7)
+    return since_epoch(end) // LENGTHS[unit] - since_epoch(start) // LENGTHS[unit]
+
+
+def _zone(name: str) -> ZoneInfo:
+    try:
+        return ZoneInfo(name.upper() if name.lower() == "utc" else name)
+    except (KeyError, ValueError, OSError):
+        raise UnsupportedSqlError(
+            f"{name!r} is not a time zone", hint="write it like 'Europe/Berlin'"
+        ) from None
+
+
+def from_local(name: str) -> Callable[[datetime], datetime]:
+    """When the clocks change, a time has two readings, and the later one counts."""
+    zone = _zone(name)
+    return lambda local: max(local.replace(tzinfo=zone, fold=n).astimezone(UTC) for n in (0, 1))
+
+
+def to_local(name: str) -> Callable[[datetime], datetime]:
+    zone = _zone(name)
+    return lambda moment: moment.astimezone(zone).replace(tzinfo=None, fold=0)
+
+
+def _clock(hour: str | None, minute: str | None, second: str | None, part: str | None) -> time:
+    micros = int((part or "")[:6].ljust(6, "0"))
+    return time(int(hour or 0), int(minute or 0), int(second or 0), micros)
+
+
+def parse_moment(text: str) -> datetime:
+    """ISO 8601, with the offset that the text has, or else in UTC.
+
+    Raises:
+        OverflowError: DuckDB may read the text, so not even `try_cast` may give NULL for it.
+    """
+    if not (found := _MOMENT.fullmatch(bare := text.strip(SPACES))):
+        if _OTHER_MOMENT.match(bare):
+            raise OverflowError(f"views read times like '2025-01-31 12:00:00+01', not {text!r:.80}")
+        bad_cast(text, "a date or a timestamp")
+    year, _, month, day, hour, minute, second, part, sign, hours, minutes = found.groups()
+    if year == "0000" or hour == "24":
+        raise OverflowError(f"views have no year 0 and no hour 24, as in {text!r}")
+    offset = timedelta(hours=int(hours or 0), minutes=int(minutes or 0))
+    try:
+        zone = timezone(-offset if sign == "-" else offset)
+        clock = _clock(hour, minute, second, part)
+        return datetime.combine(date(int(year), int(month), int(day)), clock, zone)
+    except ValueError:
+        bad_cast(text, "a date or a timestamp")
+
+
+def parse_time(text: str) -> time:
+    if not (found := _TIME.fullmatch(text.strip(SPACES))):
+        return without_zone(parse_moment(text)).time()
+    if found[1] == "24":
+        raise OverflowError(f"views have no hour 24, as in {text!r}")
+    try:
+        return _clock(*found.groups()[:4])
+    except ValueError:
+        bad_cast(text, "time")
+
+
+def as_text(value: datetime | time) -> str:
+    text = str(value.replace(tzinfo=None))
+    return (text.rstrip("0") if value.microsecond else text) + ("+00" if value.tzinfo else "")
+
+
+_DAY_NAMES: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
+_MONTH_NAMES: Final = (
+    *("January", "February", "March", "April", "May", "June", "July", "August", "September"),
+    *("October", "November", "December"),
+)
+_PADDED: Final[dict[str, tuple[int, Callable[[datetime], int]]]] = {
+    "Y": (4, lambda t: t.year),
+    "y": (2, lambda t: t.year % 100),
+    "m": (2, lambda t: t.month),
+    "d": (2, lambda t: t.day),
+    "j": (3, lambda t: t.timetuple().tm_yday),
+    "H": (2, lambda t: t.hour),
+    "I": (2, lambda t: t.hour % 12 or 12),
+    "M": (2, lambda t: t.minute),
+    "S": (2, lambda t: t.second),
+    "g": (3, lambda t: t.microsecond // 1000),
+    "f": (6, lambda t: t.microsecond),
+    "G": (4, lambda t: t.isocalendar()[0]),
+    "V": (2, lambda t: t.isocalendar()[1]),
+    "u": (1, lambda t: t.isoweekday()),
+    "w": (1, lambda t: t.isoweekday() % 7),
+}
+_FIELDS: Final[dict[str, tuple[int, Callable[[datetime], Any]]]] = {
+    **_PADDED,
+    **{f"-{letter}": (0, _PADDED[letter][1]) for letter in "ymdjHIMS"},
+    "A": (0, lambda t: _DAY_NAMES[t.weekday()]),
+    "a": (0, lambda t: _DAY_NAMES[t.weekday()][:3]),
+    "B": (0, lambda t: _MONTH_NAMES[t.month - 1]),
+    "b": (0, lambda t: _MONTH_NAMES[t.month - 1][:3]),
+    "p": (0, lambda t: "AM" if t.hour < 12 else "PM"),
+    "%": (0, lambda t: "%"),
+}
+
+
+def formatter(layout: str) -> Callable[[datetime], str]:
+    """strftime. Python's own depends on the locale and the system."""
+    pieces = re.split(r"%(-?.?)", layout)
+    if unknown := [one for one in pieces[1::2] if one not in _FIELDS]:
+        known = " ".join(f"%{one}" for one in _FIELDS)
+        raise UnsupportedSqlError(f"views lack the format %{unknown[0]}", hint=f"use {known}")
+    fields = [_FIELDS[one] for one in pieces[1::2]]
+    texts = [one.replace("{", "{{").replace("}", "}}") for one in pieces[::2]]
+    holes = [f"{{:0{width}}}" if width else "{}" for width, _ in fields]
+    fill = "".join(text + hole for text, hole in zip(texts, [*holes, ""], strict=True)).format
+    return lambda moment: fill(*[read(moment) for _, read in fields])
