@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
+from flowlog.base.extras import require
 from flowlog.base.platforms import naming_platform
 from flowlog.config.sections import DEFAULT_HTTP, NO_HTTP, WorkerSettings
 from flowlog.streams.api.app import DeclaredApp
+from flowlog.streams.on_error import OnError
 from flowlog.streams.topology.resources import Fakes
 
 if TYPE_CHECKING:
@@ -45,6 +47,51 @@ class App(DeclaredApp):
             therefore be split between tasks, or have their records reordered.
         registry: the schema registry, as a URL or an `fl.Registry`; `FLOWLOG_REGISTRY` if None.
     """
+
+    def view(
+        self,
+        name: str,
+        sql: str,
+        *,
+        value: type[Any] | None = None,
+        functions: Iterable[Callable[..., Any]] | Mapping[str, Callable[..., Any]] = (),
+        keep_streams: bool = False,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> Any:
+        """A query in DuckDB's SQL whose result stays up to date. It needs flowlog's extra `duckdb`.
+
+        The query names the topics, tables, steps and views that the app has so far. Their columns are the
+        declared fields, and `_key`. The result is a `Stream` if rows are only added, and else a `Table`.
+
+        A table has the key of its GROUP BY or its source, or else an opaque text. Several columns make a
+        tuple, and a single NULL is the key `r"\\N"`. An aggregate without GROUP BY has the key `"all"`,
+        and no row until one of its sources has had one.
+
+        Args:
+            value: a class with a field for each column. Without it, rows are dicts.
+            functions: annotated Python functions that the query may call, by their names. They are called
+                again to take a row back, and must then give the same result.
+            keep_streams: allow a store to keep every record of a stream forever, as a join has to.
+            on_error: for a row whose expression fails; the app's policy unless given.
+            backfill: if the view is added to an app that has run, it begins with the existing input.
+
+        Raises:
+            TopologyError: SQL that views cannot run, with its position.
+        """
+        require("sqlglot", extra="duckdb", needed_by="app.view")
+        from flowlog.views.declaring import add_view
+
+        return add_view(
+            self,
+            name,
+            sql,
+            value=value,
+            functions=functions,
+            keep_streams=keep_streams,
+            on_error=on_error,
+            backfill=backfill,
+        )
 
     @naming_platform()
     def test(self, *, partitions: int = 1, resources: Fakes | None = None) -> TopologyTestDriver:

@@ -51,7 +51,12 @@ from flowlog.streams.topology.nodes.changes import (
     StreamRowsNode,
     TableRowsNode,
 )
-from flowlog.streams.topology.nodes.row_stores import RowCopiesNode, RowJoinNode, RowTableNode, TopRowsNode
+from flowlog.streams.topology.nodes.row_stores import (
+    RowCopiesNode,
+    RowJoinNode,
+    RowTableNode,
+    TopRowsNode,
+)
 from flowlog.streams.windows.kinds import WindowKind
 
 
@@ -61,8 +66,14 @@ def table_rows(
     name: str,
     key_of: Callable[[Any], Any] | None = None,
     key_serde: Serde[Any] | None = None,
+    stays: bool = False,
 ) -> TableRowsNode:
-    """The rows of a table without windows, under its own keys or under those of `key_of`."""
+    """The rows of a table without windows, under its own keys or under those of `key_of`.
+
+    Args:
+        stays: they keep their keys, and the next store runs in the table's task.
+    """
+    assert not (stays and key_of), name
     assert table.is_table, table.name
     assert table.window is None, table.name
     node = TableRowsNode(
@@ -71,6 +82,7 @@ def table_rows(
         row_serde=table.result_serde,
         key_of=key_of,
     )
+    node.changes_key = not stays
     table.add(node)
     return node
 
@@ -104,7 +116,12 @@ def stream_rows(
 
 
 def map_rows(
-    rows: ChangesNode, function: Callable[..., Any], serde: Serde[Any], *, name: str, takes_key: bool = False
+    rows: ChangesNode,
+    function: Callable[..., Any],
+    serde: Serde[Any],
+    *,
+    name: str,
+    takes_key: bool = False,
 ) -> RowMapNode:
     """The function's results, which have this serde. None leaves a row out.
 

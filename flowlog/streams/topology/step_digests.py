@@ -30,7 +30,7 @@ from .topology import Topology
 WHOLE_APP: Final = "app settings"
 _NOT_RESULTS: Final = "children", "indexes", "backfill", "backfilled_outputs"
 """The fields of a step that do not change what it computes from the whole input."""
-_VIEW_FIELDS: Final = "in_view", "parents", "on_error", "value_serde", "late_topic", "idle_close_ms"
+_VIEW_FIELDS: Final = "in_view", "parents", "on_error", "late_topic", "idle_close_ms"
 """All else in a step of a view is generated from these."""
 _TOPIC_FIELDS: Final = "key_serde", "value_serde", "timestamp_of", "partitions", "partitioner"
 _FIELD_OPTIONS: Final = "__struct_defaults__", "__struct_encode_fields__", "__pydantic_fields__"

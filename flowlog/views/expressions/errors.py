@@ -23,6 +23,12 @@ class UnsupportedSqlError(TopologyError):
         """This error, with the position of a node of SQLGlot unless it has one."""
         return self if self.line else UnsupportedSqlError(self.reason, hint=self.hint, node=node)
 
+    def in_view(self, name: str) -> UnsupportedSqlError:
+        """This error, with the name of its view first."""
+        named = UnsupportedSqlError(f"view {name}: {self}", hint=self.hint)
+        named.reason, named.line, named.column = self.reason, self.line, self.column
+        return named
+
 
 class SqlValueError(FlowlogError):
     """A row for which an expression has no value, as with an overflow or a bad cast."""

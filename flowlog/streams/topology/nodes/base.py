@@ -58,12 +58,14 @@ class ViewPart:
     plan: the text of the view's whole plan, with the version of its format.
     functions: the user's functions that the view calls.
     bound: for a step with a store, what limits its size, in words.
+    value_type: the class of the view's rows, if it has one.
     """
 
     view: str
     plan: str
     functions: tuple[Callable[..., Any], ...] = ()
     bound: str = ""
+    value_type: Any = None
 
     @property
     def fact(self) -> str:

@@ -205,7 +205,11 @@ class FoldNode(UserStateNode):
 
     def _unchecked_fold(self, context: StepContext) -> Fold:
         ready = self.aggregation
-        result = None if ready is None else Result(ready.result, ready.result_serde.encode, ready.key_field)
+        result = (
+            None
+            if ready is None
+            else Result(ready.result, ready.result_serde.encode, ready.key_field)
+        )
         if self.folds_rows:
             guard = self.needs_guard(context)
             init = self.init if ready is None else ready.init

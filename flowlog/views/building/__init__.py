@@ -1,0 +1,1 @@
+"""The third stage: from a rewritten plan to the steps of an app."""

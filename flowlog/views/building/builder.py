@@ -1,0 +1,192 @@
+"""`Rows`, which a part of a plan is built into, and the `Builder` that turns them into steps."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Literal
+
+from flowlog.streams.api import row_steps
+from flowlog.streams.api.app_core import AppCore
+from flowlog.streams.context import Ctx
+from flowlog.streams.functions import Form, Function
+from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.nodes import MapNode, Node, StoreNode
+from flowlog.streams.topology.nodes.changes import ChangesNode
+from flowlog.views.expressions import (
+    Column,
+    Expr,
+    Input,
+    TupleInput,
+    UnsupportedSqlError,
+    compile_row,
+    row_serde,
+)
+from flowlog.views.plan import Plan
+from flowlog.views.terms import Output, Ref, all_of, inlined, ref, refs
+
+Make = Callable[..., Callable[..., Any]]
+"""Like `compile_row`: from expressions, inputs, `where` and `as_pair` to a function."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordKey:
+    """A column that is the key of the record or row, and the function that gives its SQL value."""
+
+    column: Column
+    read: Callable[[Any], Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Rows:
+    """A step, and the work without state that is still to be done on what it emits.
+
+    That work waits for the next step that is needed anyway, so that it costs no step of its own.
+
+    form: the step emits the records of a stream, is a table, or emits the algebra's changes.
+    inputs: how expressions read its values. With several, a value is a tuple with one for each.
+    values: the columns of the plan that the inputs lack, as expressions over the inputs.
+    conditions: over the inputs.
+    """
+
+    node: Node
+    form: Literal["records", "table", "changes"]
+    inputs: tuple[Input, ...]
+    values: Mapping[Ref, Expr] = field(default_factory=dict)
+    conditions: tuple[Expr, ...] = ()
+    key: RecordKey | None = None
+
+    def read(self, exprs: Iterable[Expr]) -> list[Expr]:
+        """Expressions over the plan's columns, restated over the inputs."""
+        return [inlined(one, self.values) for one in exprs]
+
+    def where(self, conditions: Iterable[Expr]) -> Rows:
+        return replace(self, conditions=(*self.conditions, *self.read(conditions)))
+
+    def select(self, outputs: Iterable[Output]) -> Rows:
+        return replace(self, values={ref(x): inlined(expr, self.values) for x, expr in outputs})
+
+    def needs_key(self, exprs: Iterable[Expr]) -> bool:
+        read = refs([*self.read(exprs), *self.conditions])
+        return self.key is not None and ref(self.key.column) in read
+
+    def function(self, exprs: Sequence[Expr], make: Make = compile_row) -> Callable[..., Any]:
+        """From a value, and its key if that `needs_key`, to a row; None unless the conditions hold."""
+        values, where = self.read(exprs), all_of(self.conditions)
+        if self.key is None or not self.needs_key(exprs):
+            return make(values, self.inputs, where=where, as_pair=len(self.inputs) > 1)
+        # The key comes first, so that it hides a field of the same name.
+        inputs = TupleInput([self.key.column], is_bare=True), *self.inputs
+        function, read = make(values, inputs, where=where), self.key.read
+        return lambda value, key: function(read(key), value)
+
+
+def tuples(node: Node, columns: Sequence[Column]) -> Rows:
+    """The rows of a step that emits tuples of these columns."""
+    form: Any = "changes" if node.emits_changes else "table" if node.emits_updates else "records"
+    return Rows(node, form, (TupleInput(columns),))
+
+
+def serde_of(exprs: Iterable[Expr]) -> Serde[Any]:
+    return row_serde([one.type for one in exprs])
+
+
+class Builder:
+    """Adds the steps of one view."""
+
+    def __init__(self, app: AppCore, view: str, *, keep_streams: bool) -> None:
+        self.app, self.view = app, view
+        self.bounds: dict[Node, str] = {}
+        """For each store, what it keeps. The text follows the word "keeps"."""
+        self.shared: dict[str, Rows] = {}
+        self._keep_streams = keep_streams
+        self._counts = Counter[str]()
+
+    def name(self, kind: str) -> str:
+        """For a new step, such as "revenue-join-1"."""
+        self._counts[kind] += 1
+        return f"{self.view}-{kind}-{self._counts[kind]}"
+
+    def keeps(self, store: Node, bound: str, plan: Plan, streams: Sequence[str] = ()) -> None:
+        """Note a store's bound. `streams`: those that it has a row of for each record.
+
+        Raises:
+            UnsupportedSqlError: there are such, and the user has not consented.
+        """
+        names = " and ".join(dict.fromkeys(streams))
+        if names and not self._keep_streams:
+            raise UnsupportedSqlError(
+                f"this would keep every record of {names} forever",
+                hint="aggregate the stream first, or declare it with app.table if its records replace"
+                " each other. To accept the growing state, pass keep_streams=True",
+                node=plan.origin,
+            )
+        self.bounds[store] = bound + f"; it grows with every record of {names}" * bool(names)
+
+    def records(
+        self,
+        rows: Rows,
+        exprs: Sequence[Expr],
+        *,
+        name: str = "",
+        make: Make = compile_row,
+        serde: Serde[Any] | None = None,
+    ) -> MapNode:
+        """A stream of these expressions, as tuples by default. The rows must only grow."""
+        parent, call = rows.node, rows.function(exprs, make)
+        if isinstance(parent, ChangesNode):
+            parent = row_steps.added_rows(parent, name=self.name("added"))
+        takes_key = rows.needs_key(exprs)
+        node = MapNode(
+            name=name or self.name("select"),
+            key_serde=parent.key_serde,
+            value_serde=serde or serde_of(exprs),
+            function=Function(
+                _with_key(call) if takes_key else call,
+                Form.PLAIN,
+                None,
+                UNSET,
+                UNSET,
+                False,
+                takes_key,
+            ),
+            input_key_serde=parent.key_serde,
+        )
+        parent.add(node)
+        return node
+
+    def changes(
+        self,
+        rows: Rows,
+        exprs: Sequence[Expr],
+        *,
+        make: Make = compile_row,
+        serde: Serde[Any] | None = None,
+        stays: bool = False,
+    ) -> ChangesNode:
+        """Changing rows of these expressions, as tuples by default. Give them a key before a store.
+
+        Args:
+            stays: they are a table's, and the next store takes them under its keys, in its task.
+        """
+        node = rows.node
+        if rows.form == "records":
+            node = self.records(rows, exprs, make=make, serde=serde)
+            return row_steps.stream_rows(node, name=self.name("rows"))
+        if rows.form == "table":
+            assert isinstance(node, StoreNode), node.name
+            node = row_steps.table_rows(node, name=self.name("rows"), stays=stays)
+        assert isinstance(node, ChangesNode), node.name
+        return row_steps.map_rows(
+            node,
+            rows.function(exprs, make),
+            serde or serde_of(exprs),
+            name=self.name("select"),
+            takes_key=rows.needs_key(exprs),
+        )
+
+
+def _with_key(function: Callable[[Any, Any], Any]) -> Callable[[Any, Ctx], Any]:
+    return lambda value, ctx: function(value, ctx.key)

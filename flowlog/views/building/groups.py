@@ -1,0 +1,162 @@
+"""The fold of a GROUP BY. For a stream, its steps are those of `filter`, `by` and `fl.agg`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from flowlog.streams.aggregates import GROUP_KEY, Aggregation, ReadyAggregation
+from flowlog.streams.api import row_steps
+from flowlog.streams.serdes.serde import STR, Serde
+from flowlog.streams.topology.nodes import FilterNode, FoldNode, KeyedFoldNode, KeyNode, Node
+from flowlog.streams.topology.nodes.changes import ChangesNode
+from flowlog.streams.topology.nodes.row_stores import GroupFoldNode
+from flowlog.views.expressions import (
+    AggregatePlan,
+    Column,
+    Expr,
+    TupleInput,
+    compile_filter,
+    compile_row,
+    plan_aggregates,
+)
+from flowlog.views.plan import Aggregate
+from flowlog.views.sources import has_exact_values
+from flowlog.views.terms import all_of, inlined, is_call, ref, refs
+
+from .builder import Builder, Make, Rows, serde_of, tuples
+from .keys import TableKey
+
+
+@dataclass(frozen=True, slots=True)
+class Shown:
+    """The rows of a fold, as expressions over the columns of its `Aggregate`. None of them may fail.
+
+    key_names: see `TableKey.serde`.
+    """
+
+    values: Sequence[Expr]
+    serde: Serde[Any]
+    make: Make = compile_row
+    key_names: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class _Grouped:
+    """A step whose keys are the groups, and the function from such a key to the groups' values."""
+
+    node: Node
+    rows: Rows
+    key_serde: Serde[Any]
+    read_key: Callable[[bytes], tuple[Any, ...]]
+
+
+def add_groups(
+    builder: Builder, plan: Aggregate, rows: Rows, *, name: str, shown: Shown | None = None
+) -> FoldNode:
+    """Add the fold of these rows. By default, its own rows are tuples of the plan's columns."""
+    shown = shown or Shown(plan.columns, serde_of(plan.columns))
+    group = _group_records if plan.input.only_grows else _group_changes
+    grouped = group(builder, plan, rows, name, shown.key_names)
+    calls = grouped.rows.read(call for _, call in plan.aggregates)
+    [source] = grouped.rows.inputs
+    aggregates = plan_aggregates(calls, source, table="aggregated values")
+    parent = grouped.node
+    given = parent.row_serde if isinstance(parent, ChangesNode) else parent.value_serde
+    assert given is not None, parent.name
+    ready = _ready(plan, calls, aggregates, grouped, shown, given.type)
+    fold = (GroupFoldNode if parent.emits_changes else KeyedFoldNode)(
+        name=name,
+        key_serde=grouped.key_serde,
+        value_serde=shown.serde,
+        state_key_serde=grouped.key_serde,
+        state_serde=ready.state_serde,
+        input_value_serde=parent.value_serde,
+        aggregation=ready,
+        folds_rows=parent.emits_changes,
+    )
+    if isinstance(fold, GroupFoldNode):
+        fold.drops_empty = bool(plan.groups)
+    parent.add(fold)
+    keeps_values = ready.sorted_columns or any(is_call(one, "count distinct") for one in calls)
+    bound = "a row for each group" if plan.groups else "one row"
+    builder.keeps(fold, bound + ", with its distinct values" * bool(keeps_values), plan)
+    return fold
+
+
+def _group_records(
+    builder: Builder, plan: Aggregate, rows: Rows, name: str, key_names: Sequence[str]
+) -> _Grouped:
+    groups, calls = ([expr for _, expr in part] for part in (plan.groups, plan.aggregates))
+    key = rows.key
+    by_key = key if key and rows.read(groups) == [key.column] else None
+    by_key = by_key if by_key and has_exact_values(by_key.column.type) else None
+    needed = calls if by_key else [*groups, *calls]
+    if rows.form == "changes" or rows.needs_key(needed):
+        columns = _read_by(plan, needed)
+        rows = tuples(builder.records(rows, columns), columns)
+    parent, [source] = rows.node, rows.inputs
+    if (condition := all_of(rows.conditions)) is not None:
+        parent = FilterNode(
+            name=builder.name("where"),
+            key_serde=parent.key_serde,
+            value_serde=parent.value_serde,
+            function=compile_filter(condition, source),
+        )
+        rows.node.add(parent)
+    if by_key:
+        serde, read = parent.key_serde or STR, by_key.read
+        serde = replace(serde, key_names=tuple(key_names) or None)
+        return _Grouped(parent, rows, serde, lambda data: (read(serde.decode(data)),))
+    table_key = TableKey([column.type for column, _ in plan.groups])
+    keyed = KeyNode(
+        name=name,
+        key_serde=(serde := table_key.serde(key_names)),
+        value_serde=parent.value_serde,
+        key_of=table_key.function(rows.read(groups), source),
+    )
+    parent.add(keyed)
+    return _Grouped(keyed, rows, serde, table_key.reader())
+
+
+def _group_changes(
+    builder: Builder, plan: Aggregate, rows: Rows, name: str, key_names: Sequence[str]
+) -> _Grouped:
+    columns, key = _read_by(plan, plan.expressions), TableKey([x.type for x, _ in plan.groups])
+    key_of = key.function([expr for _, expr in plan.groups], TupleInput(columns))
+    serde = key.serde(key_names)
+    keyed = row_steps.key_rows(builder.changes(rows, columns), serde, name=name, key_of=key_of)
+    return _Grouped(keyed, tuples(keyed, columns), serde, key.reader())
+
+
+def _read_by(plan: Aggregate, exprs: Sequence[Expr]) -> list[Column]:
+    return [one for one in plan.input.columns if ref(one) in refs(exprs)]
+
+
+def _ready(
+    plan: Aggregate,
+    calls: Sequence[Expr],
+    aggregates: AggregatePlan,
+    grouped: _Grouped,
+    shown: Shown,
+    value_type: Any,
+) -> ReadyAggregation:
+    """The aggregation, with the view's rows as its results. The groups' values come from the key."""
+    columns = {**aggregates.agg.columns, "key": GROUP_KEY}
+    ready = Aggregation[Any](None, columns).for_values(
+        value_type, subtracts=grouped.node.emits_changes
+    )
+    results = {
+        ref(column): aggregates.results[call]
+        for (column, _), call in zip(plan.aggregates, calls, strict=True)
+    }
+    inputs = TupleInput([column for column, _ in plan.groups]), aggregates.output
+    finish = shown.make([inlined(one, results) for one in shown.values], inputs)
+    kept, into, read_key = ready.result, aggregates.output.declared, grouped.read_key
+
+    def result(state: Any) -> Any:
+        *values, key = kept(state).values()
+        return finish(read_key(key), into(*values))
+
+    return replace(ready, result=result, result_serde=shown.serde, formula="")

@@ -1,0 +1,109 @@
+"""The keys of a view's tables and folds, for the values that identify their rows.
+
+no value                      "all"
+one value                     that value; NULL is the text \\N
+several values                a tuple, which sinks keep as JSON in one column if it may hold NULL
+none that identifies a row    a digest of the algebra's identity, as text
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from hashlib import blake2b
+from types import GenericAlias
+from typing import Annotated, Any, Final
+
+from flowlog.streams.serdes.resolve import key_serde_for
+from flowlog.streams.serdes.serde import STR, Serde
+from flowlog.streams.topology.nodes.changes import one_spelling
+from flowlog.views.expressions import (
+    Expr,
+    Input,
+    SqlType,
+    compile_key,
+    compile_value,
+    constant,
+    key_of,
+    python_type,
+)
+from flowlog.views.expressions.declared import whole_value
+from flowlog.views.expressions.tree import Function
+
+NULL_KEY: Final = "\\N"
+"""A record without a key would be dropped. Text that ends like this gets a backslash before it."""
+
+_OR_NULL: Final = "{k} if {0} is None else {0}"
+_TEXT_OR_NULL: Final = "{k} if {0} is None else {0} if {0}[-2:] != {k} else '\\\\' + {0}"
+
+
+@dataclass(frozen=True, slots=True)
+class TableKey:
+    """For values of these types."""
+
+    types: Sequence[SqlType]
+
+    @property
+    def has_nulls(self) -> bool:
+        return any(one.nullable for one in self.types)
+
+    def serde(self, names: Sequence[str] = ()) -> Serde[Any]:
+        """`names`: the fields of the rows that have the values, if all are there."""
+        if not self.types:
+            return STR
+        if len(self.types) > 1:
+            whole: Any = GenericAlias(tuple, tuple(map(python_type, self.types)))
+            serde = key_serde_for(Annotated[whole, "one column"] if self.has_nulls else whole)
+        elif self.has_nulls and self.types[0].kind != "varchar":
+            serde = _or_null_serde(python_type(self.types[0]))
+        else:
+            serde = key_serde_for(python_type(self.types[0].or_null(False)))
+        if any(one.kind in ("decimal", "timestamptz") for one in self.types):
+            encode = serde.encode  # For queries: 1.50 finds 1.5.
+            serde = replace(serde, encode=lambda key: encode(one_spelling(key)))
+        return replace(serde, key_names=tuple(names) if names and not self.has_nulls else None)
+
+    def function(self, values: Sequence[Expr], source: Input) -> Callable[[Any], Any]:
+        """From a row to its key, which is never None."""
+        if len(values) > 1:
+            return compile_key(values, source)
+        value = key_of(values[0]) if values else constant("all")
+        if self.has_nulls:
+            code = _TEXT_OR_NULL if value.type.kind == "varchar" else _OR_NULL
+            spelled = Function("key or null", code, bound=NULL_KEY, nulls="never", takes_nulls=True)
+            value = spelled.of([value], value.type)
+        return compile_value(value, source)
+
+    def reader(self) -> Callable[[bytes], tuple[Any, ...]]:
+        """From an encoded key to the values. Decimals get their scale back."""
+        decode, reads = self.serde().decode, [whole_value(python_type(x)).read for x in self.types]
+        if len(reads) != 1:
+            return lambda key: tuple(read(x) for read, x in zip(reads, decode(key), strict=False))
+        [read] = reads
+        if not self.has_nulls:
+            return lambda key: (read(decode(key)),)
+
+        def value_or_null(key: bytes) -> tuple[Any]:
+            value = decode(key)
+            if type(value) is str and value.endswith(NULL_KEY):
+                return (None if value == NULL_KEY else value[1:],)
+            return (read(value),)
+
+        return value_or_null
+
+
+def _or_null_serde(declared: Any) -> Serde[Any]:
+    """A value as JSON, or the JSON text of `NULL_KEY`."""
+    single, null = key_serde_for(GenericAlias(tuple, (declared,))), b'"\\\\N"'
+    return Serde(
+        f"or null:{single.name}",
+        Any,
+        lambda key: null if key == NULL_KEY else single.encode((key,))[1:-1],
+        lambda data: NULL_KEY if data == null else single.decode(b"[%b]" % data)[0],
+        "json",
+    )
+
+
+def identity_key(identity: bytes) -> bytes:
+    """The encoded key of a row that no column identifies."""
+    return blake2b(identity, digest_size=16).hexdigest().encode()

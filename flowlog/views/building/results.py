@@ -1,0 +1,139 @@
+"""The last steps of a view: the stream or the table that has its name."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from flowlog.streams.api import row_steps
+from flowlog.streams.serdes.serde import STR
+from flowlog.streams.topology.nodes import Node, StoreNode, TableJoinNode, connect_join
+from flowlog.streams.topology.nodes.changes import ChangesNode
+from flowlog.views.expressions import Call, Column, Expr, TupleInput, UnsupportedSqlError
+from flowlog.views.plan import Aggregate, Plan, Project, Query
+from flowlog.views.terms import by_ref, inlined, ref
+
+from .builder import Builder, Rows, tuples
+from .groups import Shown, add_groups
+from .keys import TableKey, identity_key
+from .steps import rows_of
+from .values import RowType
+
+_NEVER_FAIL: Final = frozenset(
+    ("case", "coalesce", "nullif", "and", "or", "not", "is null", "=", "<>", "<", "<=", ">", ">=")
+)
+_NEVER_FAIL_AS_DOUBLE: Final = frozenset(
+    ("+", "-", "*", "/", "negate", "abs", "round", "implicit cast")
+)
+
+
+def add_result(builder: Builder, query: Query, row: RowType) -> Node:
+    """Add all steps of a view, and return the last."""
+    plan = query.plan
+    if (fold := _as_fold(builder, query, row)) is not None:
+        return fold
+    rows = rows_of(plan, builder)
+    if plan.only_grows:
+        return builder.records(rows, row.values, name=builder.view, make=row.make, serde=row.serde)
+    if rows.form == "table":
+        table = _under_same_keys(builder, rows, row, _key_names(query, row))
+    elif plan.key is not None:
+        table = _under_own_keys(builder, rows, query, row)
+    else:
+        table = _under_identities(builder, rows, plan, row)
+    builder.keeps(table, "each row of the result", plan, plan.streams)
+    return table
+
+
+def _key_names(query: Query, row: RowType) -> Sequence[str]:
+    """The fields that the plan's key consists of; none unless all are there, as they are, and never NULL."""
+    fields = zip(row.values, query.names, row.names, strict=True)
+    names = {
+        ref(value): name
+        for value, shown, name in fields
+        if isinstance(value, Column) and shown == name and not value.type.nullable
+    }
+    key = query.plan.key or ()
+    return [names[one] for one in key] if names.keys() >= {*key} else ()
+
+
+def _as_fold(builder: Builder, query: Query, row: RowType) -> Node | None:
+    """The fold itself, if its results can be the rows. They are made at a commit, where nothing may fail."""
+    plan = query.plan
+    if not (isinstance(plan, Project) and isinstance(groups := plan.input, Aggregate)):
+        return None
+    values = [inlined(one, by_ref(plan.outputs)) for one in row.values]
+    if row.convert is not None or any(_may_fail(part) for one in values for part in one.walk()):
+        return None
+    shown = Shown(values, row.serde, row.make, _key_names(query, row))
+    try:
+        return add_groups(
+            builder, groups, rows_of(groups.input, builder), name=builder.view, shown=shown
+        )
+    except UnsupportedSqlError as error:
+        raise error.at(groups.origin) from None
+
+
+def _may_fail(expr: Expr) -> bool:
+    if not isinstance(expr, Call):
+        return False
+    is_widened = expr.name == "implicit cast" and not expr.columns()
+    is_safe = expr.name in _NEVER_FAIL or (
+        expr.name in _NEVER_FAIL_AS_DOUBLE and expr.type.kind == "double"
+    )
+    return expr.function.is_python or not (is_safe or is_widened)
+
+
+def _under_same_keys(
+    builder: Builder, rows: Rows, row: RowType, key_names: Sequence[str]
+) -> StoreNode:
+    """Like `table.map`, in the task of the table."""
+    table = rows.node
+    assert isinstance(table, StoreNode), table.name
+    keys = replace(table.state_key_serde, key_names=tuple(key_names) or None)
+    if rows.needs_key(row.values):
+        changes = builder.changes(rows, row.values, make=row.make, serde=row.serde, stays=True)
+        return row_steps.rows_table(changes, name=builder.view, key_serde=keys)
+    function = rows.function(row.values, row.make)
+    node = TableJoinNode(
+        name=builder.view,
+        key_serde=keys,
+        value_serde=row.serde,
+        state_key_serde=keys,
+        state_serde=row.serde,
+        function=lambda value, _: function(value),
+        tables=(table, table),
+        how="inner",
+    )
+    connect_join(node, table)
+    return node
+
+
+def _under_own_keys(builder: Builder, rows: Rows, query: Query, row: RowType) -> StoreNode:
+    plan, name = query.plan, builder.view
+    columns = {ref(one): one for one in plan.columns}
+    parts = [columns[one] for one in plan.key or ()]
+    key = TableKey([one.type for one in parts])
+    keyed = row_steps.key_rows(
+        builder.changes(rows, plan.columns),
+        key.serde(_key_names(query, row)),
+        name=f"{name}-key",
+        key_of=key.function(parts, TupleInput(plan.columns)),
+    )
+    shown = builder.changes(tuples(keyed, plan.columns), row.values, make=row.make, serde=row.serde)
+    return row_steps.rows_table(shown, name=name)
+
+
+def _under_identities(builder: Builder, rows: Rows, plan: Plan, row: RowType) -> StoreNode:
+    name = builder.view
+    changes: ChangesNode = builder.changes(rows, row.values, make=row.make, serde=row.serde)
+    if plan.has_copies:
+        if not rows.node.has_store:
+            changes = row_steps.key_rows(
+                changes, STR, name=f"{name}-copies", key_of_identity=identity_key
+            )
+        changes = row_steps.single_rows(changes, name=f"{name}-copies")
+        builder.keeps(changes, "a count for each distinct row of the result", plan, plan.streams)
+    keyed = row_steps.key_rows(changes, STR, name=name, key_of_identity=identity_key)
+    return row_steps.rows_table(keyed, name=name)

@@ -1,0 +1,162 @@
+"""The steps for each node of a plan."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import singledispatch
+from typing import Any
+
+from flowlog.streams.api import row_steps
+from flowlog.streams.operators.top_rows import TopRules
+from flowlog.streams.serdes.serde import BYTES
+from flowlog.streams.topology.nodes import MergeNode
+from flowlog.streams.topology.nodes.changes import ChangesNode
+from flowlog.views.expressions import (
+    ClassInput,
+    Column,
+    Expr,
+    TupleInput,
+    UnsupportedSqlError,
+    compile_filter,
+    compile_key,
+    compile_order,
+)
+from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, Scan, Shared, Top, Union
+from flowlog.views.sources import KEY
+from flowlog.views.terms import all_of
+
+from .builder import Builder, RecordKey, Rows, serde_of, tuples
+from .groups import add_groups
+
+
+@singledispatch
+def build(plan: Plan, builder: Builder) -> Rows:
+    """Add the steps of a plan and its inputs."""
+    raise NotImplementedError(type(plan).__name__)
+
+
+def rows_of(plan: Plan, builder: Builder) -> Rows:
+    """`build`, whose refusals point at the node's place in the SQL."""
+    try:
+        return build(plan, builder)
+    except UnsupportedSqlError as error:
+        raise error.at(plan.origin) from None
+
+
+@build.register
+def _(plan: Scan, builder: Builder) -> Rows:
+    source = plan.source
+    key = RecordKey(Column(KEY, source.types[KEY], plan.label), source.record_key.read)
+    inputs = (ClassInput(source.declared, plan.label),)
+    return Rows(source.node(), "table" if source.is_table else "records", inputs, key=key)
+
+
+@build.register
+def _(plan: Filter, builder: Builder) -> Rows:
+    return rows_of(plan.input, builder).where(plan.conditions)
+
+
+@build.register
+def _(plan: Project, builder: Builder) -> Rows:
+    return rows_of(plan.input, builder).select(plan.outputs)
+
+
+@build.register
+def _(plan: Shared, builder: Builder) -> Rows:
+    if plan.label not in builder.shared:
+        builder.shared[plan.label] = rows_of(plan.input, builder)
+    return builder.shared[plan.label].select(plan.outputs)
+
+
+@build.register
+def _(plan: Aggregate, builder: Builder) -> Rows:
+    fold = add_groups(builder, plan, rows_of(plan.input, builder), name=builder.name("group"))
+    return tuples(fold, plan.columns)
+
+
+@build.register
+def _(plan: Union, builder: Builder) -> Rows:
+    name, serde = builder.name("union"), serde_of(plan.results)
+    branches = [
+        (rows_of(x, builder), row) for x, row in zip(plan.branches, plan.picks, strict=True)
+    ]
+    if not plan.only_grows:
+        changes = [builder.changes(rows, row, serde=serde) for rows, row in branches]
+        return tuples(row_steps.merge_rows(changes, name=name), plan.results)
+    streams = [builder.records(rows, row, serde=serde) for rows, row in branches]
+    keys = {one.key_serde for one in streams}
+    merged = MergeNode(
+        name=name, key_serde=keys.pop() if len(keys) == 1 else BYTES, value_serde=serde
+    )
+    for one in streams:
+        one.add(merged)
+    return tuples(merged, plan.results)
+
+
+@build.register
+def _(plan: Join, builder: Builder) -> Rows:
+    assert plan.how != "scalar", "the rewrites replace it"
+    sides = [builder.changes(rows_of(one, builder), one.columns) for one in plan.inputs]
+    name, inputs = builder.name("join"), [TupleInput(one.columns) for one in plan.inputs]
+    left, right = (
+        _keyed(sides[at], [x[at] for x in plan.equal], inputs[at], f"{name}-{side}", is_join=True)
+        for at, side in enumerate(("left", "right"))
+    )
+    condition = all_of(plan.conditions)
+    matches = None if condition is None else compile_filter(condition, inputs)
+    join = row_steps.join_rows(left, right, name=name, how=plan.how, condition=matches)
+    # Equal records are only counted. So for a test of keys alone, a stream costs one row for each key.
+    counts_keys = not plan.has_pairs and condition is None and _is_plain_stream(plan.right)
+    streams = plan.left.streams + (() if counts_keys else plan.right.streams)
+    bound = (
+        "each row of its left input and each distinct row of its right one"
+        if counts_keys
+        else "each row of both inputs"
+    )
+    builder.keeps(join, bound, plan, streams)
+    if not plan.has_pairs:
+        return tuples(join, plan.left.columns)
+    may_lack = plan.how == "outer", plan.how != "inner"
+    pair = tuple(replace(x, may_be_none=flag) for x, flag in zip(inputs, may_lack, strict=True))
+    return Rows(join, "changes", pair)
+
+
+def _is_plain_stream(plan: Plan) -> bool:
+    return all(isinstance(one, Scan | Filter | Project | Union) for one in plan.walk())
+
+
+@build.register
+def _(plan: Top, builder: Builder) -> Rows:
+    assert plan.size is not None, "the rewrites refuse that"
+    rows, source = rows_of(plan.input, builder), TupleInput(plan.input.columns)
+    changes, name = builder.changes(rows, source.columns), builder.name("top")
+    keyed = _keyed(changes, plan.partition, source, name)
+    rules = TopRules(plan.size, is_numbered=plan.rank is not None)
+    top = row_steps.top_rows(keyed, compile_order(plan.order, source), rules, name=name)
+    if keyed.only_grows:
+        each = " for each partition" * bool(plan.partition)
+        builder.keeps(top, f"at most {plan.size} row{'s' * (plan.size > 1)}{each}", plan)
+    else:
+        builder.keeps(top, "each row of its input, as any may move up", plan, plan.input.streams)
+    if plan.rank is None:
+        return tuples(top, source.columns)
+    return Rows(top, "changes", (TupleInput([plan.rank], is_bare=True), source))
+
+
+def _keyed(
+    rows: ChangesNode,
+    values: Sequence[Expr],
+    source: TupleInput,
+    name: str,
+    *,
+    is_join: bool = False,
+) -> ChangesNode:
+    """The keys are bytes, because the sides of a join may have decimals of different scales."""
+    key_of, encode = compile_key(values, source), serde_of(values).encode
+
+    def key(row: Any) -> bytes | None:
+        found = key_of(row)
+        return None if is_join and None in found else encode(found)
+
+    return row_steps.key_rows(rows, BYTES, name=name, key_of=key)

@@ -1,0 +1,121 @@
+"""The rows that a view shows: dicts with known column types, or objects of the user's class."""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, is_dataclass, replace
+from typing import Any
+
+import msgspec
+
+from flowlog.schema.annotations import describe
+from flowlog.streams.serdes.numbers import json_decoder
+from flowlog.streams.serdes.resolve import serde_for
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.typed_json import type_name
+from flowlog.views.expressions import (
+    DeclaredColumn,
+    Expr,
+    SqlType,
+    UnsupportedSqlError,
+    cast,
+    columns_of,
+    compile_row,
+    python_type,
+)
+from flowlog.views.plan import Query
+
+
+@dataclass(frozen=True, slots=True)
+class RowType:
+    """How the values of the columns become a row.
+
+    into: `dict`, or a class that takes them as they are, by `names`.
+    convert: makes the row from that dict, for any other class.
+    """
+
+    serde: Serde[Any]
+    values: Sequence[Expr]
+    names: Sequence[str]
+    into: Any = dict
+    convert: Callable[[Any], Any] | None = None
+
+    @classmethod
+    def of(cls, query: Query, declared: Any) -> RowType:
+        """Raises UnsupportedSqlError if the class does not fit the columns."""
+        if declared is None:
+            return cls(_dict_serde(query.names, query.columns), query.columns, query.names)
+        serde, fields = serde_for(declared), _fields(query, declared)
+        values = [_fitted(*one) for one in zip(query.columns, fields, strict=True)]
+        if _takes_sql_values(declared):
+            return cls(serde, values, [one.attribute for one in fields], declared)
+        names = [one.name for one in fields]
+        encode, decode = _dict_serde(names, values).encode, serde.decode
+        return cls(serde, values, names, convert=lambda row: decode(encode(row)))
+
+    def make(self, values: Sequence[Expr], inputs: Any, **options: Any) -> Callable[..., Any]:
+        """A `Make`, for `values` restated over the inputs."""
+        function = compile_row(values, inputs, into=self.into, names=self.names, **options)
+        if (convert := self.convert) is None:
+            return function
+        return lambda *given: None if (row := function(*given)) is None else convert(row)
+
+
+def _dict_serde(names: Sequence[str], values: Sequence[Expr]) -> Serde[Any]:
+    """The values have their declared types, so no row needs a check."""
+    fields = {name: python_type(one.type) for name, one in zip(names, values, strict=True)}
+    row = typing.TypedDict("row", fields)  # type: ignore[misc]  # made at run time
+    # A sink's topic may still hold the rows of an earlier form of the view.
+    decode = json_decoder(typing.TypedDict("typed", fields, total=False))  # type: ignore[operator]  # made at run time
+    return replace(serde_for(dict[str, Any]), decode=decode, row_type=row, needs_check=False)
+
+
+def _fields(query: Query, declared: Any) -> list[DeclaredColumn]:
+    """For each column, the field of the class."""
+    fields = {one.name.lower(): one for one in columns_of(declared) if one.attribute}
+    names = [name.lower() for name in query.names]
+    required = {x.stored_name.lower() for x in describe(declared).fields if not x.has_default}
+    for name in [*(x for x in names if x not in fields), *sorted(required - {*names})]:
+        raise UnsupportedSqlError(
+            f"only one of the select list and {type_name(declared)} has {name}",
+            hint="name each column like its field, with AS",
+        )
+    return [fields[name] for name in names]
+
+
+def _fitted(value: Expr, field: DeclaredColumn) -> Expr:
+    given, wanted = value.type, field.type
+    if given.nullable and not wanted.nullable:
+        raise UnsupportedSqlError(
+            f"{field.name} may be NULL, which its field does not allow",
+            hint="declare the field with | None, or use coalesce()",
+        )
+    if given.text() == wanted.text() or given.kind == "null" or wanted.kind == "json":
+        return value
+    if given.kind == wanted.kind and not given.is_ordered:
+        return value
+    if not _holds(wanted, given):
+        raise UnsupportedSqlError(
+            f"{field.name} is {given.text()}, and its field is {wanted.text()}", hint="cast it"
+        )
+    return value if wanted.is_integer else cast(value, wanted)
+
+
+def _holds(wanted: SqlType, given: SqlType) -> bool:
+    """Whether a field takes such values without losing a digit that they declare."""
+    if given.is_integer or wanted.kind == "double":
+        return given.is_number and wanted.is_number
+    if given.kind == wanted.kind == "decimal":
+        return wanted.scale is None or (given.scale is not None and given.scale <= wanted.scale)
+    return (given.kind, wanted.kind) == ("timestamp", "timestamptz")
+
+
+def _takes_sql_values(declared: Any) -> bool:
+    """Whether it is a class of plain fields, and its constructor cannot fail."""
+    is_struct = isinstance(declared, type) and issubclass(declared, msgspec.Struct)
+    if not (is_struct or is_dataclass(declared)) or hasattr(declared, "__post_init__"):
+        return False
+    is_plain = all(one.type.is_ordered for one in columns_of(declared))
+    has_enums = any(one.type.symbols for one in describe(declared).fields)
+    return is_plain and not has_enums and not hasattr(declared, "__pydantic_validator__")

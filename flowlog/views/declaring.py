@@ -1,0 +1,141 @@
+"""`app.view(...)`: runs the stages, and marks the steps that they have added."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+from flowlog.errors import ConfigError
+from flowlog.streams import on_error as policies
+from flowlog.streams.api.app_core import AppCore
+from flowlog.streams.api.stream import Stream
+from flowlog.streams.api.table import Table
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.on_error import OnError
+from flowlog.streams.topology.names import checked_name
+from flowlog.streams.topology.nodes import Node, StoreNode
+from flowlog.streams.topology.nodes.base import ViewPart
+
+from .building.builder import Builder
+from .building.results import add_result
+from .building.values import RowType
+from .expressions import Call, Functions, UnsupportedSqlError
+from .plan import Query
+from .plan_text import plan_text
+from .reading.queries import Reader
+from .reading.scopes import Scope
+from .reading.syntax import parse
+from .rewrites import rewritten
+from .sources import find_source, named_steps, steps_of
+
+GivenFunctions = Iterable[Callable[..., Any]] | Mapping[str, Callable[..., Any]]
+
+
+def add_view(
+    app: AppCore,
+    name: str,
+    sql: str,
+    *,
+    value: Any,
+    functions: GivenFunctions,
+    keep_streams: bool,
+    on_error: OnError | None,
+    backfill: bool,
+) -> Table[Any, Any] | Stream[Any, Any]:
+    """See `App.view`. A view that is refused leaves the app as it was."""
+    if checked_name(name, "view") in named_steps(app) or name in app._roots:
+        raise TopologyError(
+            f"{app.name} already has a step or an input named {name}",
+            code="NAME_TAKEN",
+            hint="give the view another name. In a notebook, run the cell that creates the app again",
+        )
+    policy = None if on_error is None else policies.checked(on_error)
+    by_name, builder = _by_name(functions), Builder(app, name, keep_streams=keep_streams)
+    with _naming(name), _new_steps(app) as added:
+        query = plan_of(app, sql, by_name)
+        result = add_result(builder, query, RowType.of(query, value))
+        steps, text, called = added(), plan_text(query), _called(query, by_name)
+        for step in steps:
+            step.on_error = policy
+            step.in_view = ViewPart(name, text, called, builder.bounds.get(step, ""), value)
+        if backfill:
+            _set_backfill(name, steps)
+    return (
+        Table(app, result)
+        if isinstance(result, StoreNode) and result.emits_updates
+        else Stream(app, result)
+    )
+
+
+def plan_of(app: AppCore, sql: str, functions: Functions) -> Query:
+    """The plan that the steps are built from."""
+    reader = Reader(partial(find_source, app), functions, app.name)
+    return rewritten(reader.query(parse(sql), Scope()), reader.namer)
+
+
+def _by_name(functions: GivenFunctions) -> Functions:
+    if isinstance(functions, Mapping):
+        named = dict(functions)
+    else:
+        listed = [None] if callable(functions) else functions
+        named = {getattr(one, "__name__", ""): one for one in listed}
+    if not all(name.isidentifier() and callable(one) for name, one in named.items()):
+        raise ConfigError(
+            "functions= takes functions with names", hint='as in [domain], or {"domain": domain_of}'
+        )
+    return {name.lower(): one for name, one in named.items()}
+
+
+def _called(query: Query, functions: Functions) -> tuple[Callable[..., Any], ...]:
+    exprs = (part for node in query.plan.walk() for one in node.expressions for part in one.walk())
+    names = {one.name for one in exprs if isinstance(one, Call) and one.function.is_python}
+    return tuple(functions[name] for name in sorted(names))
+
+
+def _set_backfill(name: str, steps: list[Node]) -> None:
+    """The stores that get the sources' rows begin with the existing ones. The others follow them."""
+
+    def reads_a_source(step: Node) -> bool:
+        return any(x not in steps or (not x.has_store and reads_a_source(x)) for x in step.parents)
+
+    first = [one for one in steps if isinstance(one, StoreNode) and reads_a_source(one)]
+    if not first:
+        raise ConfigError(
+            f"view {name} has no store to backfill", hint="give its sink backfill=True instead"
+        )
+    for store in first:
+        store.backfill = True
+
+
+@contextmanager
+def _naming(view: str) -> Iterator[None]:
+    """Put the view's name before a refusal."""
+    try:
+        yield
+    except UnsupportedSqlError as error:
+        raise error.in_view(view) from None
+    except RecursionError:
+        hint = "compute a part of it in another view"
+        raise UnsupportedSqlError("it is nested too deeply", hint=hint).in_view(view) from None
+
+
+@contextmanager
+def _new_steps(app: AppCore) -> Iterator[Callable[[], list[Node]]]:
+    """Gives a function that lists the steps added so far. An exception takes them out again."""
+    roots, rekeyed, before = dict(app._roots), dict(app._rekeyed_tables), set(steps_of(app))
+
+    def added() -> list[Node]:
+        old = {*before, *app._roots.values(), *app._rekeyed_tables.values()}
+        return [one for one in steps_of(app) if one not in old]
+
+    try:
+        yield added
+    except BaseException:
+        for step in before:
+            step.children[:] = [one for one in step.children if one in before]
+        app._roots, app._rekeyed_tables = roots, rekeyed
+        raise
+    finally:
+        app._changed()

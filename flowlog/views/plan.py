@@ -1,0 +1,421 @@
+"""The logical plan of a view: a tree of relations over bags of rows.
+
+A column keeps its `Ref` on its way up, so no node depends on the order of its input's columns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Any, Literal, Self
+
+from .expressions import Column, Expr, SortKey
+from .sources import Source
+from .terms import Output, Ref, by_ref, conjuncts, inlined, or_null, ref, refs
+
+Show = Callable[[Expr], str]
+Key = tuple[Ref, ...]
+How = Literal["inner", "left", "outer", "semi", "anti", "scalar"]
+
+
+@dataclass(frozen=True, eq=False)
+class Plan:
+    """A relation. The defaults suit a node that passes on some of the rows of its one input.
+
+    origin: the node of SQLGlot that a refusal points at.
+    """
+
+    origin: Any = field(default=None, kw_only=True, repr=False)
+
+    @property
+    def inputs(self) -> tuple[Plan, ...]:
+        raise NotImplementedError
+
+    def with_inputs(self, *inputs: Plan) -> Self:
+        raise NotImplementedError
+
+    def line(self, show: Show) -> str:
+        """All that its results depend on, apart from its inputs. Stored plans hold this text."""
+        raise NotImplementedError
+
+    @property
+    def expressions(self) -> Sequence[Expr]:
+        """All that it computes from the columns of its inputs."""
+        return ()
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        return self.inputs[0].columns
+
+    @property
+    def only_grows(self) -> bool:
+        """Whether no row is ever changed or taken back, as in a stream."""
+        return all(one.only_grows for one in self.inputs)
+
+    @property
+    def time_column(self) -> Ref | None:
+        """The column that equals the event time of each record, if it only grows and still has one."""
+        return self.inputs[0].time_column
+
+    @property
+    def key(self) -> Key | None:
+        """Columns in which no two rows are equal. Without any, a row has only the algebra's identity."""
+        return self.inputs[0].key
+
+    @property
+    def streams(self) -> tuple[str, ...]:
+        """The streams for each of whose records it may have a row, so that no store can bound it."""
+        return tuple(name for one in self.inputs for name in one.streams)
+
+    @property
+    def has_copies(self) -> bool:
+        """Whether several of its rows may have one identity, as equal records of a stream have."""
+        return any(one.has_copies for one in self.inputs)
+
+    @cached_property
+    def refs(self) -> frozenset[Ref]:
+        return frozenset(map(ref, self.columns))
+
+    @cached_property
+    def outer_refs(self) -> frozenset[Ref]:
+        """The columns that it reads from an enclosing query."""
+        read = refs(self.expressions).union(*(one.outer_refs for one in self.inputs))
+        return frozenset(read.difference(*(one.refs for one in self.inputs)))
+
+    def walk(self) -> Iterator[Plan]:
+        yield self
+        for one in self.inputs:
+            yield from one.walk()
+
+    def map_inputs(self, rewrite: Callable[[Plan], Plan]) -> Self:
+        return self.with_inputs(*map(rewrite, self.inputs))
+
+
+@dataclass(frozen=True, eq=False)
+class Unary(Plan):
+    """A node with one input."""
+
+    input: Plan
+
+    @property
+    def inputs(self) -> tuple[Plan, ...]:
+        return (self.input,)
+
+    def with_inputs(self, *inputs: Plan) -> Self:
+        return replace(self, input=inputs[0])
+
+
+@dataclass(frozen=True, eq=False)
+class Scan(Plan):
+    """Some columns of a topic, a table or a step. Their `table` is the label."""
+
+    source: Source
+    label: str
+    read: tuple[Column, ...]
+
+    @property
+    def inputs(self) -> tuple[Plan, ...]:
+        return ()
+
+    def with_inputs(self, *inputs: Plan) -> Self:
+        return self
+
+    def line(self, show: Show) -> str:
+        types = (
+            f"{x.name} {x.type.text()}" + " not null" * (not x.type.nullable) for x in self.read
+        )
+        return f"{'table' if self.source.is_table else 'stream'} {self.label}({', '.join(types)})"
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        return self.read
+
+    @property
+    def only_grows(self) -> bool:
+        return not self.source.is_table
+
+    @property
+    def time_column(self) -> Ref | None:
+        found = self.label, self.source.time_column
+        return found if found in self.refs else None
+
+    @property
+    def key(self) -> Key | None:
+        key = tuple((self.label, name) for name in self.source.key_columns)
+        return key if key and self.refs.issuperset(key) else None
+
+    @property
+    def streams(self) -> tuple[str, ...]:
+        return () if self.source.is_table else (self.source.name,)
+
+    @property
+    def has_copies(self) -> bool:
+        return not self.source.is_table
+
+
+@dataclass(frozen=True, eq=False)
+class Filter(Unary):
+    """The rows for which all conditions are true."""
+
+    conditions: tuple[Expr, ...]
+
+    def line(self, show: Show) -> str:
+        return f"where {_all(self.conditions, show)}"
+
+    @property
+    def expressions(self) -> Sequence[Expr]:
+        return self.conditions
+
+
+@dataclass(frozen=True, eq=False)
+class Mapped(Unary):
+    """A node whose columns are computed from each row alone."""
+
+    outputs: tuple[Output, ...]
+
+    @property
+    def expressions(self) -> Sequence[Expr]:
+        return [expr for _, expr in self.outputs]
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        return tuple(column for column, _ in self.outputs)
+
+    @property
+    def time_column(self) -> Ref | None:
+        return self.passed.get(self.input.time_column)
+
+    @property
+    def key(self) -> Key | None:
+        key = self.input.key
+        is_kept = key is not None and all(one in self.passed for one in key)
+        return tuple(self.passed[one] for one in key or ()) if is_kept else None
+
+    @cached_property
+    def passed(self) -> dict[Ref | None, Ref]:
+        """For each column of the input that it passes on unchanged, its first such column."""
+        return {ref(x): ref(column) for column, x in self.outputs[::-1] if isinstance(x, Column)}
+
+
+@dataclass(frozen=True, eq=False)
+class Project(Mapped):
+    """A select list."""
+
+    def line(self, show: Show) -> str:
+        return f"select {_listed(self.outputs, show)}".rstrip()
+
+
+@dataclass(frozen=True, eq=False)
+class Shared(Mapped):
+    """One use of a CTE that is computed once. All uses have its label, and no filter enters it."""
+
+    label: str
+
+    def line(self, show: Show) -> str:
+        return f"from {self.label}: {_listed(self.outputs, show)}"
+
+
+@dataclass(frozen=True, eq=False)
+class Aggregate(Unary):
+    """A row for each group. Without `groups`, its one row stays when the input becomes empty."""
+
+    groups: tuple[Output, ...]
+    aggregates: tuple[Output, ...] = ()
+
+    only_grows = has_copies = False
+    time_column = None
+    streams = ()
+
+    def line(self, show: Show) -> str:
+        return f"group by ({_listed(self.groups, show)}) with ({_listed(self.aggregates, show)})"
+
+    @property
+    def expressions(self) -> Sequence[Expr]:
+        return [expr for _, expr in (*self.groups, *self.aggregates)]
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        return tuple(column for column, _ in (*self.groups, *self.aggregates))
+
+    @property
+    def key(self) -> Key:
+        return tuple(ref(column) for column, _ in self.groups)
+
+
+@dataclass(frozen=True, eq=False)
+class Join(Plan):
+    """Rows match if each pair of `equal` is equal, and all conditions are true.
+
+    Until the rewrites, all are `conditions`, and the right side may read the columns of the left one.
+    "scalar" is for a subquery that gives one row for each left row; no such join is left afterwards.
+    """
+
+    left: Plan
+    right: Plan
+    how: How
+    conditions: tuple[Expr, ...] = ()
+    equal: tuple[tuple[Expr, Expr], ...] = ()
+
+    time_column = None
+
+    @property
+    def inputs(self) -> tuple[Plan, ...]:
+        return self.left, self.right
+
+    def with_inputs(self, *inputs: Plan) -> Self:
+        return replace(self, left=inputs[0], right=inputs[1])
+
+    def line(self, show: Show) -> str:
+        pairs = ", ".join(f"{show(one)} = {show(other)}" for one, other in self.equal)
+        rest = f" where {_all(self.conditions, show)}" if self.conditions else ""
+        return f"{self.how} join on {pairs}{rest}"
+
+    @property
+    def has_pairs(self) -> bool:
+        return self.how not in ("semi", "anti")
+
+    @property
+    def expressions(self) -> Sequence[Expr]:
+        return [*(one for pair in self.equal for one in pair), *self.conditions]
+
+    @cached_property
+    def columns(self) -> tuple[Column, ...]:
+        left, right = self.left.columns, self.right.columns if self.has_pairs else ()
+        return (
+            *(map(or_null, left) if self.how == "outer" else left),
+            *(map(or_null, right) if self.how in ("left", "outer") else right),
+        )
+
+    @property
+    def only_grows(self) -> bool:
+        return self.how in ("inner", "semi") and super().only_grows
+
+    @cached_property
+    def key(self) -> Key | None:
+        if not self.has_pairs:
+            return self.left.key
+        if self.how != "outer" and self._matches_one_row(1) and self.left.key is not None:
+            return self.left.key
+        return self.right.key if self.how == "inner" and self._matches_one_row(0) else None
+
+    @property
+    def streams(self) -> tuple[str, ...]:
+        return super().streams if self.has_pairs else self.left.streams
+
+    def _matches_one_row(self, side: int) -> bool:
+        key, values = self.inputs[side].key, (pair[side] for pair in self.equal)
+        return key is not None and {ref(x) for x in values if isinstance(x, Column)} >= {*key}
+
+
+@dataclass(frozen=True, eq=False)
+class Union(Plan):
+    """All rows of its branches. `picks` has, for each branch, the values of the columns."""
+
+    branches: tuple[Plan, ...]
+    results: tuple[Column, ...]
+    picks: tuple[tuple[Expr, ...], ...]
+
+    key = None
+
+    @property
+    def inputs(self) -> tuple[Plan, ...]:
+        return self.branches
+
+    def with_inputs(self, *inputs: Plan) -> Self:
+        return replace(self, branches=inputs)
+
+    def line(self, show: Show) -> str:
+        rows = (f"({', '.join(map(show, row))})" for row in (self.results, *self.picks))
+        return f"union all {next(rows)} of {', '.join(rows)}"
+
+    @property
+    def expressions(self) -> Sequence[Expr]:
+        return [one for row in self.picks for one in row]
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        return self.results
+
+    @property
+    def time_column(self) -> Ref | None:
+        for column, *values in zip(self.results, *self.picks, strict=True):
+            pairs = zip(values, self.branches, strict=True)
+            if all(isinstance(x, Column) and ref(x) == one.time_column for x, one in pairs):
+                return ref(column)
+        return None
+
+
+@dataclass(frozen=True, eq=False)
+class Top(Unary):
+    """The first rows of each partition, and perhaps their number from 1 on.
+
+    size: None until a filter on the `rank` has given it one.
+    """
+
+    partition: tuple[Expr, ...]
+    order: tuple[SortKey, ...]
+    size: int | None
+    rank: Column | None = None
+
+    only_grows = False
+    time_column = None
+    streams = ()
+
+    def line(self, show: Show) -> str:
+        order = (show(x.expr) + x.text().removeprefix(x.expr.text()) for x in self.order)
+        rank = "" if self.rank is None else f" numbered as {show(self.rank)}"
+        partition = ", ".join(map(show, self.partition))
+        return f"top {self.size} of ({partition}) by ({', '.join(order)}){rank}"
+
+    @property
+    def expressions(self) -> Sequence[Expr]:
+        return [*self.partition, *(one.expr for one in self.order)]
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        return self.input.columns if self.rank is None else (*self.input.columns, self.rank)
+
+    @property
+    def key(self) -> Key | None:
+        plain = [ref(one) for one in self.partition if isinstance(one, Column)]
+        is_one_each = self.size == 1 and 0 < len(plain) == len(self.partition)
+        return tuple(dict.fromkeys(plain)) if is_one_each else self.input.key
+
+
+def filtered(plan: Plan, conditions: Iterable[Expr]) -> Plan:
+    """A `Filter`, if there is a condition."""
+    parts = tuple(dict.fromkeys(part for one in conditions for part in conjuncts(one)))
+    return Filter(plan, parts) if parts else plan
+
+
+def projected(plan: Plan, outputs: Iterable[Output]) -> Project:
+    """A `Project`, which takes the place of one directly below it."""
+    if isinstance(plan, Project):
+        values = by_ref(plan.outputs)
+        return Project(plan.input, tuple((one, inlined(expr, values)) for one, expr in outputs))
+    return Project(plan, tuple(outputs))
+
+
+def _all(conditions: Sequence[Expr], show: Show) -> str:
+    return (
+        show(conditions[0])
+        if len(conditions) == 1
+        else " and ".join(f"({show(x)})" for x in conditions)
+    )
+
+
+def _listed(outputs: Iterable[Output], show: Show) -> str:
+    return ", ".join(
+        show(expr) + ("" if show(expr) == show(column) else f" as {show(column)}")
+        for column, expr in outputs
+    )
+
+
+@dataclass(frozen=True, eq=False)
+class Query:
+    """A plan, and the columns that it shows by their names. The plan may have more."""
+
+    plan: Plan
+    names: tuple[str, ...]
+    columns: tuple[Column, ...]

@@ -1,0 +1,47 @@
+"""The canonical text of a plan. Stored definitions have its digest, so it is a format.
+
+Raise `PLAN_FORMAT` if the same text comes to mean other stores, keys or identities. Every view that has
+run then needs a rebuild, as does one for which a new rewrite gives another text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from .expressions import Column, Expr
+from .plan import Plan, Query, Shared
+from .terms import Ref, ref
+
+PLAN_FORMAT: Final = 1
+
+
+def plan_text(query: Query) -> str:
+    """A line for each node, with its inputs indented below it."""
+    writer = _Writer()
+    named = zip(query.names, query.columns, strict=True)
+    results = (f"{writer.show(one)} as {name} {one.type.text()}" for name, one in named)
+    return "\n".join([f"plan {PLAN_FORMAT}: {', '.join(results)}", *writer.lines(query.plan, 1)])
+
+
+class _Writer:
+    """Computed columns are numbered as they appear, so the order in which they were made is not shown."""
+
+    def __init__(self) -> None:
+        self._names: dict[Ref, str] = {}
+        self._shared: set[str] = set()
+
+    def show(self, expr: Expr) -> str:
+        return expr.substitute({x: self._numbered(x) for x in expr.columns() if not x.table}).text()
+
+    def lines(self, plan: Plan, depth: int) -> Iterator[str]:
+        yield "  " * depth + plan.line(self.show)
+        if isinstance(plan, Shared):
+            if plan.label in self._shared:
+                return
+            self._shared.add(plan.label)
+        for one in plan.inputs:
+            yield from self.lines(one, depth + 1)
+
+    def _numbered(self, column: Column) -> Column:
+        return Column(self._names.setdefault(ref(column), f"c{len(self._names) + 1}"), column.type)

@@ -1,0 +1,104 @@
+"""Reads a whole query: WITH, UNION and parentheses."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from sqlglot import exp
+
+from flowlog.views.expressions import Column, Functions, UnsupportedSqlError, unified
+from flowlog.views.plan import Aggregate, Filter, Project, Query, Scan, Shared, Top, Union
+from flowlog.views.sources import Source
+from flowlog.views.terms import Namer
+
+from .scopes import Cte, Entry, Relation, Scope, renamed
+from .select import Select
+from .syntax import Node, check_parts, refusal
+from .tables import read_from
+
+_ENDING = "with_ order limit offset"
+
+
+class Reader:
+    """Reads the queries of one view."""
+
+    def __init__(
+        self, find_source: Callable[[str], Source], functions: Functions, app: str
+    ) -> None:
+        self.find_source, self.functions, self.app = find_source, functions, app
+        self.namer = Namer()
+
+    def query(self, node: Node, scope: Scope) -> Query:
+        """The plan may read the columns of the scope. Its names are distinct."""
+        scope = _with_ctes(node, scope)
+        if isinstance(node, exp.Select):
+            check_parts(
+                node, f"{_ENDING} expressions distinct from_ joins where group having qualify"
+            )
+            return Select(self, node, read_from(self, node, scope), scope).query()
+        if isinstance(node, exp.Subquery):
+            check_parts(node, f"{_ENDING} this")
+            query = self.query(node.this, scope)
+        elif isinstance(node, exp.Union):
+            check_parts(node, f"{_ENDING} this expression distinct")
+            query = self._union(node, scope)
+        elif isinstance(node, exp.SetOperation):
+            raise refusal(node, "use SELECT DISTINCT with EXISTS or NOT EXISTS")
+        else:
+            raise refusal(node)
+        if not any(map(node.args.get, ("order", "limit", "offset"))):
+            return query
+        entries = tuple(map(Entry, [""] * len(query.names), query.names, query.columns))
+        return Select(self, node, Relation(query.plan, entries), scope).query()
+
+    def use_of(self, cte: Cte) -> Query:
+        """A CTE without a store is read again for each use, which lets filters into it."""
+        if cte.shared is None:
+            query = self.query(cte.node.this, cte.scope)
+            query = renamed(query, cte.node.args["alias"])
+            if not (cte.is_used_twice and _is_worth_sharing(query)):
+                return query
+            cte.shared, cte.label = query, self.namer.label("shared query")
+        plan = Shared(cte.shared.plan, tuple(map(self.namer.output, cte.shared.columns)), cte.label)
+        return Query(plan, cte.shared.names, plan.columns)
+
+    def _union(self, node: Node, scope: Scope) -> Query:
+        left, right = self.query(node.this, scope), self.query(node.expression, scope)
+        if len(left.columns) != len(right.columns):
+            raise UnsupportedSqlError(
+                f"UNION has queries with {len(left.columns)} and {len(right.columns)} columns",
+                hint="fill the missing ones with NULL",
+                node=node.expression,
+            )
+        try:
+            pairs = [unified(pair) for pair in zip(left.columns, right.columns, strict=True)]
+        except UnsupportedSqlError as error:
+            raise error.at(node.expression) from None
+        types = (one.type.or_null(one.type.nullable or other.type.nullable) for one, other in pairs)
+        columns = tuple(self.namer.output(Column("", kind))[0] for kind in types)
+        plan = Union((left.plan, right.plan), columns, tuple(zip(*pairs, strict=True)))
+        if node.args.get("distinct"):
+            groups = tuple((one, one) for one in columns)
+            return Query(Aggregate(plan, groups, origin=node), left.names, columns)
+        return Query(plan, left.names, columns)
+
+
+def _with_ctes(node: Node, scope: Scope) -> Scope:
+    if (clause := node.args.get("with_")) is None:
+        return scope
+    check_parts(clause, "expressions")
+    used = [one.name.lower() for one in node.find_all(exp.Table)]
+    for one in clause.expressions:
+        check_parts(one, "this alias materialized")
+        name = one.alias.lower()
+        scope = replace(scope, ctes={**scope.ctes, name: Cte(one, scope, used.count(name) > 1)})
+    return scope
+
+
+def _is_worth_sharing(query: Query) -> bool:
+    """A `row_number()` without a limit must get one from each use."""
+    nodes = list(query.plan.walk())
+    has_store = not all(isinstance(one, Scan | Filter | Project | Union) for one in nodes)
+    is_open = any(isinstance(one, Top) and one.size is None for one in nodes)
+    return has_store and not is_open and not query.plan.outer_refs

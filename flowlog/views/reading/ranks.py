@@ -1,0 +1,74 @@
+"""Reads what ranks rows: LIMIT, and window functions."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from sqlglot import exp
+
+from flowlog.views.expressions import Column, Expr, SortKey, UnsupportedSqlError, call, constant
+from flowlog.views.expressions.sql_types import BIGINT
+from flowlog.views.plan import Plan, Top, filtered
+
+from .syntax import Node, check_parts, refusal
+
+if TYPE_CHECKING:
+    from .select import Lift, Select
+
+
+def read_window(select: Select, node: Node) -> Column:
+    """The column of a function with OVER."""
+    if isinstance(node.this, exp.Rank | exp.DenseRank):
+        raise refusal(
+            node,
+            "ties would make the result any size: use row_number(), or join with the max() of each group",
+        )
+    if not isinstance(node.this, exp.RowNumber):
+        raise refusal(node, "join with a subquery that has GROUP BY")
+    check_parts(node, "this partition_by order over")
+    check_parts(node.this, "")
+
+    def bind(term: Node) -> Expr:
+        return select.bind(term, "groups")
+
+    partition = tuple(map(bind, node.args.get("partition_by") or ()))
+    order = tuple(select.sort_keys(node.args["order"], bind)) if node.args.get("order") else ()
+    if (partition, order) not in select.windows:
+        rank = _new_rank(select)
+
+        def add(plan: Plan, lift: Lift) -> Plan:
+            keys = tuple(replace(one, expr=lift(one.expr)) for one in order)
+            return Top(plan, tuple(map(lift, partition)), keys, None, rank, origin=node)
+
+        select.windows[partition, order] = rank, add
+    return select.windows[partition, order][0]
+
+
+def limited(select: Select, plan: Plan, node: Node, order: Sequence[SortKey]) -> Plan:
+    """The rows of LIMIT and OFFSET. Without them ORDER BY has no effect, as a table has no order."""
+    limit, offset = node.args.get("limit"), node.args.get("offset")
+    if limit is None and offset is None:
+        return plan
+    if limit is None or not order:
+        raise refusal(limit or offset, "a view needs both ORDER BY and LIMIT, to know its rows")
+    size, skipped = _count(limit), 0 if offset is None else _count(offset)
+    if not size:
+        return filtered(plan, [constant(False)])
+    rank = _new_rank(select) if skipped else None
+    top = Top(plan, (), tuple(order), size + skipped, rank, origin=limit)
+    return top if rank is None else filtered(top, [call(">", rank, constant(skipped))])
+
+
+def _new_rank(select: Select) -> Column:
+    return select.reader.namer.output(Column("", BIGINT))[0]
+
+
+def _count(clause: Node) -> int:
+    check_parts(clause, "expression")
+    if not (isinstance(clause.expression, exp.Literal) and clause.expression.is_int):
+        raise UnsupportedSqlError(
+            "LIMIT and OFFSET take a whole number", hint="as in LIMIT 10", node=clause
+        )
+    return int(clause.expression.name)

@@ -1,0 +1,115 @@
+"""The columns that a name in an expression can mean."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from difflib import get_close_matches
+from itertools import count
+
+from flowlog.views.expressions import Expr, UnsupportedSqlError
+from flowlog.views.plan import Plan, Query
+from flowlog.views.terms import inlined, ref
+
+from .syntax import Node, refusal
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A column under its name and the alias of its table.
+
+    in_star: `*` has it.
+    needs_table: it was merged with another by USING.
+    """
+
+    table: str
+    name: str
+    value: Expr
+    in_star: bool = True
+    needs_table: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Relation:
+    """What FROM gives."""
+
+    plan: Plan
+    entries: tuple[Entry, ...]
+
+
+@dataclass(eq=False)
+class Cte:
+    """A query of WITH. `shared` is its plan, if that is computed once for all uses."""
+
+    node: Node
+    scope: Scope
+    is_used_twice: bool
+    shared: Query | None = None
+    label: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """The names in one query. `outer` is the scope of the query that it is a part of."""
+
+    entries: Sequence[Entry] = ()
+    ctes: Mapping[str, Cte] = field(default_factory=dict)
+    outer: Scope | None = None
+
+    def within(self, entries: Sequence[Entry]) -> Scope:
+        return Scope(entries, self.ctes, self)
+
+    def own(self, name: str, table: str = "") -> Entry | None:
+        """Raises UnsupportedSqlError if several columns of this query have the name."""
+        found = [
+            one
+            for one in self.entries
+            if one.name.lower() == name.lower()
+            and (one.table.lower() == table.lower() if table else not one.needs_table)
+        ]
+        if len(found) > 1:
+            meanings = " or ".join(f"{one.table}.{one.name}" for one in found)
+            raise UnsupportedSqlError(f"{name} is ambiguous", hint=f"write {meanings}")
+        return found[0] if found else None
+
+    def find(self, name: str, table: str = "") -> Entry | None:
+        """Like `own`, also in the enclosing queries."""
+        return self.own(name, table) or (self.outer and self.outer.find(name, table))
+
+    def resolve(self, column: Node) -> Expr | None:
+        """The value of a column; None if its last part may be a field of a struct."""
+        if column.db or column.is_star:
+            return None
+        if (found := self.find(column.name, column.table)) is None and not column.table:
+            raise self.missing(column.name)
+        return None if found is None else found.value
+
+    def missing(self, name: str) -> UnsupportedSqlError:
+        names = list(dict.fromkeys(one.name for one in self.entries))
+        close = get_close_matches(name, names, n=1)
+        hint = f"did you mean {close[0]}?" if close else f"there are {', '.join(names)}"
+        return UnsupportedSqlError(f"there is no column {name}", hint=hint)
+
+
+def seen_through(plan: Plan, entries: Iterable[Entry]) -> tuple[Entry, ...]:
+    """The entries with the types that their columns have in a plan, such as an outer join."""
+    columns = {ref(one): one for one in plan.columns}
+    return tuple(replace(one, value=inlined(one.value, columns)) for one in entries)
+
+
+def distinct_names(names: Iterable[str]) -> tuple[str, ...]:
+    """As in DuckDB, the second `id` is `id_1`."""
+    taken: dict[str, str] = {}
+    for name in names:
+        choices = (f"{name}_{number}" if number else name for number in count())
+        free = next(one for one in choices if one.lower() not in taken)
+        taken[free.lower()] = free
+    return tuple(taken.values())
+
+
+def renamed(query: Query, alias: Node) -> Query:
+    """With the names of an alias such as `t(a, b)` for its first columns."""
+    names = [one.name for one in alias.columns] if alias else []
+    if len(names) > len(query.names):
+        raise refusal(alias, f"there are only {len(query.names)} columns")
+    return replace(query, names=distinct_names([*names, *query.names[len(names) :]]))

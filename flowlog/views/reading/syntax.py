@@ -1,0 +1,81 @@
+"""Parses a view's text, and checks which parts of a node of SQLGlot are given."""
+
+from __future__ import annotations
+
+import logging
+from typing import Any, Final
+
+import sqlglot
+from sqlglot import exp
+from sqlglot.errors import ParseError, SqlglotError
+
+from flowlog.base.logs import shortened
+from flowlog.views.expressions import UnsupportedSqlError
+
+logging.getLogger("sqlglot").setLevel(logging.ERROR)  # It warns of statements that are no queries.
+
+Node = Any
+
+_PLAIN: Final = "leave it out, or write that part as a Python step before the view"
+_SETS: Final = "write a query for each grouping, with UNION ALL between them"
+_ADVICE: Final = {
+    "recursive": "write the loop as a Python step with state",
+    "laterals": "join a subquery on equal columns, or flatten the list in a Python step",
+    "pivots": "write a column for each value, as sum(x) filter (where kind = 'a')",
+    "sample": "filter by a column, as in id % 100 = 0",
+    "windows": "write the window inside OVER (...)",
+    "by_name": "list the columns in the same order in each query",
+    "rollup": _SETS,
+    "cube": _SETS,
+    "grouping_sets": _SETS,
+}
+
+
+def parse(text: str) -> Node:
+    """Raises UnsupportedSqlError unless the text is one query."""
+    try:
+        trees = [one for one in sqlglot.parse(text, read="duckdb") if one is not None]
+    except SqlglotError as error:
+        raise _syntax_error(error) from None
+    trees = [one for one in trees if not isinstance(one, exp.Semicolon)]
+    if len(trees) != 1 or not isinstance(trees[0], exp.Query):
+        raise UnsupportedSqlError(
+            "a view is one query",
+            hint="begin with SELECT or WITH",
+            node=trees[-1] if trees else None,
+        )
+    return trees[0]
+
+
+def _syntax_error(error: SqlglotError) -> UnsupportedSqlError:
+    hint = "the dialect is DuckDB's: try the query with flowlog sql"
+    if not (isinstance(error, ParseError) and error.errors):
+        return UnsupportedSqlError(f"syntax error: {shortened(str(error), 120)}", hint=hint)
+    found, token = error.errors[0], exp.Null()
+    size = len(found["highlight"] or " ")
+    token.meta.update(line=found["line"], col=found["col"], start=0, end=size - 1)
+    return UnsupportedSqlError(f"syntax error at {found['highlight']!r}", hint=hint, node=token)
+
+
+def check_parts(node: Node, known: str) -> None:
+    """Raises UnsupportedSqlError if the node has a part that is not among these names."""
+    for name, value in node.args.items():
+        if name not in known.split() and value not in (None, False, []):
+            part = value[0] if isinstance(value, list) else value
+            is_node = isinstance(part, exp.Expr)
+            what = shown(part) if is_node else name.strip("_").replace("_", " ").upper()
+            raise UnsupportedSqlError(
+                f"views cannot run {what}",
+                hint=_ADVICE.get(name, _PLAIN),
+                node=part if is_node else node,
+            )
+
+
+def refusal(node: Node, hint: str = "") -> UnsupportedSqlError:
+    """The error for a node that views lack."""
+    advice = hint or _ADVICE.get(node.key.replace("groupingsets", "grouping_sets"), _PLAIN)
+    return UnsupportedSqlError(f"views cannot run {shown(node)}", hint=advice, node=node)
+
+
+def shown(node: Node) -> str:
+    return shortened(node.sql(dialect="duckdb", comments=False).strip(), 60)

@@ -1,0 +1,150 @@
+"""Reads FROM: tables, subqueries and joins."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from sqlglot import exp
+
+from flowlog.views.expressions import Column, Expr, UnsupportedSqlError, bind_condition, call
+from flowlog.views.plan import How, Join, Query, Scan
+from flowlog.views.sources import KEY
+
+from .scopes import Entry, Relation, Scope, renamed, seen_through
+from .syntax import Node, check_parts, refusal
+
+if TYPE_CHECKING:
+    from .queries import Reader
+
+_HOWS: Final[dict[tuple[str, str], How]] = {
+    **{("", kind): "inner" for kind in ("", "INNER", "CROSS")},
+    **{(side, kind): "left" for side in ("LEFT", "RIGHT") for kind in ("", "OUTER")},
+    **{("FULL", kind): "outer" for kind in ("", "OUTER")},
+    ("", "SEMI"): "semi",
+    ("", "ANTI"): "anti",
+}
+"""By side and kind."""
+
+
+def read_from(reader: Reader, select: Node, scope: Scope) -> Relation:
+    if (clause := select.args.get("from_")) is None:
+        raise refusal(select, "a view needs FROM, with a topic, a table or a view")
+    check_parts(clause, "this")
+    return _joined(reader, _item(reader, clause.this, scope), select.args.get("joins") or (), scope)
+
+
+def _joined(reader: Reader, first: Relation, joins: Sequence[Node], scope: Scope) -> Relation:
+    """A comma binds less tightly than JOIN."""
+    parts: list[tuple[Relation, Node]] = [(first, None)]
+    for node in joins:
+        check_parts(node, "this on side kind using method")
+        right = _item(reader, node.this, scope)
+        if any(map(node.args.get, ("on", "side", "kind", "using", "method"))):
+            parts[-1] = _join(reader, parts[-1][0], right, node, scope), parts[-1][1]
+        else:
+            parts.append((right, node))
+    whole = parts[0][0]
+    for right, node in parts[1:]:
+        whole = _join(reader, whole, right, node, scope)
+    return whole
+
+
+def _item(reader: Reader, node: Node, scope: Scope) -> Relation:
+    alias = node.args.get("alias")
+    if isinstance(node, exp.Table) and isinstance(node.this, exp.Identifier):
+        check_parts(node, "this db alias joins")
+        relation = _named(reader, node, scope)
+    elif isinstance(node, exp.Subquery):
+        check_parts(node, "this alias joins")
+        inner = node.this
+        if isinstance(inner, exp.Table) or (isinstance(inner, exp.Subquery) and inner.alias):
+            if alias is not None:
+                raise refusal(node, "write it as (select ... from ...)")
+            relation = _item(reader, inner, scope)
+        else:
+            relation = _of_query(renamed(reader.query(inner, scope), alias), node.alias)
+    else:
+        raise refusal(node, "FROM takes the app's topics, tables and views, and subqueries")
+    return _joined(reader, relation, node.args.get("joins") or (), scope)
+
+
+def _named(reader: Reader, node: Node, scope: Scope) -> Relation:
+    alias, table = node.args.get("alias"), node.alias or node.name
+    if not node.db and (cte := scope.ctes.get(node.name.lower())):
+        return _of_query(renamed(reader.use_of(cte), alias), table)
+    if node.db.lower() not in ("", "main", reader.app.lower()):
+        raise refusal(node, "apps share data through topics: declare the topic in this app")
+    try:
+        source = reader.find_source(node.name)
+    except UnsupportedSqlError as error:
+        raise error.at(node) from None
+    label, types = reader.namer.label(source.name), source.types
+    columns = tuple(Column(name, kind, label) for name, kind in types.items())
+    query = renamed(Query(Scan(source, label, columns, origin=node), tuple(types), columns), alias)
+    entries = (
+        Entry(table, name, one, in_star=one.name != KEY)
+        for name, one in zip(query.names, columns, strict=True)
+    )
+    return Relation(query.plan, tuple(entries))
+
+
+def _of_query(query: Query, table: str) -> Relation:
+    pairs = zip(query.names, query.columns, strict=True)
+    return Relation(query.plan, tuple(Entry(table, name, column) for name, column in pairs))
+
+
+def _join(reader: Reader, left: Relation, right: Relation, node: Node, scope: Scope) -> Relation:
+    how = _HOWS.get((node.side, node.kind))
+    if how is None or node.method not in ("", "NATURAL"):
+        raise refusal(node, "write an inner, left, right, full, semi or anti join")
+    pairs = _using(left, right, node)
+    try:
+        conditions = [call("=", one.value, other.value) for one, other in pairs]
+    except UnsupportedSqlError as error:
+        raise error.at(node) from None
+    if (on := node.args.get("on")) is not None:
+        conditions.append(_condition(reader, on, scope.within((*left.entries, *right.entries))))
+    sides = (right.plan, left.plan) if node.side == "RIGHT" else (left.plan, right.plan)
+    plan = Join(*sides, how, tuple(conditions), origin=node)
+    if not plan.has_pairs:
+        return Relation(plan, left.entries)
+    entries = [*left.entries, *right.entries]
+    for one, other in pairs:
+        value = other.value if node.side == "RIGHT" else one.value
+        if how == "outer":
+            value = call("coalesce", one.value, other.value)
+        at = entries.index(one)
+        for merged in one, other:
+            entries[entries.index(merged)] = replace(merged, in_star=False, needs_table=True)
+        entries.insert(at, Entry("", one.name, value, one.in_star))
+    return Relation(plan, seen_through(plan, entries))
+
+
+def _using(left: Relation, right: Relation, node: Node) -> list[tuple[Entry, Entry]]:
+    """The columns that USING or NATURAL merges."""
+    names = [one.name for one in node.args.get("using") or ()]
+    if node.method:
+        shared = {one.name.lower() for one in right.entries if one.in_star}
+        names = [one.name for one in left.entries if one.in_star and one.name.lower() in shared]
+    try:
+        return [(_column(left, x), _column(right, x)) for x in dict.fromkeys(map(str.lower, names))]
+    except UnsupportedSqlError as error:
+        raise error.at(node) from None
+
+
+def _column(relation: Relation, name: str) -> Entry:
+    scope = Scope(relation.entries)
+    if (found := scope.own(name)) is None:
+        raise scope.missing(name)
+    return found
+
+
+def _condition(reader: Reader, on: Node, scope: Scope) -> Expr:
+    def resolve(node: Node) -> Expr | None:
+        if isinstance(node, exp.Query | exp.Exists) or node.args.get("query"):
+            raise refusal(node, "put the subquery into WHERE, or into a subquery in FROM")
+        return scope.resolve(node) if isinstance(node, exp.Column) else None
+
+    return bind_condition(on, resolve, reader.functions)

@@ -1,0 +1,21 @@
+"""The second stage: from the plan that the SQL says to one that the algebra can run."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from flowlog.views.plan import Query
+from flowlog.views.terms import Namer
+
+from .decorrelation import decorrelated
+from .filters import with_filters_pushed
+from .pruning import pruned
+from .totals import with_lasting_totals
+
+
+def rewritten(query: Query, namer: Namer) -> Query:
+    """Raises UnsupportedSqlError for a plan that cannot be made to run."""
+    plan = decorrelated(query.plan, namer)
+    plan = with_filters_pushed(plan)
+    plan = with_lasting_totals(plan, namer)
+    return pruned(replace(query, plan=plan))

@@ -1,0 +1,133 @@
+"""Moves the conditions by which a subquery reads the enclosing query up into the join of the two."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from flowlog.views.expressions import Expr, UnsupportedSqlError, call, constant
+from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, filtered, projected
+from flowlog.views.terms import (
+    Namer,
+    conjuncts,
+    equated,
+    inlined,
+    is_call,
+    or_null,
+    ref,
+    refs,
+)
+
+Pulled = tuple[Plan, list[Expr]]
+"""A plan that reads no outer column, and the conditions that were taken out of it."""
+
+
+class _CorrelatedError(Exception):
+    """An outer column is read in a place that no condition can leave."""
+
+
+def decorrelated(plan: Plan, namer: Namer) -> Plan:
+    """Raises UnsupportedSqlError for a subquery that is no join on equal values."""
+    plan = _decorrelated(plan, namer)
+    if plan.outer_refs:
+        culprits = [one for one in plan.walk() if one.outer_refs and one.origin is not None]
+        raise _refusal(culprits[-1] if culprits else plan)
+    return plan
+
+
+def _decorrelated(plan: Plan, namer: Namer) -> Plan:
+    plan = plan.map_inputs(lambda one: _decorrelated(one, namer))
+    if not isinstance(plan, Join):
+        return plan
+    try:
+        if plan.how == "scalar":
+            return _scalar(plan, namer)
+        if not plan.has_pairs:
+            right, conditions = _pulled(plan.right, namer)
+            return replace(plan, right=right, conditions=(*plan.conditions, *conditions))
+    except _CorrelatedError:
+        raise _refusal(plan) from None
+    return plan
+
+
+def _scalar(join: Join, namer: Namer) -> Plan:
+    """A left join with the groups. Where there is none, counts are 0 and other aggregates NULL."""
+    value = join.right
+    assert isinstance(value, Project), value
+    assert isinstance(total := value.input, Aggregate), total
+    values: dict[tuple[str, str], Expr] = {}
+    if not total.outer_refs:
+        joined = Join(join.left, total, "inner", origin=join.origin)
+        if not value.outer_refs:  # Then an equality with it can be the join's.
+            return replace(joined, right=value)
+    else:
+        groups, conditions = _grouped(total, namer)
+        joined = Join(join.left, groups, "left", tuple(conditions), origin=join.origin)
+        for column, aggregate in total.aggregates:
+            is_count = is_call(aggregate, "count", "count distinct")
+            found = or_null(column)
+            values[ref(column)] = call("coalesce", found, constant(0)) if is_count else found
+    results = [(column, inlined(expr, values)) for column, expr in value.outputs]
+    return Project(joined, (*((one, one) for one in join.left.columns), *results))
+
+
+def _pulled(plan: Plan, namer: Namer) -> Pulled:
+    if not plan.outer_refs:
+        return plan, []
+    match plan:
+        case Filter():
+            below, pulled = _pulled(plan.input, namer)
+            own, outer = _split(plan.conditions, plan.input.refs)
+            return filtered(below, own), pulled + outer
+        case Project() if refs(plan.expressions) <= plan.input.refs:
+            below, pulled = _pulled(plan.input, namer)
+            read = refs(pulled) - plan.refs
+            more = [(one, one) for one in below.columns if ref(one) in read]
+            return projected(below, (*plan.outputs, *more)), pulled
+        case Aggregate() if plan.groups:
+            return _grouped(plan, namer)
+        case Join() if plan.how != "outer":
+            left, pulled = _pulled(plan.left, namer)
+            right, of_right = _pulled(plan.right, namer)
+            own, outer = _split(plan.conditions, plan.left.refs | plan.right.refs)
+            if plan.how == "inner" or not (of_right or outer):
+                joined = replace(plan, left=left, right=right, conditions=tuple(own))
+                return joined, pulled + of_right + outer
+    raise _CorrelatedError
+
+
+def _grouped(plan: Aggregate, namer: Namer) -> Pulled:
+    """Each value that must equal an outer one becomes a part of the groups."""
+    if not refs(plan.expressions) <= plan.input.refs:
+        raise _CorrelatedError
+    below, pulled = _pulled(plan.input, namer)
+    groups, conditions = list(plan.groups), []
+    for condition in pulled:
+        if refs([condition]).isdisjoint(below.refs):
+            conditions.append(condition)
+        elif pair := equated(condition, below.refs, plan.outer_refs):
+            if all(expr != pair[0] for _, expr in groups):
+                groups.append(namer.output(pair[0]))
+            column = next(column for column, expr in groups if expr == pair[0])
+            conditions.append(call("=", column, pair[1]))
+        else:
+            raise _CorrelatedError
+    if not groups:
+        raise _CorrelatedError
+    return replace(plan, input=below, groups=tuple(groups)), conditions
+
+
+def _split(
+    conditions: tuple[Expr, ...], own: frozenset[tuple[str, str]]
+) -> tuple[list[Expr], list[Expr]]:
+    """Those that read only these columns, and the others."""
+    parts = [part for one in conditions for part in conjuncts(one)]
+    return [x for x in parts if refs([x]) <= own], [x for x in parts if not refs([x]) <= own]
+
+
+def _refusal(plan: Plan) -> UnsupportedSqlError:
+    return UnsupportedSqlError(
+        "views cannot run a subquery that reads the outer query in this way",
+        hint="read only the next outer query, and only in WHERE; below an aggregate only with =, and"
+        " not below LIMIT or UNION. Or join a subquery in FROM",
+        node=plan.origin,
+    )

@@ -1,0 +1,163 @@
+"""Pushes conditions down as far as they go. They give joins their keys and order, and ranks their limits."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from functools import singledispatch
+
+from flowlog.views.expressions import (
+    Column,
+    Expr,
+    UnsupportedSqlError,
+    constant,
+    is_constant,
+    value_of,
+)
+from flowlog.views.plan import (
+    Aggregate,
+    Filter,
+    Join,
+    Plan,
+    Project,
+    Top,
+    Union,
+    filtered,
+    projected,
+)
+from flowlog.views.terms import Ref, by_ref, conjuncts, equated, inlined, is_call, ref, refs
+
+
+def with_filters_pushed(plan: Plan) -> Plan:
+    """Raises UnsupportedSqlError for a join without an equality, or a rank without a limit."""
+    return push(plan, [])
+
+
+@singledispatch
+def push(plan: Plan, conditions: Sequence[Expr]) -> Plan:
+    """The plan, filtered by these conditions. By default they stay above it."""
+    return filtered(plan.map_inputs(with_filters_pushed), conditions)
+
+
+@push.register
+def _(plan: Filter, conditions: Sequence[Expr]) -> Plan:
+    return push(plan.input, [*plan.conditions, *conditions])
+
+
+@push.register
+def _(plan: Project, conditions: Sequence[Expr]) -> Plan:
+    return projected(push(plan.input, _inlined(conditions, by_ref(plan.outputs))), plan.outputs)
+
+
+@push.register
+def _(plan: Union, conditions: Sequence[Expr]) -> Plan:
+    values = (by_ref(zip(plan.results, row, strict=True)) for row in plan.picks)
+    return plan.with_inputs(
+        *(push(one, _inlined(conditions, next(values))) for one in plan.branches)
+    )
+
+
+@push.register
+def _(plan: Aggregate, conditions: Sequence[Expr]) -> Plan:
+    below, above = _split(conditions, plan.key) if plan.groups else ([], conditions)
+    return filtered(plan.with_inputs(push(plan.input, _inlined(below, by_ref(plan.groups)))), above)
+
+
+@push.register
+def _(plan: Top, conditions: Sequence[Expr]) -> Plan:
+    size, above = plan.size, []
+    for condition in conditions:
+        limit, says_all = _limit(condition, plan.rank)
+        if limit is not None:
+            size = limit if size is None else min(size, limit)
+        if not says_all:
+            above.append(condition)
+    if size is None:
+        raise UnsupportedSqlError(
+            "row_number() needs a limit, as one new row could change the number of all others",
+            hint="add QUALIFY row_number() OVER (...) <= 10, or filter by it in the enclosing query",
+            node=plan.origin,
+        )
+    below = push(plan.input, [] if size > 0 else [constant(False)])
+    return filtered(replace(plan, input=below, size=max(size, 1)), above)
+
+
+def _limit(condition: Expr, rank: Column | None) -> tuple[int | None, bool]:
+    """The greatest rank that a condition allows, and whether it allows all up to that."""
+    if rank is None or not is_call(condition, "<", "<=", "=", ">=", ">"):
+        return None, False
+    name, (one, other) = condition.name, condition.args
+    if is_constant(one):
+        name, one, other = name.translate({ord("<"): ">", ord(">"): "<"}), other, one
+    is_rank = isinstance(one, Column) and ref(one) == ref(rank)
+    if not (is_rank and is_constant(other)) or ">" in name or type(value_of(other)) is not int:
+        return None, False
+    limit = value_of(other) - (name == "<")
+    return limit, name != "=" or limit == 1
+
+
+@push.register
+def _(plan: Join, conditions: Sequence[Expr]) -> Plan:
+    if plan.how == "inner":
+        return _inner_joins(plan, conditions)
+    on = _inlined(plan.conditions, {})
+    left, above = ([], conditions) if plan.how == "outer" else _split(conditions, plan.left.refs)
+    right, on = ([], on) if plan.how == "outer" else _split(on, plan.right.refs)
+    if plan.how == "semi":
+        more, on = _split(on, plan.left.refs)
+        left += more
+    sides = push(plan.left, left), push(plan.right, right)
+    return filtered(_on_equal_values(plan.with_inputs(*sides), on), above)
+
+
+def _inner_joins(plan: Join, conditions: Sequence[Expr]) -> Plan:
+    """In the order of FROM, except that a relation waits until an equality connects it."""
+    parts: list[tuple[Plan, Join]] = []
+    rest = [*_flattened(plan, plan, parts), *conditions]
+    waiting = []
+    for part, join in parts:
+        own, rest = _split(rest, part.refs)
+        waiting.append((push(part, own), join))
+    whole, _ = waiting.pop(0)
+    while waiting:
+        connected = (
+            one for one in waiting if any(equated(x, whole.refs, one[0].refs) for x in rest)
+        )
+        waiting.remove(chosen := next(connected, waiting[0]))
+        on, rest = _split(rest, whole.refs | chosen[0].refs)
+        whole = _on_equal_values(chosen[1].with_inputs(whole, chosen[0]), on)
+    return whole
+
+
+def _flattened(plan: Plan, join: Join, parts: list[tuple[Plan, Join]]) -> list[Expr]:
+    """Add the inputs of adjacent inner joins to `parts`, each with its join. Returns the conditions."""
+    if isinstance(plan, Filter):
+        return [*_flattened(plan.input, join, parts), *plan.conditions]
+    if isinstance(plan, Join) and plan.how == "inner":
+        below = [*_flattened(plan.left, plan, parts), *_flattened(plan.right, plan, parts)]
+        return [*below, *_inlined(plan.conditions, {})]
+    parts.append((plan, join))
+    return []
+
+
+def _on_equal_values(join: Join, conditions: Sequence[Expr]) -> Join:
+    pairs = {one: equated(one, join.left.refs, join.right.refs) for one in conditions}
+    if not (equal := tuple(dict.fromkeys(filter(None, pairs.values())))):
+        raise UnsupportedSqlError(
+            "this join or subquery has no equality between its two sides, so each change would meet"
+            " all rows",
+            hint="add one, such as a.region = b.region. To compare rows with a total, query both"
+            " views with flowlog sql",
+            node=join.origin,
+        )
+    return replace(join, equal=equal, conditions=tuple(x for x, pair in pairs.items() if not pair))
+
+
+def _inlined(conditions: Iterable[Expr], values: dict[Ref, Expr]) -> list[Expr]:
+    return [part for one in conditions for part in conjuncts(inlined(one, values))]
+
+
+def _split(conditions: Sequence[Expr], columns: Iterable[Ref]) -> tuple[list[Expr], list[Expr]]:
+    """Those that read only these columns, and the others."""
+    own = set(columns)
+    return [x for x in conditions if refs([x]) <= own], [x for x in conditions if refs([x]) - own]

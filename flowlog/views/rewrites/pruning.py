@@ -1,0 +1,103 @@
+"""Leaves out the columns that nothing reads, so that no store keeps them. The result keeps its key."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Set
+from dataclasses import replace
+from functools import singledispatch
+
+from flowlog.views.plan import (
+    Aggregate,
+    Join,
+    Plan,
+    Project,
+    Query,
+    Scan,
+    Shared,
+    Top,
+    Union,
+    projected,
+)
+from flowlog.views.terms import Output, Ref, ref, refs
+
+SharedNeeds = defaultdict[str, set[Ref]]
+"""By the label of a shared query, the columns that any of its uses reads."""
+
+
+def pruned(query: Query) -> Query:
+    plan, shared = _with_keys(query.plan), SharedNeeds(set)
+    needed = refs(query.columns) | {*(plan.key or ())}
+    prune(plan, needed, shared)  # Only now are the needs of all uses known.
+    return replace(query, plan=prune(plan, needed, shared))
+
+
+def _with_keys(plan: Plan) -> Plan:
+    """Each select list also passes on the key of its input."""
+    plan = plan.map_inputs(_with_keys)
+    if not isinstance(plan, Project):
+        return plan
+    lacking = {*(plan.input.key or ())} - plan.passed.keys()
+    more = ((one, one) for one in plan.input.columns if ref(one) in lacking)
+    return replace(plan, outputs=(*plan.outputs, *more))
+
+
+@singledispatch
+def prune(plan: Plan, needed: Set[Ref], shared: SharedNeeds) -> Plan:
+    """A plan with at least the needed columns. The default suits a node that passes its inputs' on."""
+    read = needed | refs(plan.expressions)
+    return plan.map_inputs(lambda one: prune(one, read & one.refs, shared))
+
+
+@prune.register(Join)
+@prune.register(Top)
+def prune_stored(plan: Plan, needed: Set[Ref], shared: SharedNeeds) -> Plan:
+    """For a node that stores its inputs' rows: those have no other columns than it reads or passes on."""
+    read = needed | refs(plan.expressions)
+    if isinstance(plan, Top) and plan.rank is not None and ref(plan.rank) not in needed:
+        plan = replace(plan, rank=None)
+
+    def narrowed(side: Plan) -> Plan:
+        side = prune(side, read & side.refs, shared)
+        kept = [(one, one) for one in side.columns if ref(one) in read]
+        return side if len(kept) == len(side.columns) else projected(side, kept)
+
+    return plan.map_inputs(narrowed)
+
+
+@prune.register
+def _(plan: Scan, needed: Set[Ref], shared: SharedNeeds) -> Plan:
+    """By name, so that the order of a class's fields is no part of the plan."""
+    read = (one for one in plan.read if ref(one) in needed)
+    return replace(plan, read=tuple(sorted(read, key=ref)))
+
+
+@prune.register
+def _(plan: Project, needed: Set[Ref], shared: SharedNeeds) -> Plan:
+    outputs = _needed(plan.outputs, needed)
+    return projected(prune(plan.input, refs(expr for _, expr in outputs), shared), outputs)
+
+
+@prune.register
+def _(plan: Shared, needed: Set[Ref], shared: SharedNeeds) -> Plan:
+    plan = replace(plan, outputs=_needed(plan.outputs, needed))
+    shared[plan.label] |= refs(plan.expressions)
+    return plan.with_inputs(prune(plan.input, shared[plan.label], shared))
+
+
+@prune.register
+def _(plan: Aggregate, needed: Set[Ref], shared: SharedNeeds) -> Plan:
+    plan = replace(plan, aggregates=_needed(plan.aggregates, needed))
+    return plan.with_inputs(prune(plan.input, refs(plan.expressions), shared))
+
+
+@prune.register
+def _(plan: Union, needed: Set[Ref], shared: SharedNeeds) -> Plan:
+    kept = [at for at, column in enumerate(plan.results) if ref(column) in needed]
+    picks = tuple(tuple(row[at] for at in kept) for row in plan.picks)
+    branches = (prune(x, refs(row), shared) for x, row in zip(plan.branches, picks, strict=True))
+    return Union(tuple(branches), tuple(plan.results[at] for at in kept), picks)
+
+
+def _needed(outputs: tuple[Output, ...], needed: Set[Ref]) -> tuple[Output, ...]:
+    return tuple(one for one in outputs if ref(one[0]) in needed)

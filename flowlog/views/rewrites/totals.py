@@ -1,0 +1,65 @@
+"""Gives an aggregate without GROUP BY its one row even if no row reaches it.
+
+A fold has a state only once it got a row. So every row of the aggregate's sources must cause one to reach
+it, which then counts for nothing. Until a source has had a row, the aggregate has none.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from flowlog.views.expressions import Call, Column, Expr, call, cast, constant
+from flowlog.views.plan import Aggregate, Filter, Plan, Project, Scan, Shared, Top, Union
+from flowlog.views.terms import Namer, by_ref, inlined, joined, or_null, ref, refs
+
+
+def with_lasting_totals(plan: Plan, namer: Namer) -> Plan:
+    plan = plan.map_inputs(lambda one: with_lasting_totals(one, namer))
+    if not isinstance(plan, Aggregate) or plan.groups or _passes_any_row(plan.input):
+        return plan
+    below, values = plan.input, {}
+    if isinstance(below, Project):
+        below, values = below.input, by_ref(below.outputs)
+    if isinstance(below, Filter) and _passes_any_row(below.input):
+        return _counting_only(plan, below.input, joined("and", below.conditions), values)
+    read = [one for one in plan.input.columns if ref(one) in refs(plan.expressions)]
+    columns = [namer.output(or_null(one))[0] for one in read]
+    is_row = namer.output(constant(True))[0]
+    picks = (
+        (*read, constant(True)),
+        (*(cast(constant(None), x.type) for x in read), constant(False)),
+    )
+    rows = Union((plan.input, _any_row(plan.input, namer)), (*columns, is_row), picks)
+    return _counting_only(plan, rows, is_row, by_ref(zip(read, columns, strict=True)))
+
+
+def _passes_any_row(plan: Plan) -> bool:
+    """Whether it has a row whenever one of its sources has one."""
+    is_plain = isinstance(plan, Scan | Project | Shared | Aggregate | Top | Union)
+    return is_plain and all(map(_passes_any_row, plan.inputs))
+
+
+def _any_row(plan: Plan, namer: Namer) -> Plan:
+    """One row, as long as a source of the plan has any."""
+    scans = {one.source.name: one for one in plan.walk() if isinstance(one, Scan)}
+    rows = Union(tuple(scans.values()), (), ((),) * len(scans))
+    below = rows if len(scans) > 1 else rows.branches[0]
+    return Aggregate(below, (namer.output(constant(True)),))
+
+
+def _counting_only(
+    total: Aggregate, rows: Plan, condition: Expr, values: dict[tuple[str, str], Expr]
+) -> Aggregate:
+    """The total of the rows for which the condition holds. All aggregates pass over NULL."""
+
+    def guarded(column: Column, aggregate: Expr) -> tuple[Column, Expr]:
+        assert isinstance(aggregate, Call), aggregate
+        args = [
+            call("case", condition, inlined(x, values)) for x in aggregate.args or [constant(True)]
+        ]
+        function = (
+            aggregate.function if aggregate.args else replace(aggregate.function, spelling="")
+        )
+        return column, function.of(args, aggregate.type)
+
+    return replace(total, input=rows, aggregates=tuple(guarded(*one) for one in total.aggregates))

@@ -1,0 +1,138 @@
+"""What a name in FROM stands for: one of the app's steps, tables or topics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from difflib import get_close_matches
+from typing import Any, Final
+
+from flowlog.schema.model import DataType
+from flowlog.streams.api.app_core import AppCore
+from flowlog.streams.serdes.serde import STR, Serde, plain_of, rows_of
+from flowlog.streams.topology.compile import in_order
+from flowlog.streams.topology.nodes import Node, StoreNode
+from flowlog.streams.topology.topics import ts_as_written
+
+from .expressions import DeclaredColumn, SqlType, UnsupportedSqlError, columns_of
+from .expressions.declared import whole_value
+
+KEY: Final = "_key"
+
+
+def has_exact_values(kind: SqlType) -> bool:
+    """Whether keys of this type that differ in their bytes are never equal, as 1.5 and 1.50 are."""
+    return kind.kind in ("varchar", "blob", "bigint", "boolean", "uuid", "date")
+
+
+@dataclass(frozen=True, eq=False)
+class Source:
+    """A table or a stream.
+
+    node: gives its step. For a topic, that call makes the app read it.
+    time_column: the column that is the event time of a stream; "" if there is none.
+    key_names: for the table of a view, the columns that its key consists of.
+    """
+
+    name: str
+    is_table: bool
+    declared: DataType
+    key_serde: Serde[Any]
+    node: Callable[[], Node]
+    time_column: str = ""
+    key_names: tuple[str, ...] = ()
+
+    @property
+    def record_key(self) -> DeclaredColumn:
+        return whole_value(self.key_serde.data_type())
+
+    @property
+    def key_columns(self) -> tuple[str, ...]:
+        """The columns in which no two rows are equal, if it has such."""
+        is_unique = self.is_table and has_exact_values(self.record_key.type)
+        return self.key_names or ((KEY,) if is_unique else ())
+
+    @property
+    def types(self) -> dict[str, SqlType]:
+        """Of its columns, with `_key` as the last. A record of a stream may have no key."""
+        fields = {one.name: one.type for one in columns_of(self.declared) if one.name != KEY}
+        return fields | {KEY: self.record_key.type.or_null(not self.is_table)}
+
+
+def steps_of(app: AppCore) -> list[Node]:
+    """All steps that the app has so far."""
+    return in_order([*app._roots.values(), *app._patterns.values()])
+
+
+def named_steps(app: AppCore) -> dict[str, Node]:
+    """The steps whose results a view can name. A step comes before a topic of the same name."""
+    return {
+        node.name: node
+        for node in steps_of(app)
+        if node.parents
+        and not (node.is_side or node.written_topic or node.carries_rows or node.emits_changes)
+        and (node.in_view is None or node.in_view.view == node.name)
+    }
+
+
+def find_source(app: AppCore, name: str) -> Source:
+    """As in SQL, the case of the name does not matter.
+
+    Raises:
+        UnsupportedSqlError: there is none, or views cannot read it.
+    """
+    steps = named_steps(app)
+    known = list(dict.fromkeys([*steps, *app.topics]))
+    found = [name] if name in known else [one for one in known if one.lower() == name.lower()]
+    if len(found) != 1:
+        close = " or ".join(f'"{one}"' for one in found or get_close_matches(name, known, n=1))
+        raise UnsupportedSqlError(
+            f"{app.name} has no topic, table or view {name}",
+            hint=f"did you mean {close}?"
+            if close
+            else "declare it before the view, with app.topic or app.table",
+        )
+    return _of_step(steps[found[0]]) if found[0] in steps else _of_topic(app, found[0])
+
+
+def _of_topic(app: AppCore, name: str) -> Source:
+    topic = app.topics[name]
+    key_serde = plain_of(topic.key_serde_or_text)
+    is_table = any(one._topic is topic for one in app._topic_tables)
+    if is_table or isinstance(app._roots.get(name), StoreNode):
+        declared = _declared(name, rows_of(topic.value_serde))
+        return Source(name, True, declared, key_serde, lambda: app._table_of(topic))
+    if name in app._global_tables:
+        raise UnsupportedSqlError(
+            f"{name} is a global table, whose changes reach no step",
+            hint=f'declare it with app.table("{name}", value=...) too',
+        )
+    declared = _declared(name, plain_of(topic.value_serde))
+    ts = None if topic.timestamp_of is None else ts_as_written(topic.timestamp_of)
+    time = next((one.name for one in columns_of(declared) if one.attribute == ts), "")
+    return Source(name, False, declared, key_serde, topic._as_node, time)
+
+
+def _of_step(node: Node) -> Source:
+    if node.window is not None or node.window_of_rows is not None or node.replays:
+        raise UnsupportedSqlError(
+            f"views cannot read {node.name}, which has {'events' if node.replays else 'windows'}",
+            hint="pass it through a step under @app.stream, and read that",
+        )
+    if isinstance(node, StoreNode) and node.emits_updates:
+        keys = node.state_key_serde
+        names = keys.key_names or () if node.in_view else ()
+        declared = _declared(node.name, node.result_serde)
+        return Source(node.name, True, declared, keys, lambda: node, key_names=names)
+    declared = _declared(node.name, node.value_serde)
+    return Source(node.name, False, declared, node.key_serde or STR, lambda: node)
+
+
+def _declared(name: str, serde: Serde[Any] | None) -> DataType:
+    if serde is None or whole_value(serde.data_type()).type.kind == "json":
+        raise UnsupportedSqlError(
+            f"the values of {name} have no declared fields",
+            hint="declare them with a dataclass or a TypedDict: as value= of a topic, or as the"
+            " annotated result of a step",
+        )
+    return serde.data_type()

@@ -1,0 +1,96 @@
+"""What the planner does with expressions. A column is known by its `Ref`, whether or not it may be NULL."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from dataclasses import replace
+from typing import TypeGuard
+
+from .expressions import Call, Column, Expr, call
+
+Ref = tuple[str, str]
+Output = tuple[Column, Expr]
+"""A column, and what it is computed from."""
+
+
+class Namer:
+    """Names the columns of one view. No name comes from an alias, so no alias is part of a plan."""
+
+    def __init__(self) -> None:
+        self._counts = Counter[str]()
+
+    def label(self, name: str) -> str:
+        """The name itself at first, and then with a number."""
+        self._counts[name] += 1
+        return name if self._counts[name] == 1 else f"{name} {self._counts[name]}"
+
+    def output(self, expr: Expr) -> Output:
+        """A new column for an expression."""
+        return Column(self.label("computed"), expr.type), expr
+
+
+def ref(column: Column) -> Ref:
+    return column.table, column.name
+
+
+def refs(exprs: Iterable[Expr]) -> set[Ref]:
+    """The columns that they read."""
+    return {ref(column) for expr in exprs for column in expr.columns()}
+
+
+def by_ref(outputs: Iterable[Output]) -> dict[Ref, Expr]:
+    return {ref(column): expr for column, expr in outputs}
+
+
+def inlined(expr: Expr, values: Mapping[Ref, Expr]) -> Expr:
+    """The expression with these values in place of their columns."""
+    return expr.substitute({one: values[ref(one)] for one in expr.columns() if ref(one) in values})
+
+
+def or_null(column: Column) -> Column:
+    return replace(column, type=column.type.or_null())
+
+
+def is_call(expr: Expr, *names: str) -> TypeGuard[Call]:
+    return isinstance(expr, Call) and expr.name in names and not expr.function.is_python
+
+
+def aggregates_in(exprs: Iterable[Expr]) -> list[Call]:
+    """Each once, from left to right."""
+    calls = (one for expr in exprs for one in expr.walk() if isinstance(one, Call))
+    return list(dict.fromkeys(one for one in calls if one.function.is_aggregate))
+
+
+def joined(name: str, conditions: Sequence[Expr]) -> Expr:
+    """One or more conditions, with "and" or "or" between them."""
+    return conditions[0] if len(conditions) == 1 else call(name, *conditions)
+
+
+def all_of(conditions: Sequence[Expr]) -> Expr | None:
+    return joined("and", conditions) if conditions else None
+
+
+def conjuncts(condition: Expr) -> Iterator[Expr]:
+    """Conditions that must all hold. What every branch of an OR demands is one of them."""
+    if is_call(condition, "and"):
+        for part in condition.args:
+            yield from conjuncts(part)
+    elif is_call(condition, "or"):
+        branches = [list(conjuncts(one)) for one in condition.args]
+        common = [one for one in branches[0] if all(one in other for other in branches)]
+        rests = [[one for one in branch if one not in common] for branch in branches]
+        yield from common
+        if all(rests):
+            yield joined("or", [joined("and", rest) for rest in rests])
+    else:
+        yield condition
+
+
+def equated(condition: Expr, left: Set[Ref], right: Set[Ref]) -> tuple[Expr, Expr] | None:
+    """If it equates a value of the left columns with one of the right columns, those two."""
+    if is_call(condition, "="):
+        for one, other in condition.args, condition.args[::-1]:
+            if set() < refs([one]) <= left and set() < refs([other]) <= right:
+                return one, other
+    return None

@@ -1,0 +1,209 @@
+"""Generates queries over three tables and two streams. Any of them has one right answer.
+
+Values come from small sets, so that rows match, tie and repeat. A ranking sorts by all its columns, so
+only equal rows tie.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import count
+from random import Random
+
+TABLES, STREAMS = ("t1", "t2", "t3"), ("s1", "s2")
+TEXTS = ("a", "b", "", "\\N", "k1")
+
+
+@dataclass
+class Row:
+    id: int
+    n: int | None
+    m: int | None
+    word: str | None
+
+
+@dataclass(frozen=True)
+class Value:
+    sql: str
+    is_text: bool = False
+    may_be_null: bool = True
+
+
+def random_row(random: Random) -> Row:
+    numbers = [None, 0, 1, 1, 2, 3]
+    words = [None, *TEXTS]
+    return Row(random.randrange(3), *random.choices(numbers, k=2), random.choice(words))
+
+
+class Queries:
+    """`names` are what FROM may use, each with its columns."""
+
+    def __init__(self, random: Random) -> None:
+        self.random, self._numbers = random, count(1)
+        fields = [Value("id", may_be_null=False), Value("n"), Value("m"), Value("word", True)]
+        self.names = {name: [*fields, Value("_key", True, False)] for name in (*TABLES, *STREAMS)}
+
+    def query(self, depth: int) -> tuple[str, list[Value]]:
+        """The text, and its columns."""
+        if depth and self._chance(0.15):
+            sql, columns = self.query(depth - 1)
+            name = self._name("w")
+            self.names[name] = columns
+            first = self._select(depth - 1, named=name)
+            del self.names[name]
+            return f"with {name} as ({sql}) {first[0]}", first[1]
+        if depth and self._chance(0.15):
+            kinds = [self._chance(0.3) for _ in range(self.random.randint(1, 3))]
+            (one, columns), (other, _) = (self._select(depth - 1, kinds=kinds) for _ in range(2))
+            columns = [Value(x.sql, x.is_text) for x in columns]
+            return f"({one}) union {self._of('all', 'all', '')} ({other})", columns
+        return self._select(depth)
+
+    def _select(
+        self, depth: int, kinds: list[bool] | None = None, named: str = ""
+    ) -> tuple[str, list[Value]]:
+        source, scope, tests = self._from(depth, named)
+        tests += [self._filter(scope, depth) for _ in range(self._of(0, 0, 1, 1, 2))]
+        tail = f" where {' and '.join(tests)}" if tests else ""
+        if self._chance(0.35):
+            scope, grouping = self._grouped(scope)
+            tail += grouping
+        values = [self._value(scope, kind) for kind in kinds] if kinds else self._values(scope)
+        columns = [Value(f"c{at}", x.is_text, x.may_be_null) for at, x in enumerate(values)]
+        items = ", ".join(f"{x.sql} as {y.sql}" for x, y in zip(values, columns, strict=True))
+        sql = f"select {self._of('', '', '', '', 'distinct ')}{items} from {source}{tail}"
+        return (
+            self._ranked(sql, columns, may_add=not kinds) if self._chance(0.25) else (sql, columns)
+        )
+
+    def _values(self, scope: list[Value]) -> list[Value]:
+        return [self._value(scope, self._chance(0.3)) for _ in range(self.random.randint(1, 3))]
+
+    def _grouped(self, scope: list[Value]) -> tuple[list[Value], str]:
+        groups = [self._value(scope, self._chance(0.4), 1) for _ in range(self._of(0, 1, 1, 1, 2))]
+        groups = [one for one in groups if "." in one.sql]
+        number, text = self._value(scope, False).sql, self._value(scope, True).sql
+        aggregates = [
+            Value("count(*)", may_be_null=False),
+            Value(f"count({self._of('', 'distinct ')}{self._of(number, text)})", may_be_null=False),
+            Value(f"{self._of('sum', 'min', 'max')}({number})"),
+            Value(f"sum({number}) filter (where {self._condition(scope)})"),
+            Value(f"{self._of('min', 'max')}({text})", True),
+        ]
+        scope = [*groups, *groups, *aggregates]
+        tail = f" group by {', '.join(x.sql for x in groups) or '()'}"
+        return scope, tail + (f" having {self._condition(scope)}" if self._chance(0.3) else "")
+
+    def _ranked(self, sql: str, columns: list[Value], *, may_add: bool) -> tuple[str, list[Value]]:
+        ways = "", " desc", " nulls first", " desc nulls first"
+        order = ", ".join(
+            x.sql + self._of(*ways) for x in self.random.sample(columns, len(columns))
+        )
+        size, part = self.random.randint(1, 3), self._of(*columns).sql
+        rank = f"row_number() over ({self._of('', f'partition by {part}')} order by {order})"
+        if may_add and self._chance(0.4):
+            test = self._of(f"r <= {size}", f"r = {size}", f"{size + 1} > r", "r between 2 and 3")
+            sql = f"select * from (select *, {rank} as r from ({sql})) where {test}"
+            return sql, [*columns, Value("r", may_be_null=False)]
+        return self._of(
+            f"{sql} order by {order} limit {size}{self._of('', '', ' offset 1')}",
+            f"select * from ({sql}) qualify {rank} <= {size}",
+            f"select distinct on ({part}) * from ({sql}) order by {order}",
+        ), columns
+
+    def _from(self, depth: int, named: str) -> tuple[str, list[Value], list[str]]:
+        """Also the condition of a join by a comma."""
+        sql, scope = self._relation(depth, named)
+        for _ in range(self._of(0, 0, 1, 1, 2) if depth else 0):
+            other, columns = self._relation(depth, named if self._chance(0.7) else "")
+            on = self._equality(scope, columns)
+            if self._chance(0.3):
+                on += f" and {self._condition([*scope, *columns])}"
+            how = self._of("", "", "left", "left", "right", "full", "semi", "anti", ",")
+            if how == ",":
+                return f"{sql}, {other}", [*scope, *columns], [on]
+            sql += f" {how} join {other} on {on}"
+            scope = scope if how in ("semi", "anti") else [*scope, *columns]
+            if how in ("left", "right", "full"):
+                scope = [Value(one.sql, one.is_text) for one in scope]
+        return sql, scope, []
+
+    def _relation(self, depth: int, named: str = "") -> tuple[str, list[Value]]:
+        if not named and depth and self._chance(0.3):
+            sql, columns = self.query(depth - 1)
+            sql = f"({sql})"
+        else:
+            sql = named or self._of(*self.names, *TABLES)
+            columns = self.names[sql]
+        alias = self._name("x")
+        return f"{sql} {alias}", [
+            Value(f"{alias}.{x.sql}", x.is_text, x.may_be_null) for x in columns
+        ]
+
+    def _filter(self, scope: list[Value], depth: int) -> str:
+        if not depth or self._chance(0.6):
+            return self._condition(scope)
+        source, inner = self._relation(depth - 1)
+        link, negated = self._equality(scope, inner), self._of("", "not ")
+        own = f" and {self._condition(inner)}" * self._chance(0.4)
+        both = f" and {self._condition([*scope, *inner])}" * self._chance(0.3)
+        outer, value = self._column(scope, False), self._column(inner, False)
+        aggregate = self._of("count(*)", f"sum({value})", f"max({value}) + 1", f"count({value})")
+        return self._of(
+            f"{negated}exists (select 1 from {source} where {link}{own}{both})",
+            f"{outer} {negated}in (select {value} from {source} where {link}{own})",
+            f"{outer} in (select {value} from {source} where true{own})",
+            f"{outer} {self._of('<', '=', '>=')} (select {aggregate} from {source} where {link}{own})",
+            f"{outer} = (select {aggregate} from {source} where true{own})",
+            f"({self._condition(scope)} or {negated}exists (from {source} where {link}{own}))",
+        )
+
+    def _equality(self, left: list[Value], right: list[Value]) -> str:
+        is_text = self._chance(0.3)
+        return f"{self._column(left, is_text)} = {self._column(right, is_text)}"
+
+    def _column(self, scope: list[Value], is_text: bool) -> str:
+        """One that reads a column, whatever types the scope has."""
+        if fitting := [one for one in scope if one.is_text == is_text]:
+            return self._of(*fitting).sql
+        return (
+            f"cast({self._of(*scope).sql} as varchar)"
+            if is_text
+            else f"length({self._of(*scope).sql})"
+        )
+
+    def _condition(self, scope: list[Value]) -> str:
+        is_text = self._chance(0.2)
+        one, other = self._column(scope, is_text), self._value(scope, is_text, 1).sql
+        test = self._of(
+            f"{one} {self._of('=', '<>', '<', '>=', '<=')} {other}",
+            f"{one} <= {other}",
+            f"{one} is {self._of('', 'not ', 'not ')}null",
+            f"{one} is distinct from {other}",
+        )
+        return f"({test} or {self._condition(scope)})" if self._chance(0.25) else f"({test})"
+
+    def _value(self, scope: list[Value], is_text: bool, depth: int = 2) -> Value:
+        fitting = [one for one in scope if one.is_text == is_text]
+        literal = f"'{self._of(*TEXTS)}'" if is_text else str(self.random.randrange(3))
+        if fitting and self._chance(0.65):
+            return self._of(*fitting)
+        if not depth or self._chance(0.2):
+            return Value(literal, is_text, False)
+        one, other = self._column(scope, is_text), self._value(scope, is_text, depth - 1).sql
+        operator = "||" if is_text else self._of("+", "-", "*")
+        forms = (
+            f"({one} {operator} {other})",
+            f"coalesce({one}, {literal})",
+            f"nullif({one}, {other})",
+        )
+        return Value(self._of(*forms), is_text)
+
+    def _name(self, letter: str) -> str:
+        return f"{letter}{next(self._numbers)}"
+
+    def _chance(self, share: float) -> bool:
+        return self.random.random() < share
+
+    def _of(self, *choices):
+        return self.random.choice(choices)
