@@ -11,7 +11,7 @@ from flowlog.schema.model import DECIMAL_PRECISION
 
 from . import numbers
 from .code import TupleInput, compile_value, value_of
-from .errors import SqlValueError, UnsupportedSqlError
+from .errors import SqlLimitError, SqlValueError, UnsupportedSqlError
 from .sql_types import DECIMAL, DOUBLE, INTEGER_BITS, MOMENTS, NULL, VARCHAR, SqlType
 from .tree import IMPLICIT_CAST, Column, Constant, Expr, Function
 
@@ -43,7 +43,7 @@ _CODE: Final = {
     ("timestamp", "timestamptz"): "{0}.replace(tzinfo=UTC)",
     ("timestamptz", "timestamp"): "{0}.replace(tzinfo=None)",
     **{(kind, "date"): "{0}.date()" for kind in ("timestamp", "timestamptz")},
-    **{(kind, "time"): "{0}.time()" for kind in ("timestamp", "timestamptz")},
+    ("timestamp", "time"): "{0}.time()",
 }
 """By source and target. The range of an integer or a decimal is checked afterwards."""
 
@@ -81,9 +81,9 @@ def _or_null(convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
     def attempt(value: Any) -> Any:
         try:
             return convert(value)
-        except SqlValueError as error:
-            if error.__cause__ is not None:  # DuckDB has a value, which Python cannot hold.
-                raise
+        except SqlLimitError:
+            raise
+        except SqlValueError:
             return None
 
     return attempt
@@ -100,6 +100,8 @@ def _converter(source: SqlType, target: SqlType, name: str, spelling: str) -> Fu
             "a decimal without a declared scale has no fixed text",
             hint="give it a scale first, as in price::decimal(18, 2)",
         )
+    if source.scale and source.scale == source.precision and target.kind == "varchar":
+        code += ".replace('0.', '.')"
     if target.is_integer and INTEGER_BITS.get(source.kind, 256) > INTEGER_BITS[target.kind]:
         code = checked(code, target)
     if target.kind == "decimal" and (source.kind, target.scale) != ("decimal", None):

@@ -19,12 +19,12 @@ import msgspec
 
 from . import numbers, texts, times
 from .declared import DeclaredColumn, columns_of
-from .errors import SqlValueError, UnsupportedSqlError
+from .errors import SqlLimitError, SqlValueError, UnsupportedSqlError
 from .sql_types import MOMENTS
 from .tree import Call, Column, Constant, Expr
 
 _HELPERS: Final = {
-    "numbers": numbers, "texts": texts, "times": times, "SqlValueError": SqlValueError,
+    "numbers": numbers, "texts": texts, "times": times, "SqlLimitError": SqlLimitError,
     "Decimal": Decimal, "datetime": datetime, "timedelta": timedelta, "UTC": UTC,
     "UNSET": msgspec.UNSET,
 }
@@ -144,6 +144,7 @@ class _Writer:
         self._folds = folds
         self._globals: dict[str, Any] = dict(_HELPERS)
         self._variables: dict[str, str] = {}
+        self._converters: dict[Any, str] = {}
         self._numbers = count()
         self._computes_times = False
 
@@ -152,7 +153,7 @@ class _Writer:
         lines = [*([f"{rows}, = pair"] if as_pair else []), *self.lines, f"return {result}"]
         if self._computes_times:
             lines = ["try:", *(f"    {line}" for line in lines), "except OverflowError as error:"]
-            lines.append("    raise SqlValueError(f'a time is out of range: {error}') from error")
+            lines.append("    raise SqlLimitError(f'a time is out of range: {error}') from error")
         source = "\n    ".join([f"def view({'pair' if as_pair else rows}):", *lines])
         try:
             exec(compile(source, "<flowlog view>", "exec"), self._globals)
@@ -224,9 +225,9 @@ class _Writer:
                     return self._attribute(_Value(f"row{at}", source.may_be_none), column), column
         elif isinstance(expr, Call) and expr.name == "struct_extract":
             struct = self._declared_place(expr.args[0])
-            for field in struct[1].fields if struct else ():
-                if struct and field.name == expr.function.bound:
-                    return self._attribute(struct[0], field), field
+            if struct and struct[1].fields:
+                field = next(one for one in struct[1].fields if one.name == expr.function.bound)
+                return self._attribute(struct[0], field), field
         return None
 
     def _attribute(self, whole: _Value, column: DeclaredColumn) -> _Value:
@@ -247,8 +248,9 @@ class _Writer:
     def _converted(self, held: _Value, column: DeclaredColumn) -> _Value:
         if column.convert is None:
             return held
-        self._globals[convert := f"read_{held.code}_{id(column)}"] = column.convert
-        code = f"{convert}({held.code})"
+        if column.convert not in self._converters:
+            self._converters[column.convert] = self.bind(column.convert)
+        code = f"{self._converters[column.convert]}({held.code})"
         if column.convert is times.in_utc:
             code = f"({held.code} if {held.code}.tzinfo is UTC else {code})"
         return self._part(held, code, column.type.nullable)

@@ -15,7 +15,7 @@ from uuid import UUID
 
 import msgspec
 
-from flowlog.schema.annotations import describe
+from flowlog.schema.annotations import describe, is_message
 from flowlog.schema.declarations import for_columns
 from flowlog.schema.model import DataField, DataType, enum_value
 
@@ -88,8 +88,7 @@ def _column(name: str, described: DataType, **place: Any) -> DeclaredColumn:
     if described.kind == "record" and described.form == "root":
         root = _field(described, described.fields[0])
         kind, convert = root.type, root.read
-    elif described.kind == "record" and described.fields:
-        fields = (*_tag(described), *(_field(described, one) for one in described.fields))
+    elif fields := _fields(described):
         kind = SqlType("struct", fields=tuple((one.name, one.type) for one in fields))
         convert = lambda value: {one.name: one.read(value) for one in fields}  # noqa: E731
     elif described.kind in ("list", "set", "tuple") and len(set(described.items)) == 1:
@@ -98,6 +97,37 @@ def _column(name: str, described: DataType, **place: Any) -> DeclaredColumn:
         kind, convert = _scalar(described)
     nullable = kind.nullable or described.is_optional or place.get("may_be_unset", False)
     return DeclaredColumn(name, kind.or_null(nullable), convert=convert, fields=fields, **place)
+
+
+def _fields(described: DataType) -> tuple[DeclaredColumn, ...]:
+    """Those of a class. A union of classes has the fields of all, as far as their types agree."""
+    if described.kind == "record":
+        if described.fields and described.cls is None and is_message(described.annotation):
+            raise UnsupportedSqlError(
+                f"views cannot read {described.name}, a class of Protobuf",
+                hint="map it to a class of your own, in a step before the view",
+            )
+        return (*_tag(described), *(_field(described, one) for one in described.fields))
+    members = described.items if described.kind == "union" else ()
+    if not all(one.kind == "record" and one.cls and not issubclass(one.cls, dict) for one in members):
+        return ()
+    by_name: dict[str, dict[type, DeclaredColumn]] = {}
+    for member in members:
+        for column in _fields(member):
+            by_name.setdefault(column.name, {})[member.cls] = column
+    return tuple(_of_union(name, same, len(members)) for name, same in by_name.items())
+
+
+def _of_union(name: str, by_class: dict[type, DeclaredColumn], members: int) -> DeclaredColumn:
+    def read(value: Any) -> Any:
+        column = by_class.get(type(value))
+        return column.read(value) if column else None
+
+    kind, *others = {one.type.or_null(): None for one in by_class.values()}
+    if others:
+        return DeclaredColumn(name, SqlType("json", True), convert=lambda one: _plain(read(one)))
+    nullable = len(by_class) < members or any(one.type.nullable for one in by_class.values())
+    return DeclaredColumn(name, kind.or_null(nullable), convert=read)
 
 
 def _field(record: DataType, field: DataField) -> DeclaredColumn:
@@ -150,8 +180,17 @@ def _scalar(described: DataType) -> tuple[SqlType, Convert | None]:
 
 def _plain(value: Any) -> Any:
     """What JSON gives back, so that a stored row equals a new one."""
-    encoded = msgspec.json.encode(value, enc_hook=lambda model: model.model_dump(mode="json"))
-    return msgspec.json.decode(encoded)
+    plain = msgspec.to_builtins(
+        value, str_keys=True, enc_hook=lambda model: model.model_dump(mode="json")
+    )
+    return copy_of(plain)
+
+
+def copy_of(value: Any) -> Any:
+    """A copy of lists and dicts, in which tuples are lists."""
+    if type(value) is dict:
+        return {key: copy_of(one) for key, one in value.items()}
+    return [copy_of(one) for one in value] if type(value) in (list, tuple) else value
 
 
 def _plain_time(value: time) -> time:

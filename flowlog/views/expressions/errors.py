@@ -1,4 +1,4 @@
-"""The two errors of a view: one at its declaration, and one for a row."""
+"""The errors of a view: at its declaration, and for a row."""
 
 from __future__ import annotations
 
@@ -26,6 +26,10 @@ class UnsupportedSqlError(TopologyError):
 
 class SqlValueError(FlowlogError):
     """A row for which an expression has no value, as with an overflow or a bad cast."""
+
+
+class SqlLimitError(SqlValueError):
+    """DuckDB may have a value that views lack, such as the year 10000. So `try_cast` fails too."""
 
 
 def _position(node: Any) -> tuple[int, int]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import date, datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
@@ -31,15 +31,15 @@ class Form:
     constants: tuple[int, ...]
 
 
-def _bucket(width: timedelta | int) -> Callable[..., Any]:
+def _bucket(width: timedelta | int, origin: datetime | None = None) -> Callable[..., Any]:
     if width <= type(width)(0):  # type: ignore[operator]  # both have one type
         raise UnsupportedSqlError("a bucket's width must be positive", hint="interval 5 minutes")
-    return partial(times.bucket, width)
+    return partial(times.bucket, width, origin)
 
 
-def _day_bucket(width: timedelta | int) -> Callable[..., Any]:
-    bucket = _bucket(width)
-    return lambda *days: bucket(*map(times.midnight, days)).date()
+def _day_bucket(width: timedelta | int, origin: date | None = None) -> Callable[..., Any]:
+    bucket = _bucket(width, times.midnight(origin) if origin else None)
+    return lambda day: bucket(times.midnight(day)).date()
 
 
 def _unit(unit: str) -> str:
@@ -132,9 +132,9 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("monthname", "T -> varchar", times.formatter("%B")),
     ("date_trunc", "varchar! T -> T", _truncate),
     ("date_diff", "varchar! T T -> bigint", lambda unit: partial(times.difference, _unit(unit))),
-    ("time_bucket", "interval! date date? -> date", _day_bucket),
+    ("time_bucket", "interval! date date!? -> date", _day_bucket),
     ("time_bucket", "months! date -> date", _day_bucket),
-    ("time_bucket", "interval! T T? -> T", _bucket),
+    ("time_bucket", "interval! T T!? -> T", _bucket),
     ("time_bucket", "months! T -> T", _bucket),
     ("strftime", "T varchar! -> varchar", times.formatter),
     ("timezone", "varchar! timestamp -> timestamptz", times.from_local),

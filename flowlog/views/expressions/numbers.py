@@ -80,9 +80,10 @@ def _nearest(x: float) -> float:
 
 def round_float(x: float, digits: int = 0) -> float:
     factor = power(10.0, abs(digits))
-    if digits < 0:
-        return rounded if isfinite(rounded := _nearest(x / factor) * factor) else 0.0
-    return rounded if isfinite(rounded := _nearest(x * factor) / factor) else x
+    if digits < 0 and factor == inf and isfinite(x):
+        return 0.0
+    rounded = _nearest(x / factor) * factor if digits < 0 else _nearest(x * factor) / factor
+    return rounded if isfinite(rounded) else x
 
 
 def round_decimal(x: Decimal, digits: int, rounding: str) -> Decimal:

@@ -16,7 +16,7 @@ from flowlog.schema.annotations import describe
 from flowlog.streams.functions import signature_of
 
 from .casts import implicit, is_text_literal, widens
-from .declared import DeclaredColumn, python_type, whole_value
+from .declared import DeclaredColumn, copy_of, python_type, whole_value
 from .errors import SqlValueError, UnsupportedSqlError
 from .sql_types import SqlType
 from .tree import Expr, Function
@@ -84,15 +84,9 @@ def _needs_building(hint: Any) -> bool:
 
 def _built(name: str, value: Any, hint: Any) -> Any:
     try:
-        return msgspec.convert(_copy(value), hint, dec_hook=lambda cls, v: cls.model_validate(v))
+        return msgspec.convert(copy_of(value), hint, dec_hook=lambda cls, v: cls.model_validate(v))
     except msgspec.ValidationError as error:
         raise SqlValueError(f"{name} does not take {value!r:.80}: {error}") from None
-
-
-def _copy(value: Any) -> Any:
-    if type(value) is dict:
-        return {key: _copy(one) for key, one in value.items()}
-    return [_copy(one) for one in value] if type(value) is list else value
 
 
 def _checker(name: str, result: DeclaredColumn, hint: Any) -> Callable[[Any], Any]:

@@ -65,7 +65,7 @@ _CALLS: Final[dict[str, tuple[str, str]]] = {
     "DateTrunc": ("date_trunc", "unit this"),
     "TimestampTrunc": ("date_trunc", "unit this"),
     "DateDiff": ("date_diff", "unit expression this"),
-    "DateBin": ("time_bucket", "this expression origin"),
+    "DateBin": ("time_bucket", "this expression unit"),
     "TimeToStr": ("strftime", "this format"),
     "AtTimeZone": ("timezone", "zone this"),
     "DateFromParts": ("make_date", "year month day"),
@@ -87,7 +87,7 @@ _CHANGING: Final = frozenset((
     "now", "today", "get_current_timestamp", "transaction_timestamp", "current_localtimestamp",
     "random", "uuidv4", "uuidv7", "gen_random_uuid", "nextval",
 ))  # fmt: skip
-_SPAN: Final = re.compile(r"\s*(-?\d{1,18}(?:\.\d+)?)\s*([a-zA-Z]+)\s*", re.ASCII)
+_SPAN: Final = re.compile(r"\s*(-?\d{1,18}(?:\.\d{1,6})?)\s*([a-zA-Z]+)\s*", re.ASCII)
 
 
 def bind(node: Node, resolve: Resolve, functions: Functions) -> Expr:
@@ -187,6 +187,11 @@ class _Binder:
                 return _number(node.this)
             case "Literal" | "RawString":
                 return constant(node.this)
+            case "Var" if _class_of(node.parent) == "DateBin":  # SQLGlot takes it for a unit.
+                raise UnsupportedSqlError(
+                    "the third argument of time_bucket must be a time, such as date '2025-01-01'",
+                    hint="for local days, bucket t at time zone 'Europe/Berlin'",
+                )
             case "Var" if node.arg_key == "unit" or _class_of(node.parent) == "Extract":
                 return constant(node.name)
             case "Interval":

@@ -54,7 +54,7 @@ def right(text: str, count: int) -> str:
 
 
 def split(text: str, separator: str) -> list[str]:
-    return text.split(separator) if separator else list(text) or [""]
+    return text.split(separator) if separator else list(text)
 
 
 def split_part(text: str, separator: str, position: int) -> str:

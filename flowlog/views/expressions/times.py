@@ -9,7 +9,7 @@ from datetime import UTC, date, datetime, time, timedelta, timezone
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
-from .errors import SqlValueError, UnsupportedSqlError
+from .errors import SqlLimitError, SqlValueError, UnsupportedSqlError
 from .numbers import SPACES, bad_cast, float_as_integer
 
 EPOCH: Final = datetime(1970, 1, 1)
@@ -53,7 +53,7 @@ _CLOCK: Final = r"(\d\d?):(\d\d?)(?::(\d\d?)(?:\.(\d*))?)?"
 _ZONE: Final = r"(?:Z| UTC|([+-])(\d\d)(?::?(\d\d))?)?"
 _TIME: Final = re.compile(_CLOCK + _ZONE, re.ASCII)
 _MOMENT: Final = re.compile(rf"(\d{{4}})([-/])(\d\d?)\2(\d\d?)(?:[T ]{_CLOCK}{_ZONE})?", re.ASCII)
-_OTHER_MOMENT: Final = re.compile(r"-?\d+([-/\\ ])\d\d?\1\d|-?inf|epoch", re.IGNORECASE)
+_OTHER_MOMENT: Final = re.compile(r"-?\d+([-/\\ ])\d\d?\1\d|\d+:(\d+:)?$|-?inf|epoch", re.IGNORECASE)
 
 
 def unit_named(name: str) -> str:
@@ -81,7 +81,9 @@ def since_epoch(moment: datetime) -> timedelta:
 
 
 def epoch_ms(moment: datetime) -> int:
-    return since_epoch(moment) // MILLISECOND
+    """Halves go away from zero."""
+    micros = since_epoch(moment) // MICROSECOND
+    return (micros + 499 + (micros > 0)) // 1000
 
 
 def from_seconds(seconds: float) -> datetime:
@@ -89,10 +91,12 @@ def from_seconds(seconds: float) -> datetime:
 
 
 def make_date(year: int, month: int, day: int) -> date:
+    if not date.min.year <= year <= date.max.year:
+        raise SqlLimitError(f"views have the years 1 to 9999, and not {year}")
     try:
         return date(year, month, day)
-    except ValueError:
-        raise SqlValueError(f"{year}-{month}-{day} is not a date of the years 1 to 9999") from None
+    except (OverflowError, ValueError):
+        raise SqlValueError(f"{year}-{month}-{day} is not a date") from None
 
 
 def last_day(day: date) -> date:
@@ -112,7 +116,7 @@ def add_months(moment: datetime, count: int) -> datetime:
     return moment.replace(last.year, last.month, min(moment.day, last.day))
 
 
-def bucket(width: timedelta | int, moment: datetime, origin: datetime | None = None) -> datetime:
+def bucket(width: timedelta | int, origin: datetime | None, moment: datetime) -> datetime:
     """The start of the bucket. An int is a width in months."""
     if origin is None:
         origin = _MONDAY.replace(tzinfo=moment.tzinfo)
@@ -161,15 +165,15 @@ def parse_moment(text: str) -> datetime:
     """ISO 8601, with the offset that the text has, or else in UTC.
 
     Raises:
-        OverflowError: DuckDB may read the text, so not even `try_cast` may give NULL for it.
+        SqlLimitError: DuckDB may read the text, so not even `try_cast` may give NULL for it.
     """
     if not (found := _MOMENT.fullmatch(bare := text.strip(SPACES))):
         if _OTHER_MOMENT.match(bare):
-            raise OverflowError(f"views read times like '2025-01-31 12:00:00+01', not {text!r:.80}")
+            raise SqlLimitError(f"views read times like '2025-01-31 12:00:00+01', not {text!r:.80}")
         bad_cast(text, "a date or a timestamp")
     year, _, month, day, hour, minute, second, part, sign, hours, minutes = found.groups()
     if year == "0000" or hour == "24":
-        raise OverflowError(f"views have no year 0 and no hour 24, as in {text!r}")
+        raise SqlLimitError(f"views have no year 0 and no hour 24, as in {text!r}")
     offset = timedelta(hours=int(hours or 0), minutes=int(minutes or 0))
     try:
         zone = timezone(-offset if sign == "-" else offset)
@@ -181,9 +185,9 @@ def parse_moment(text: str) -> datetime:
 
 def parse_time(text: str) -> time:
     if not (found := _TIME.fullmatch(text.strip(SPACES))):
-        return without_zone(parse_moment(text)).time()
+        return parse_moment(text).time()
     if found[1] == "24":
-        raise OverflowError(f"views have no hour 24, as in {text!r}")
+        raise SqlLimitError(f"views have no hour 24, as in {text!r}")
     try:
         return _clock(*found.groups()[:4])
     except ValueError:
