@@ -28,14 +28,58 @@ _MOMENTS = [
         *("2024-12-30T13:05:07.0015", "1960-05-31T07:00:01", "2030-01-31T00:00:00.000001"),
     )
 ]
-_TEXTS = ["", "a", "abc", "Straße İΣ ᾳǆ", " a,b,,c\xa0 ", "a%c", "%a_", "aXbXc\n", ",", "🙂é", "aaa"]
+_TEXTS = [
+    "",
+    "a",
+    "abc",
+    "Straße İΣ ᾳǆ",
+    " a,b,,c\xa0 ",
+    "a%c",
+    "%a_",
+    "aXbXc\n",
+    ",",
+    "🙂é",
+    "aaa",
+]
 _SPELLED = [
-    *("1", " -12 ", "2.5", "-0.5", "1e3", "1_000", "0x1F", ".5", "5.", "+7", "x", "", "nan", "-inf"),
+    *(
+        "1",
+        " -12 ",
+        "2.5",
+        "-0.5",
+        "1e3",
+        "1_000",
+        "0x1F",
+        ".5",
+        "5.",
+        "+7",
+        "x",
+        "",
+        "nan",
+        "-inf",
+    ),
     *("99999999999999999999", "1.005", "T", "no", "2024-02-29", "2023-02-29", "2024/1/2 3:04"),
     *("2024-01-02T23:04:05.1234567-05:30", "2024-01-02 03:04:05Z", "12:34:56.5", "25:00", "1 2"),
     *("550e8400-e29b-41d4-a716-446655440000", "{550E8400E29B41D4A716446655440000}"),
 ]
-_FLOATS = [0.0, -0.0, 0.5, 2.5, -2.5, 3.5, -7.0, 0.1, 1.005, 1e16, 1.5e-7, 1e308, inf, -inf, nan, 2.0]
+_FLOATS = [
+    0.0,
+    -0.0,
+    0.5,
+    2.5,
+    -2.5,
+    3.5,
+    -7.0,
+    0.1,
+    1.005,
+    1e16,
+    1.5e-7,
+    1e308,
+    inf,
+    -inf,
+    nan,
+    2.0,
+]
 VALUES: dict[str, tuple[SqlType, list[Any]]] = {
     "b": (SqlType("boolean"), [True, False]),
     "n": (SqlType("integer"), [0, 1, 2, 3, 5, 12, -1, -2, -7]),
@@ -104,10 +148,19 @@ def _literal(value: Any) -> str:
         return repr(value).replace("None", "null")
     if isinstance(value, timedelta):
         return f"'{value.total_seconds()} seconds'"
-    return "'" + "".join(f"\\x{n:02X}" for n in value) + "'" if type(value) is bytes else f"'{value}'"
+    return (
+        "'" + "".join(f"\\x{n:02X}" for n in value) + "'" if type(value) is bytes else f"'{value}'"
+    )
 
 
-_GROUPS = {"N": "nilhfpq", "I": "nil", "M": "dtz", "T": "tz", "O": "bnlfpqsdtzcvuy", "S": "bilfpsdtzcu"}
+_GROUPS = {
+    "N": "nilhfpq",
+    "I": "nil",
+    "M": "dtz",
+    "T": "tz",
+    "O": "bnlfpqsdtzcvuy",
+    "S": "bilfpsdtzcu",
+}
 _LITERALS = {
     "b": ["true", "false"],
     "n": ["0", "1", "2", "-3"],

@@ -71,11 +71,15 @@ class Person(msgspec.Struct, tag="person"):
 
 
 NOON = datetime(2025, 1, 1, 12)
-ORDER = Order(7, Decimal("1.50"), NOON, to=Address("Bonn"), tags=frozenset("cab"), extra={"x": (inf,)})
+ORDER = Order(
+    7, Decimal("1.50"), NOON, to=Address("Bonn"), tags=frozenset("cab"), extra={"x": (inf,)}
+)
 
 
 def described(declared: Any) -> str:
-    return ", ".join(f"{c.name} {c.type.text()}{'?' * c.type.nullable}" for c in columns_of(declared))
+    return ", ".join(
+        f"{c.name} {c.type.text()}{'?' * c.type.nullable}" for c in columns_of(declared)
+    )
 
 
 def evaluate(sql: str, row: Any, declared: Any = None, **functions: Any) -> Any:
@@ -191,7 +195,7 @@ def test_substitution_replaces_whole_expressions_and_follows_null() -> None:
         ("f1::float", "no type"),
         ("d1 > '2024-02-30'", "cannot cast '2024-02-30'"),
         ("t1 + interval '1 month 2 days'", "cannot read the interval"),
-        ("date_trunc('century', t1)", "lack the unit"),
+        ("date_trunc('decade', t1)", "lack the unit"),
         ("time_bucket(interval 0 days, t1)", "must be positive"),
         ("time_bucket(interval 1 day, t1, t2)", "third argument"),
         ("strftime(t1, '%c')", "lack the format %c"),
@@ -237,9 +241,15 @@ def test_constants_and_names_are_not_pasted_into_the_source() -> None:
 
 
 def test_a_missing_side_of_an_outer_join_is_null() -> None:
-    inputs = [TupleInput([Column("n", SqlType("bigint"))]), ClassInput(Address, "a", may_be_none=True)]
+    inputs = [
+        TupleInput([Column("n", SqlType("bigint"))]),
+        ClassInput(Address, "a", may_be_none=True),
+    ]
     columns = [*inputs[0].columns, *inputs[1].columns]
-    exprs, where = [bound(one, columns) for one in ("upper(city)", "n + zip")], bound("n > 0", columns)
+    exprs, where = (
+        [bound(one, columns) for one in ("upper(city)", "n + zip")],
+        bound("n > 0", columns),
+    )
     row = compile_row(exprs, inputs, into=Address, names=["city", "zip"], where=where, as_pair=True)
     assert row(((1,), Address("Bonn", 2))) == Address("BONN", 3)
     assert row(((1,), None)) == Address(None, None)
@@ -304,7 +314,11 @@ def test_stored_rows_keep_their_bytes() -> None:
         (float, [0.0, -0.0, 0], 1e-300),
         (float, [nan, -nan], inf),
         (list[float], [[0.0], [-0.0]], []),
-        (datetime, [NOON, NOON.replace(hour=13, tzinfo=timezone(timedelta(hours=1)))], datetime.min),
+        (
+            datetime,
+            [NOON, NOON.replace(hour=13, tzinfo=timezone(timedelta(hours=1)))],
+            datetime.min,
+        ),
     ],
 )
 def test_equal_keys_have_equal_bytes(declared: Any, equal: list[Any], other: Any) -> None:

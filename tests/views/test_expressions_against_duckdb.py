@@ -30,13 +30,13 @@ from tests.views.expression_cases import COLUMNS, bound, load, random_expression
 
 ROW = TupleInput(COLUMNS)
 PARSERS: dict[str, Any] = {
-    **{"boolean": "true".__eq__, "double": float, "decimal": Decimal, "varchar": str, "uuid": UUID},
-    **{"date": date.fromisoformat, "time": time.fromisoformat},
+    "boolean": "true".__eq__, "double": float, "decimal": Decimal, "varchar": str, "uuid": UUID,
+    "date": date.fromisoformat, "time": time.fromisoformat,
     **dict.fromkeys(("timestamp", "timestamptz"), datetime.fromisoformat),
-    "interval": lambda text: timedelta(seconds=float(text)),
+    "interval": lambda text: timedelta(microseconds=int(text)),
     "blob": bytes.fromhex,
 }
-AS_TEXT = {"interval": "epoch({})::varchar", "blob": "hex({})"}
+AS_TEXT = {"interval": "epoch_us({})::varchar", "blob": "hex({})"}
 
 
 def connect() -> Any:
@@ -85,6 +85,12 @@ def has_failing_part(expr: Expr, row: tuple[Any, ...]) -> bool:
     return any(isinstance(outcome(compile_value(one, ROW), row), SqlValueError) for one in parts)
 
 
+def compares_wide_decimals(expr: Expr) -> bool:
+    """DuckDB fails if their digits fit no common type. Views compare them exactly."""
+    tests = [one for one in expr.walk() if isinstance(one, Call) and one.type.kind == "boolean"]
+    return any(arg.type.precision == 38 for one in tests for arg in one.args)
+
+
 def differences(sql: str, expr: Expr, rows: list[Any], answer: tuple[Any, ...]) -> str | None:
     their_type, *theirs = answer
     their_type = their_type.replace(" with time zone", "tz").replace(",", ", ")
@@ -93,6 +99,8 @@ def differences(sql: str, expr: Expr, rows: list[Any], answer: tuple[Any, ...]) 
     function, holds = compile_value(expr, ROW), compile_filter(expr, ROW)
     for row, their in zip(rows, theirs, strict=True):
         ours = outcome(function, row)
+        if their is None and compares_wide_decimals(expr):
+            continue
         has_failed = their is None or isinstance(ours, SqlValueError)
         if not is_same(expr, ours, their) and not (has_failed and has_failing_part(expr, row)):
             read = {one.name: row[COLUMNS.index(one)] for one in expr.columns()}
@@ -123,7 +131,7 @@ def compare(seed: int, nested: int) -> list[tuple[str, Expr]]:
 
 @pytest.mark.thorough
 def test_every_allowed_function_gives_what_duckdb_gives() -> None:
-    cases = compare(seed=0, nested=200)
+    cases = compare(seed=0, nested=600)
     names = {one.name for _, expr in cases for one in expr.walk() if isinstance(one, Call)}
     assert {*functions.FORMS, *operators.RULES} - names == {"nullif"}  # It becomes a CASE.
     trees = [sqlglot.parse_one(sql, read="duckdb") for sql, _ in cases]
@@ -132,6 +140,6 @@ def test_every_allowed_function_gives_what_duckdb_gives() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 21))
+@pytest.mark.parametrize("seed", range(1, 41))
 def test_more_random_expressions_give_what_duckdb_gives(seed: int) -> None:
     compare(seed, nested=1000)

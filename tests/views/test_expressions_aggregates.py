@@ -61,7 +61,9 @@ def assert_same(ours: tuple[Any, ...], theirs: list[Any], calls: list[Any]) -> N
             # DuckDB's sums lose the small values beside 1e16.
             slack = 20 if "f" in {column.name[0] for column in call.columns()} else 0
             slack *= call.name in ("sum", "avg")
-            assert isclose(one, their, abs_tol=slack + 1e-9) or repr(one) == repr(their), call.text()
+            assert isclose(one, their, abs_tol=slack + 1e-9) or repr(one) == repr(their), (
+                call.text()
+            )
         elif call.type.kind == "interval" and their is not None:
             assert one.total_seconds() == their.days * 86400 + their.nanoseconds / 1e9
         else:
@@ -106,7 +108,9 @@ def test_aggregates_of_no_rows_equal_those_of_duckdb() -> None:
 
 
 def test_columns_without_null_need_no_helper_and_are_read_by_name() -> None:
-    plan = plan_aggregates(map(bound, ["sum(l1)", "avg(l1)", "count(l1)", "max(l1)"]), ClassInput(Row))
+    plan = plan_aggregates(
+        map(bound, ["sum(l1)", "avg(l1)", "count(l1)", "max(l1)"]), ClassInput(Row)
+    )
     assert plan.text == "sum(l1), count(*), max(l1)"
     assert plan.agg.for_values(Row).in_groups is not None
 

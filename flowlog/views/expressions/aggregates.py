@@ -30,10 +30,21 @@ from .syntax import Functions, Node, Resolve, bind, bind_condition, parts_of
 from .tree import Call, Column, Constant, Expr, Function, constant
 
 _NAMES: Final = {
-    "Count": "count", "Sum": "sum", "Avg": "avg", "Min": "min", "Max": "max",
-    "LogicalAnd": "bool_and", "LogicalOr": "bool_or", "CountIf": "count_if",
-    "Stddev": "stddev_samp", "StddevSamp": "stddev_samp", "StddevPop": "stddev_pop",
-    "Variance": "var_samp", "VariancePop": "var_pop", "ArgMin": "arg_min", "ArgMax": "arg_max",
+    "Count": "count",
+    "Sum": "sum",
+    "Avg": "avg",
+    "Min": "min",
+    "Max": "max",
+    "LogicalAnd": "bool_and",
+    "LogicalOr": "bool_or",
+    "CountIf": "count_if",
+    "Stddev": "stddev_samp",
+    "StddevSamp": "stddev_samp",
+    "StddevPop": "stddev_pop",
+    "Variance": "var_samp",
+    "VariancePop": "var_pop",
+    "ArgMin": "arg_min",
+    "ArgMax": "arg_max",
 }
 """By the class of SQLGlot's node."""
 _OTHER_NAMES: Final = {"mean": "avg", "count_star": "count"}

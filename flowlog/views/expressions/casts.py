@@ -160,7 +160,7 @@ def common_type(exprs: Sequence[Expr]) -> SqlType:
     typed = [one for one in exprs if not is_text_literal(one) and one.type.kind != "null"]
     if not typed:
         return VARCHAR if any(map(is_text_literal, exprs)) else NULL
-    literals = [one for one in typed if isinstance(one, Constant) and one.type.is_integer]
+    literals = {one for one in typed if isinstance(one, Constant) and type(one.value) is int}
     if others := [one.type for one in typed if one not in literals]:
         narrow = reduce(_wider, others)
         if narrow.is_integer and all(one.value in narrow.integers for one in literals):

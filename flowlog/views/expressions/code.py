@@ -24,8 +24,14 @@ from .sql_types import MOMENTS
 from .tree import Call, Column, Constant, Expr
 
 _HELPERS: Final = {
-    "numbers": numbers, "texts": texts, "times": times, "SqlLimitError": SqlLimitError,
-    "Decimal": Decimal, "datetime": datetime, "timedelta": timedelta, "UTC": UTC,
+    "numbers": numbers,
+    "texts": texts,
+    "times": times,
+    "SqlLimitError": SqlLimitError,
+    "Decimal": Decimal,
+    "datetime": datetime,
+    "timedelta": timedelta,
+    "UTC": UTC,
     "UNSET": msgspec.UNSET,
 }
 

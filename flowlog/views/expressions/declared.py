@@ -15,7 +15,7 @@ from uuid import UUID
 
 import msgspec
 
-from flowlog.schema.annotations import describe, is_message
+from flowlog.schema.annotations import describe
 from flowlog.schema.declarations import for_columns
 from flowlog.schema.model import DataField, DataType, enum_value
 
@@ -26,13 +26,28 @@ from .sql_types import HUGEINT, INTEGER_BITS, SqlType
 Convert = Callable[[Any], Any]
 
 _KINDS: Final = {
-    "bool": "boolean", "int": "bigint", "float": "double", "text": "varchar", "bytes": "blob",
-    "duration": "interval", "uuid": "uuid", "date": "date", "time": "time",
+    "bool": "boolean",
+    "int": "bigint",
+    "float": "double",
+    "text": "varchar",
+    "bytes": "blob",
+    "duration": "interval",
+    "uuid": "uuid",
+    "date": "date",
+    "time": "time",
 }
 _CLASSES: Final[dict[str, Any]] = {
     **dict.fromkeys(INTEGER_BITS, int),
-    "boolean": bool, "double": float, "decimal": Decimal, "varchar": str, "blob": bytes,
-    "uuid": UUID, "date": date, "time": time, "interval": timedelta, "null": int,
+    "boolean": bool,
+    "double": float,
+    "decimal": Decimal,
+    "varchar": str,
+    "blob": bytes,
+    "uuid": UUID,
+    "date": date,
+    "time": time,
+    "interval": timedelta,
+    "null": int,
     "timestamp": Annotated[datetime, msgspec.Meta(tz=False)],
     "timestamptz": Annotated[datetime, msgspec.Meta(tz=True)],
 }
@@ -102,14 +117,16 @@ def _column(name: str, described: DataType, **place: Any) -> DeclaredColumn:
 def _fields(described: DataType) -> tuple[DeclaredColumn, ...]:
     """Those of a class. A union of classes has the fields of all, as far as their types agree."""
     if described.kind == "record":
-        if described.fields and described.cls is None and is_message(described.annotation):
+        if described.cls is None and described.annotation is not None:
             raise UnsupportedSqlError(
                 f"views cannot read {described.name}, a class of Protobuf",
                 hint="map it to a class of your own, in a step before the view",
             )
         return (*_tag(described), *(_field(described, one) for one in described.fields))
     members = described.items if described.kind == "union" else ()
-    if not all(one.kind == "record" and one.cls and not issubclass(one.cls, dict) for one in members):
+    if not all(
+        one.kind == "record" and one.cls and not issubclass(one.cls, dict) for one in members
+    ):
         return ()
     by_name: dict[str, dict[type, DeclaredColumn]] = {}
     for member in members:

@@ -13,7 +13,7 @@ from . import numbers, texts, times
 from .casts import implicit, is_text_literal, widens
 from .errors import USE_PYTHON, UnsupportedSqlError
 from .operators import RULES, fixed, infix
-from .sql_types import VARCHAR, SqlType
+from .sql_types import SqlType
 from .tree import Expr, Function, constant
 
 
@@ -95,7 +95,6 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("contains", "varchar varchar -> boolean", "{1} in {0}"),
     ("strpos", "varchar varchar -> bigint", "{0}.find({1}) + 1"),
     ("split_part", "varchar varchar bigint -> varchar", texts.split_part),
-    ("string_split", "varchar varchar -> varchar[]", texts.split),
     ("md5", "varchar -> varchar", texts.md5_of),
     ("regexp_matches", "varchar varchar! varchar!? -> boolean", _matcher("search")),
     ("regexp_full_match", "varchar varchar! varchar!? -> boolean", _matcher("fullmatch")),
@@ -142,8 +141,12 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
 ]  # fmt: skip
 
 _ALIASES: Final = {
-    "prefix": "starts_with", "suffix": "ends_with", "array_extract": "list_extract",
-    "datepart": "date_part", "weekday": "dayofweek", "array_length": "length",
+    "prefix": "starts_with",
+    "suffix": "ends_with",
+    "array_extract": "list_extract",
+    "datepart": "date_part",
+    "weekday": "dayofweek",
+    "array_length": "length",
 }
 
 
@@ -153,10 +156,11 @@ def _forms() -> dict[str, list[Form]]:
         for moment in ("timestamp", "timestamptz") if "T" in signature else ("",):
             *words, _, result = signature.replace("T", moment).split()
             takes = tuple(SqlType(word.rstrip("!?")) for word in words)
-            gives = SqlType("list", item=VARCHAR) if result == "varchar[]" else SqlType(result)
             for size in range(sum("?" not in word for word in words), len(words) + 1):
                 constants = tuple(at for at in range(size) if "!" in words[at])
-                forms.setdefault(name, []).append(Form(takes[:size], gives, code, constants))
+                forms.setdefault(name, []).append(
+                    Form(takes[:size], SqlType(result), code, constants)
+                )
     return forms
 
 

@@ -65,6 +65,11 @@ def float_remainder(a: float, b: float) -> float:
     return math.fmod(a, b) if b and isfinite(a) else nan
 
 
+def wide_remainder(a: float, b: float) -> float:
+    """Of decimals that have too many digits for a common type."""
+    return math.fmod(a, b) if b else _by_zero(a)
+
+
 def whole(to_int: Callable[[float], int]) -> Callable[[float], float]:
     """floor, ceil or trunc of a double."""
     return lambda x: copysign(to_int(x), x) if isfinite(x) else x

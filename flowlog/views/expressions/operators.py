@@ -17,7 +17,7 @@ from .casts import checked, common_type, digits_of, implicit, unified
 from .code import is_constant, value_of
 from .errors import SqlValueError, UnsupportedSqlError
 from .sql_types import BIGINT, BOOLEAN, DECIMAL, DOUBLE, VARCHAR, SqlType, quoted
-from .tree import Call, Constant, Expr, Function
+from .tree import Call, Constant, Expr, Function, constant
 
 Args = Sequence[Expr]
 Rule = Callable[[str, Args], Expr | None]
@@ -128,7 +128,7 @@ def _coalesce(name: str, args: Args) -> Expr:
 
 
 def _nullif(name: str, args: Args) -> Expr:
-    return _case("case", [_compare("=", args), Constant(None, args[0].type.or_null()), args[0]])
+    return _case("case", [_compare("=", args), constant(None), args[0]])
 
 
 def _extreme(name: str, args: Args) -> Expr | None:
@@ -178,7 +178,7 @@ def _decimal_arithmetic(name: str, args: Args) -> Expr:
             )
         if name == "%" and needed > DECIMAL_PRECISION:
             doubles = [implicit(one, DOUBLE) for one in args]
-            return infix(name, numbers.float_remainder).of(doubles, DOUBLE)
+            return infix(name, numbers.wide_remainder).of(doubles, DOUBLE)
         is_small = (
             name == "*" and scale < 18 and max(map(sum, zip(wholes, scales, strict=True))) <= 18
         )
@@ -223,10 +223,9 @@ def _round(name: str, args: Args) -> Expr | None:
     code = f"numbers.round_decimal(Decimal({{0}}), {digits}, {_ROUNDINGS[name]!r})"
     if kind.is_integer:
         code = checked(f"int({code})", kind) if digits < 0 else "{0}"
-    elif kind.scale is not None:
-        kind = SqlType("decimal", precision=kind.precision, scale=max(digits, 0))
     else:
-        kind = SqlType("decimal", precision=DECIMAL_PRECISION, scale=max(digits, 0))
+        precision = (kind.precision or DECIMAL_PRECISION) + (digits < 0 and kind.scale == 0)
+        kind = SqlType("decimal", precision=min(precision, DECIMAL_PRECISION), scale=max(digits, 0))
         code = checked(code, kind)
     return Function(name, code).of(args, kind)
 
@@ -301,7 +300,15 @@ def _list_contains(name: str, args: Args) -> Expr | None:
         return None
     wanted = args[1] if args[1].type.is_exact and kind.is_exact else implicit(args[1], kind)
     code = "{1} in {0}" + " or {1} != {1} and any(x != x for x in {0})" * (kind.kind == "double")
-    return Function("list_contains", code).of([args[0], wanted], BOOLEAN)
+    code = f"None if {{0}} is None else False if not {{0}} else None if {{1}} is None else {code}"
+    return Function("list_contains", code, takes_nulls=True).of([args[0], wanted], BOOLEAN)
+
+
+def _split(name: str, args: Args) -> Expr | None:
+    if any(one.type.kind not in ("varchar", "null") for one in args):
+        return None
+    code = "None if {0} is None else [{0}] if {1} is None else texts.split({0}, {1})"
+    return Function(name, code, takes_nulls=True).of(args, SqlType("list", item=VARCHAR))
 
 
 _MANY: Final = range(1, 1 << 31)
@@ -323,6 +330,7 @@ RULES: Final[dict[str, tuple[Rule, Sequence[int]]]] = {
     "concat": (_concat, _MANY),
     "concat_ws": (_concat, _MANY[1:]),
     **dict.fromkeys(("like", "ilike"), (_like, [2, 3])),
+    "string_split": (_split, [2]),
     "struct_extract": (_field, [2]),
     "list_extract": (_element, [2]),
     "length": (_list_length, [1]),

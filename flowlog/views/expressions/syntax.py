@@ -76,10 +76,22 @@ _MARKS: Final = frozenset((
 ))  # fmt: skip
 """With these, SQLGlot notes what DuckDB's dialect means. No query sets them."""
 _TYPES: Final = {
-    "BOOLEAN": "boolean", "TINYINT": "tinyint", "SMALLINT": "smallint", "INT": "integer",
-    "BIGINT": "bigint", "INT128": "hugeint", "DOUBLE": "double", "TEXT": "varchar",
-    "VARCHAR": "varchar", "VARBINARY": "blob", "UUID": "uuid", "DATE": "date", "TIME": "time",
-    "TIMESTAMP": "timestamp", "TIMESTAMPNTZ": "timestamp", "TIMESTAMPTZ": "timestamptz",
+    "BOOLEAN": "boolean",
+    "TINYINT": "tinyint",
+    "SMALLINT": "smallint",
+    "INT": "integer",
+    "BIGINT": "bigint",
+    "INT128": "hugeint",
+    "DOUBLE": "double",
+    "TEXT": "varchar",
+    "VARCHAR": "varchar",
+    "VARBINARY": "blob",
+    "UUID": "uuid",
+    "DATE": "date",
+    "TIME": "time",
+    "TIMESTAMP": "timestamp",
+    "TIMESTAMPNTZ": "timestamp",
+    "TIMESTAMPTZ": "timestamptz",
     "INTERVAL": "interval",
 }
 _CHANGING: Final = frozenset((

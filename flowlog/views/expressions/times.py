@@ -43,17 +43,34 @@ CLOCK_PARTS: Final = {
     "microsecond": "{0}.second * 1000000 + {0}.microsecond",
 }
 _SHORT_UNITS: Final = {
-    "y": "year", "yr": "year", "mon": "month", "w": "week", "d": "day", "h": "hour",
-    "hr": "hour", "m": "minute", "min": "minute", "s": "second", "sec": "second",
-    "ms": "millisecond", "msec": "millisecond", "us": "microsecond", "usec": "microsecond",
-    "dow": "dayofweek", "weekday": "dayofweek", "doy": "dayofyear",
-    "dayofmonth": "day", "weekofyear": "week",
+    "y": "year",
+    "yr": "year",
+    "mon": "month",
+    "w": "week",
+    "d": "day",
+    "h": "hour",
+    "hr": "hour",
+    "m": "minute",
+    "min": "minute",
+    "s": "second",
+    "sec": "second",
+    "ms": "millisecond",
+    "msec": "millisecond",
+    "us": "microsecond",
+    "usec": "microsecond",
+    "dow": "dayofweek",
+    "weekday": "dayofweek",
+    "doy": "dayofyear",
+    "dayofmonth": "day",
+    "weekofyear": "week",
 }
 _CLOCK: Final = r"(\d\d?):(\d\d?)(?::(\d\d?)(?:\.(\d*))?)?"
 _ZONE: Final = r"(?:Z| UTC|([+-])(\d\d)(?::?(\d\d))?)?"
 _TIME: Final = re.compile(_CLOCK + _ZONE, re.ASCII)
 _MOMENT: Final = re.compile(rf"(\d{{4}})([-/])(\d\d?)\2(\d\d?)(?:[T ]{_CLOCK}{_ZONE})?", re.ASCII)
-_OTHER_MOMENT: Final = re.compile(r"-?\d+([-/\\ ])\d\d?\1\d|\d+:(\d+:)?$|-?inf|epoch", re.IGNORECASE)
+_OTHER_MOMENT: Final = re.compile(
+    r"-?\d+([-/\\ ])\d\d?\1\d|\d+:(\d+:)?$|-?inf|epoch", re.IGNORECASE
+)
 
 
 def unit_named(name: str) -> str:
