@@ -179,7 +179,7 @@ TEMPLATES = {
     # By the letter of the result's type. $x is an expression, @ is one random type for all its places,
     # and <a|b> gives a template for each choice.
     "b": """
-        $N <=|!=|‹|‹=|›|›=> $N; $@ <=|!=|‹|‹=|›|›=> $@; $f <=|!=|‹|‹=|›|›=> $f; $M <=|‹> $M; $M › '2000-01-01'
+        $N <=|!=|«|«=|»|»=> $N; $@ <=|!=|«|«=|»|»=> $@; $f <=|!=|«|«=|»|»=> $f; $M <=|«> $M; $M » '2000-01-01'
         $b <and|or> $b; $b and $b or $b; not $b; $O is <null|not null>; $b is <true|not true|false>
         $@ is <distinct|not distinct> from $@; $f is <distinct|not distinct> from $f; $l = '2'
         $N <between|not between> $N and $N; $N <in|not in> (1, 2.5, -7); $@ <in|not in> ($@, $@)
@@ -218,7 +218,7 @@ TEMPLATES = {
         time_bucket(interval <'3 days'|'2 months'|'5 hours'>, $d); time_bucket(interval 7 days, $d, date '2001-02-03')""",
     "t": """
         <$d|$t> <+|-> <$v|interval 1 month|interval '2' year|interval ($n) month>; $v + $t; epoch_ms($l)
-        interval 1 quarter + $t; $t + interval 1 month * $n; <$M|$w>::timestamp; date_trunc('<UNITS>', <$d|$t>)
+        interval 1 quarter + $t; date_trunc('month', $t::date); $t + interval 1 month * $n; <$M|$w>::timestamp; date_trunc('<UNITS>', <$d|$t>)
         time_bucket(interval <10 seconds|7 hours|1 week|5 months>, $t); time_bucket(interval 1 hour, $t, timestamp '2020-01-01 00:10')
         $z at time zone '<Europe/Berlin|UTC>'; timezone('Asia/Kolkata', $z)""",
     "z": """
@@ -232,7 +232,7 @@ TEMPLATES = {
         case when $b then $@ when $b then $@ else $@ end; case when $b then $@ end; if($b, $@, $@)
         case $n when 1 then $@ when $n then null else $@ end; <coalesce|ifnull|nullif|greatest|least>($@, $@)""",
 }  # fmt: skip
-_SIGNS = str.maketrans("‹›¦", "<>|")  # noqa: RUF001
+_SIGNS = str.maketrans("«»¦", "<>|")
 
 
 def _choices(template: str) -> list[str]:

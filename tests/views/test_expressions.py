@@ -329,8 +329,14 @@ def test_equal_keys_have_equal_bytes(declared: Any, equal: list[Any], other: Any
 
 
 def test_the_sides_of_an_equality_have_equal_keys() -> None:
-    for sql in "2 = 2.00", "2.5 = 2.5e0", "date '2025-01-01' = timestamptz '2025-01-01 01:00+01'":
+    for sql in (
+        "2 = 2.00",
+        "2.5 = 2.50",
+        "2.5 = 2.5e0",
+        "date '2025-01-01' = timestamptz '2025-01-01 01:00+01'",
+    ):
         sides = bound(sql).args
+        assert len({row_serde([one.type]) for one in sides}) == 1
         assert len({row_serde([one.type]).encode(compile_key([one], [])()) for one in sides}) == 1
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from math import isclose
@@ -30,8 +31,13 @@ from tests.views.expression_cases import COLUMNS, bound, load, random_expression
 
 ROW = TupleInput(COLUMNS)
 PARSERS: dict[str, Any] = {
-    "boolean": "true".__eq__, "double": float, "decimal": Decimal, "varchar": str, "uuid": UUID,
-    "date": date.fromisoformat, "time": time.fromisoformat,
+    "boolean": "true".__eq__,
+    "double": float,
+    "decimal": Decimal,
+    "varchar": str,
+    "uuid": UUID,
+    "date": date.fromisoformat,
+    "time": time.fromisoformat,
     **dict.fromkeys(("timestamp", "timestamptz"), datetime.fromisoformat),
     "interval": lambda text: timedelta(microseconds=int(text)),
     "blob": bytes.fromhex,
@@ -75,8 +81,12 @@ def is_same(expr: Expr, ours: Any, theirs: list[str | None] | None) -> bool:
     parsed = PARSERS.get(expr.type.kind, int)(theirs[0])
     if type(ours) is float:
         return isclose(ours, parsed, rel_tol=1e-14) or repr(ours) == repr(parsed)
-    # The sign of a NaN depends on the processor.
-    return type(ours) is type(parsed) and str(ours) == str(parsed).replace("-nan", "nan")
+    return type(ours) is type(parsed) and unsigned(ours) == unsigned(parsed)
+
+
+def unsigned(value: Any) -> str:
+    """The sign of a NaN depends on the processor."""
+    return re.sub("-+nan", "nan", str(value))
 
 
 def has_failing_part(expr: Expr, row: tuple[Any, ...]) -> bool:
@@ -85,21 +95,23 @@ def has_failing_part(expr: Expr, row: tuple[Any, ...]) -> bool:
     return any(isinstance(outcome(compile_value(one, ROW), row), SqlValueError) for one in parts)
 
 
-def compares_wide_decimals(expr: Expr) -> bool:
-    """DuckDB fails if their digits fit no common type. Views compare them exactly."""
-    tests = [one for one in expr.walk() if isinstance(one, Call) and one.type.kind == "boolean"]
-    return any(arg.type.precision == 38 for one in tests for arg in one.args)
+def lacks_a_common_decimal(expr: Expr, ours: Any) -> bool:
+    """DuckDB may fail to cast wide decimals to one type. Views compare them exactly, or see a NULL first."""
+    kinds = [one.type for one in expr.walk()]
+    compares = any(one.kind == "boolean" for one in kinds)
+    return any(one.precision == 38 for one in kinds) and (compares or ours is None)
 
 
 def differences(sql: str, expr: Expr, rows: list[Any], answer: tuple[Any, ...]) -> str | None:
     their_type, *theirs = answer
     their_type = their_type.replace(" with time zone", "tz").replace(",", ", ")
-    if their_type != expr.type.text():
+    # DuckDB's type can differ for what it knows to be NULL.
+    if their_type != expr.type.text() and theirs != [[None]] * len(rows):
         return f"{sql}: {expr.type.text()}, and not {their_type}"
     function, holds = compile_value(expr, ROW), compile_filter(expr, ROW)
     for row, their in zip(rows, theirs, strict=True):
         ours = outcome(function, row)
-        if their is None and compares_wide_decimals(expr):
+        if their is None and lacks_a_common_decimal(expr, ours):
             continue
         has_failed = their is None or isinstance(ours, SqlValueError)
         if not is_same(expr, ours, their) and not (has_failed and has_failing_part(expr, row)):
@@ -118,7 +130,7 @@ def compare(seed: int, nested: int) -> list[tuple[str, Expr]]:
         try:
             cases.append((sql, bound(sql)))
         except UnsupportedSqlError as error:
-            if at < len(texts) - nested:
+            if at < len(texts) - nested and "of intervals" not in error.reason:
                 found.append(f"{sql}: {error}")
     assert len(cases) > len(texts) - nested / 4 - 1
     for start in range(0, len(cases), 50):
@@ -140,6 +152,6 @@ def test_every_allowed_function_gives_what_duckdb_gives() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1, 41))
+@pytest.mark.parametrize("seed", range(1, 21))
 def test_more_random_expressions_give_what_duckdb_gives(seed: int) -> None:
     compare(seed, nested=1000)

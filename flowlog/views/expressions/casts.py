@@ -150,8 +150,8 @@ def unified(exprs: Sequence[Expr], *, to_compare: bool = False) -> list[Expr]:
         raise UnsupportedSqlError(
             f"views cannot compare values of type {target.text()}", hint="compare their parts"
         )
-    if to_compare and target.kind == "decimal":
-        return [one if one.type.kind == "decimal" else implicit(one, DECIMAL) for one in exprs]
+    if to_compare and target.kind == "decimal" and len({one.type.text() for one in exprs}) > 1:
+        target = DECIMAL
     return [implicit(one, target) for one in exprs]
 
 

@@ -228,7 +228,9 @@ def python_type(kind: SqlType) -> Any:
     if kind.item is not None:
         bare = GenericAlias(list, python_type(kind.item))
     elif kind.kind == "struct":
-        bare = typing.TypedDict("Struct", {name: python_type(one) for name, one in kind.fields})  # type: ignore[operator]  # made at run time
+        fields = {name: python_type(one) for name, one in kind.fields}
+        struct = typing.TypedDict("struct", fields)  # type: ignore[misc]  # made at run time
+        bare = struct
     elif kind.scale is not None:
         bare = Annotated[Decimal, DataType("decimal", precision=kind.precision, scale=kind.scale)]
     else:

@@ -119,7 +119,7 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("*", "bigint months -> months", "{0} * {1}"),
     *((part, f"{kind} -> bigint", code) for part, code in times.PARTS.items() for kind in ("date", "T")),
     *((part, f"{kind} -> bigint", code) for part, code in times.CLOCK_PARTS.items() for kind in ("T", "time")),
-    ("epoch", "T -> double", "times.since_epoch({0}).total_seconds()"),
+    ("epoch", "T -> double", times.epoch),
     ("epoch", "interval -> double", "{0}.total_seconds()"),
     ("epoch_ms", "T -> bigint", times.epoch_ms),
     ("epoch_ms", "bigint -> timestamp", "times.EPOCH + times.MILLISECOND * {0}"),

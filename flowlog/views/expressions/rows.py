@@ -43,7 +43,7 @@ def key_of(expr: Expr) -> Expr:
 
 
 def _speller(kind: SqlType) -> Callable[[Any], Any] | None:
-    """Times are in UTC already. Decimals are spelt alike whatever their scale, for the sides of a join."""
+    """Times are in UTC already, and a decimal with a scale has exactly its digits."""
     if kind.kind == "json":
         raise UnsupportedSqlError(
             "views cannot group or join by a value without a declared type",
@@ -58,7 +58,7 @@ def _speller(kind: SqlType) -> Callable[[Any], Any] | None:
             name: parts[name](one) if name in parts and one is not None else one
             for name, one in struct.items()
         }
-    return one_spelling if kind.kind == "decimal" else None
+    return one_spelling if kind.text() == "decimal" else None
 
 
 def compile_key(exprs: Sequence[Expr], inputs: Inputs, **options: Any) -> Callable[..., Any]:

@@ -255,7 +255,7 @@ class _Binder:
                 return call(node.name.lower(), *args)
             case "Trim":
                 side = {"LEADING": "l", "TRAILING": "r"}.get(node.args.get("position"), "")
-                parts = (node.this, node.expression)
+                parts = [node.this, node.expression]
                 return call(f"{side}trim", *(self.bind(one) for one in parts if one is not None))
             case "Pad":
                 parts = parts_of(node, "this expression fill_pattern is_left")[:3]

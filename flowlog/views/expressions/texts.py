@@ -10,8 +10,12 @@ from hashlib import md5
 from typing import Any, Final
 from uuid import UUID
 
+from flowlog.base.lazy import LazyModule
+
 from .errors import SqlValueError, UnsupportedSqlError
 from .numbers import bad_cast
+
+re2 = LazyModule("re2")
 
 _BOOLEANS: Final = {
     **dict.fromkeys(("true", "t", "yes", "y", "1"), True),
@@ -126,8 +130,6 @@ def like_matcher(pattern: str, escape: str) -> Callable[[str], Any]:
 
 def regex(pattern: str, flags: str) -> Any:
     """DuckDB has RE2 too."""
-    import re2
-
     if set(flags) - set("cis"):
         raise UnsupportedSqlError(f"views lack the options {flags!r}", hint="use c, i or s")
     options = re2.Options()

@@ -97,6 +97,12 @@ def since_epoch(moment: datetime) -> timedelta:
     return moment - (EPOCH_UTC if moment.tzinfo else EPOCH)
 
 
+def epoch(moment: datetime) -> float:
+    """With a zone, DuckDB adds two parts, which can change the last digit."""
+    micros = since_epoch(moment) // MICROSECOND
+    return micros // 1000 / 1000 + micros % 1000 / 1e6 if moment.tzinfo else micros / 1e6
+
+
 def epoch_ms(moment: datetime) -> int:
     """Halves go away from zero."""
     micros = since_epoch(moment) // MICROSECOND
