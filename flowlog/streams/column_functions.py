@@ -24,6 +24,8 @@ import msgspec
 WHOLE: Final = ""
 """The name of the only field of a value that is one of `SCALARS`."""
 SCALARS: Final = (int, float, str, bytes)
+PURE_SOURCE: Final = "<flowlog pure>"
+"""The file name of generated functions that are known to have no side effects."""
 
 Fields = Mapping[str, list[Any]]
 
@@ -76,6 +78,8 @@ def _is_pure(function: Any) -> bool:
     code = function.__code__
     if code.co_argcount != 1 or code.co_kwonlyargcount:
         return False
+    if code.co_filename == PURE_SOURCE:
+        return True
     steps, known = list(dis.get_instructions(code)), vars(builtins) | function.__globals__
     try:
         used = [known[step.argval] for step in steps if step.opname == "LOAD_GLOBAL"]

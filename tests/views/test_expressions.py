@@ -15,6 +15,7 @@ import msgspec
 import pydantic
 import pytest
 
+from flowlog.streams.column_functions import column_function
 from flowlog.views.expressions import (
     ClassInput,
     Column,
@@ -287,6 +288,20 @@ def test_python_functions_take_and_give_their_declared_types() -> None:
 def test_a_python_function_that_does_not_fit_is_refused(sql: str, reason: str) -> None:
     with pytest.raises(UnsupportedSqlError, match=reason):
         bound(sql, functions={"halve": halve, "bare": lambda x: x, "lower": halve})
+
+
+def test_an_expression_runs_on_columns_unless_it_calls_the_app() -> None:
+    source = ClassInput(Order)
+
+    def on_columns(sql: str) -> Any:
+        expr = bound(sql, source.columns, {"halve": halve})
+        return column_function(compile_value(expr, source), Order)
+
+    function = on_columns('orderId % 4 * total + hour("at")')
+    assert function.fields == ("at", "order_id", "total")
+    columns = {"order_id": [7, -7], "total": [Decimal("1.5")] * 2, "at": [NOON] * 2}
+    assert function.call(columns, 2) == [Decimal("16.5"), Decimal("7.5")]
+    assert on_columns("halve(orderId)") is None
 
 
 def test_rows_of_all_types_are_read_back_exactly() -> None:

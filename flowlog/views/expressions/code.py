@@ -17,6 +17,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from flowlog.streams.column_functions import PURE_SOURCE
+
 from . import numbers, texts, times
 from .declared import DeclaredColumn, columns_of
 from .errors import SqlLimitError, SqlValueError, UnsupportedSqlError
@@ -96,6 +98,7 @@ def compile_row(
         condition = writer.truth(where)
         writer.lines.append(f"if not {condition}: return None")
     values = [writer.value(one).code for one in exprs]
+    writer.calls_the_app |= into not in (tuple, dict)
     if into is tuple or not names:
         row = f"({''.join(f'{one}, ' for one in values)})"
     elif into is not dict and all(map(_is_name, names)):
@@ -140,6 +143,7 @@ class _Writer:
 
     def __init__(self, inputs: Inputs, *, folds: bool = True) -> None:
         self.lines: list[str] = []
+        self.calls_the_app = False
         self._inputs = [inputs] if isinstance(inputs, TupleInput | ClassInput) else list(inputs)
         self._declared = [
             {one.name: one for one in columns_of(source.declared)}
@@ -161,8 +165,9 @@ class _Writer:
             lines = ["try:", *(f"    {line}" for line in lines), "except OverflowError as error:"]
             lines.append("    raise SqlLimitError(f'a time is out of range: {error}') from error")
         source = "\n    ".join([f"def view({'pair' if as_pair else rows}):", *lines])
+        file_name = "<flowlog view>" if self.calls_the_app else PURE_SOURCE
         try:
-            exec(compile(source, "<flowlog view>", "exec"), self._globals)
+            exec(compile(source, file_name, "exec"), self._globals)
         except (SyntaxError, RecursionError, MemoryError) as error:
             raise UnsupportedSqlError(
                 "an expression is nested too deeply", hint="compute a part of it in another view"
@@ -193,6 +198,7 @@ class _Writer:
         assert isinstance(expr, Call), expr
         assert not expr.function.is_aggregate, f"{expr.text()} was not replaced by its result"
         self._computes_times |= expr.type.kind in (*MOMENTS, "time", "interval")
+        self.calls_the_app |= expr.function.is_python
         if expr.function.code:
             return self._call(expr)
         if expr.name == "case":

@@ -18,6 +18,7 @@ MICROSECOND: Final = timedelta(microseconds=1)
 MILLISECOND: Final = timedelta(milliseconds=1)
 _MONDAY: Final = datetime(2000, 1, 3)
 """Buckets begin here, and those of months at the start of this year."""
+_MONDAY_UTC: Final = _MONDAY.replace(tzinfo=UTC)
 
 LENGTHS: Final = {
     unit: timedelta(**{f"{unit}s": 1})
@@ -142,7 +143,7 @@ def add_months(moment: datetime, count: int) -> datetime:
 def bucket(width: timedelta | int, origin: datetime | None, moment: datetime) -> datetime:
     """The start of the bucket. An int is a width in months."""
     if origin is None:
-        origin = _MONDAY.replace(tzinfo=moment.tzinfo)
+        origin = _MONDAY_UTC if moment.tzinfo else _MONDAY
     if isinstance(width, timedelta):
         return moment - (moment - origin) % width
     number = _month_number(moment)
