@@ -11,7 +11,7 @@ from flowlog.schema.model import DECIMAL_PRECISION
 
 from . import numbers
 from .code import TupleInput, compile_value, value_of
-from .errors import SqlValueError, UnsupportedSqlError
+from .errors import SqlLimitError, SqlValueError, UnsupportedSqlError
 from .sql_types import DECIMAL, DOUBLE, INTEGER_BITS, MOMENTS, NULL, VARCHAR, SqlType
 from .tree import IMPLICIT_CAST, Column, Constant, Expr, Function
 
@@ -43,7 +43,7 @@ _CODE: Final = {
     ("timestamp", "timestamptz"): "{0}.replace(tzinfo=UTC)",
     ("timestamptz", "timestamp"): "{0}.replace(tzinfo=None)",
     **{(kind, "date"): "{0}.date()" for kind in ("timestamp", "timestamptz")},
-    **{(kind, "time"): "{0}.time()" for kind in ("timestamp", "timestamptz")},
+    ("timestamp", "time"): "{0}.time()",
 }
 """By source and target. The range of an integer or a decimal is checked afterwards."""
 
@@ -81,9 +81,9 @@ def _or_null(convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
     def attempt(value: Any) -> Any:
         try:
             return convert(value)
-        except SqlValueError as error:
-            if error.__cause__ is not None:  # DuckDB has a value, which Python cannot hold.
-                raise
+        except SqlLimitError:
+            raise
+        except SqlValueError:
             return None
 
     return attempt
@@ -100,6 +100,8 @@ def _converter(source: SqlType, target: SqlType, name: str, spelling: str) -> Fu
             "a decimal without a declared scale has no fixed text",
             hint="give it a scale first, as in price::decimal(18, 2)",
         )
+    if source.scale and source.scale == source.precision and target.kind == "varchar":
+        code += ".replace('0.', '.')"
     if target.is_integer and INTEGER_BITS.get(source.kind, 256) > INTEGER_BITS[target.kind]:
         code = checked(code, target)
     if target.kind == "decimal" and (source.kind, target.scale) != ("decimal", None):
@@ -148,8 +150,8 @@ def unified(exprs: Sequence[Expr], *, to_compare: bool = False) -> list[Expr]:
         raise UnsupportedSqlError(
             f"views cannot compare values of type {target.text()}", hint="compare their parts"
         )
-    if to_compare and target.kind == "decimal":
-        return [one if one.type.kind == "decimal" else implicit(one, DECIMAL) for one in exprs]
+    if to_compare and target.kind == "decimal" and len({one.type.text() for one in exprs}) > 1:
+        target = DECIMAL
     return [implicit(one, target) for one in exprs]
 
 
@@ -158,7 +160,7 @@ def common_type(exprs: Sequence[Expr]) -> SqlType:
     typed = [one for one in exprs if not is_text_literal(one) and one.type.kind != "null"]
     if not typed:
         return VARCHAR if any(map(is_text_literal, exprs)) else NULL
-    literals = [one for one in typed if isinstance(one, Constant) and one.type.is_integer]
+    literals = {one for one in typed if isinstance(one, Constant) and type(one.value) is int}
     if others := [one.type for one in typed if one not in literals]:
         narrow = reduce(_wider, others)
         if narrow.is_integer and all(one.value in narrow.integers for one in literals):
