@@ -56,6 +56,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     has_results: another version has written the record's results, so only stores lack it.
     filled: the targets of backfills from before a reset or a switch, which a replay leaves out.
     sink: the step is a sink, which replays the letter itself. The obstacle holds only for tasks.
+    part: the step's own name, if the letter names the view or the join that it is a part of.
     """
 
     app: str
@@ -77,6 +78,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     filled: tuple[str, ...] = ()
     sink: SinkRecord | None = None
     uncertain: tuple[str, ...] = ()
+    part: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +99,12 @@ class Letter:
     def step(self) -> str:
         """The name of the step that failed."""
         return self.field("step")
+
+    @property
+    def exact_step(self) -> str:
+        """`step`, or the part of it that failed, if it is a view or a join."""
+        given = self.input
+        return (given and given.part) or self.step
 
     @property
     def error(self) -> str:

@@ -102,7 +102,8 @@ def stream_rows(
 ) -> StreamRowsNode:
     """Each value as a row that is never retracted. By default, equal values have the same identity.
 
-    `flowlog app forget` cannot take such rows back, and refuses unless it is given other tables.
+    An erasure takes such rows out of a join or a top N, by the key that they have there. If another store
+    gets them, or they are merged with a table's rows, it refuses unless it is given other tables.
     """
     assert stream.value_serde is not None, stream.name
     node = StreamRowsNode(

@@ -10,7 +10,6 @@ A second store has these lists in `sorted_rows` for a group:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -88,10 +87,7 @@ class GroupTable(KeyedTable):
             change = (None, value) if weight > 0 else (value, None)
             super().process(((key, change, time_ms, message, now_ms),))
         except Exception as error:
-            shown: Any = encoded
-            with suppress(Exception):
-                shown = self._decode_row(encoded)
-            self._report(error, (key, shown, time_ms, message, now_ms))
+            self._report(error, (key, (None, encoded, identity, 1), time_ms, message, now_ms))
             return False
         group = self._young[key]
         for (column, name), entry in zip(self._columns, entries, strict=True):

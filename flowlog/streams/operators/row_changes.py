@@ -36,6 +36,15 @@ CHANGES: Final[Serde[RowChange]] = Serde(
 )
 
 
+def row_json(serde: Serde[Any], row: Any) -> bytes:
+    """For people to read."""
+    if row is None:
+        return b"null"
+    if serde.to_json is not None:
+        return serde.to_json(row)
+    return serde.encode(row) if serde.format == "json" else msgspec.json.encode(row)
+
+
 def pair_serde(left: Serde[Any], right: Serde[Any]) -> Serde[tuple[Any, Any]]:
     """For the rows of a join: the left and the right row, or None for one of them."""
 
@@ -50,7 +59,10 @@ def pair_serde(left: Serde[Any], right: Serde[Any]) -> Serde[tuple[Any, Any]]:
             None if other is None else right.decode(other),
         )
 
-    return Serde(f"pair:{left.name},{right.name}", tuple, encode, decode)
+    def to_json(pair: tuple[Any, Any]) -> bytes:
+        return b"[%b,%b]" % (row_json(left, pair[0]), row_json(right, pair[1]))
+
+    return Serde(f"pair:{left.name},{right.name}", tuple, encode, decode, to_json=to_json)
 
 
 def numbered_serde(row: Serde[Any]) -> Serde[tuple[int, Any]]:
@@ -60,7 +72,13 @@ def numbered_serde(row: Serde[Any]) -> Serde[tuple[int, Any]]:
         rank, encoded = _unpack_numbered(data)
         return rank, row.decode(encoded)
 
-    return Serde(f"rank:{row.name}", tuple, lambda one: pack((one[0], row.encode(one[1]))), decode)
+    return Serde(
+        f"rank:{row.name}",
+        tuple,
+        lambda one: pack((one[0], row.encode(one[1]))),
+        decode,
+        to_json=lambda one: b"[%d,%b]" % (one[0], row_json(row, one[1])),
+    )
 
 
 def joined_identities(identity: bytes) -> tuple[bytes | None, bytes | None]:

@@ -12,9 +12,10 @@ the rest is `due`, and waits in the store with the place where it goes on:
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterable
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
+from itertools import product
 from typing import Final, Literal
 
 import msgspec
@@ -65,10 +66,16 @@ class _Work(msgspec.Struct, array_like=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class JoinRules:
-    """`condition` takes the encoded left and right row."""
+    """`condition` takes the encoded left and right row.
+
+    record_sides: those whose rows are the records of streams. Only an erasure retracts them.
+    only_grows: later steps take no retractions, so an erasure emits none.
+    """
 
     how: RowHow
     condition: Callable[[bytes, bytes], object] | None = None
+    record_sides: tuple[int, ...] = ()
+    only_grows: bool = False
 
     @property
     def has_pairs(self) -> bool:
@@ -114,6 +121,20 @@ class RowJoin(SortedRows):
             work.time_ms = max(work.time_ms, time_ms)
             if new is not None:
                 work.row = new if needs_row else b""
+
+    def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
+        """Retract the records of these rows' keys, also those that wait. A table's rows follow their table."""
+        keys = {leading_key(at.removeprefix(WAITING)) for at in row_keys}
+        for key, side in product(sorted(keys), self._rules.record_sides):
+            prefix = list_of(key, _SIDES[side])
+            stored = (at for at in row_keys if at.startswith(prefix))
+            entries = ((name := at[len(prefix) :], self.get(prefix, name)) for at in stored)
+            counts = Counter({name: entry.count for name, entry in entries if entry})
+            for work in (x for x in self._queue if (x.key, x.side) == (key, side)):
+                counts[work.identity] += work.weight
+            for name, count in (+counts).items():
+                self._fresh[key, side, name] = _Work(key, side, name, -count, time_ms=time_ms)
+        return True
 
     def dirty_count(self) -> int:
         return super().dirty_count() + len(self._fresh)
@@ -235,8 +256,8 @@ class RowJoin(SortedRows):
             return bool(condition(own, other) if work.side == LEFT else condition(other, own))
         except Exception as error:
             if is_new:
-                pair = _pair(work.side, own, other)
-                self._on_failure(error, (work.key, pair, work.time_ms, None, work.time_ms))
+                change = None, _pair(work.side, own, other), work.identity, 1
+                self._on_failure(error, (work.key, change, work.time_ms, None, work.time_ms))
             return False
 
     def _if_alone(self, side: int, copies: Copies, has_match: bool) -> Copies:
@@ -256,7 +277,7 @@ class RowJoin(SortedRows):
         time_ms: int,
     ) -> None:
         """Emit the change of the result that has these two identities."""
-        if old != new:
+        if old != new and not (self._rules.only_grows and new[1] < old[1]):
             identity = pack((work.key, own, other) if work.side == LEFT else (work.key, other, own))
             self._results.note(work.key, identity, old, new, time_ms)
 

@@ -5,13 +5,13 @@ A key has one list in `sorted_rows`. An entry's name is the row's sort values an
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from itertools import chain, islice, repeat
 from typing import Any
 
 from flowlog.streams.serdes.windowed import START_BYTES
-from flowlog.streams.state.entry import Flushed
+from flowlog.streams.state.entry import Flushed, leading_key
 from flowlog.streams.state.index_values import descending, encode_value
 from flowlog.streams.state.store import Store
 
@@ -86,6 +86,15 @@ class TopRows(SortedRows):
                 self._add_if_first(prefix, name, Counted(count, new, identity, time_ms))
             elif name is not None:
                 self.add(prefix, name, count, time_ms, new, identity)
+
+    def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
+        """Its input only grows, so nothing else retracts these rows."""
+        for at in row_keys:
+            prefix = list_of(key := leading_key(at))
+            if key not in self._before:
+                self._before[key], self._times[key] = self._top(prefix), time_ms
+            self.put(prefix, at[len(prefix) :], Counted(0, time_ms=time_ms), is_new=False)
+        return True
 
     def dirty_count(self) -> int:
         """One new row may change the ranks of all others."""

@@ -16,6 +16,7 @@ from .nodes import (
     StreamJoinNode,
     TableSourceNode,
 )
+from .nodes.changes import ChangesNode, RowKeyNode
 from .nodes.sources import source_topics
 from .sends import sent_topics
 from .topology import Topology
@@ -32,10 +33,27 @@ def follows_tables(node: Node) -> bool:
     if isinstance(node, FoldNode):
         return node.folds_rows
     if node.takes_changes:
-        return node.has_store
+        return node.has_store and not node.record_sides
     return isinstance(node, ForeignKeyJoinNode) or (
         isinstance(node, StoreNode) and node.follows_rows
     )
+
+
+def unerasable_records(node: Node) -> Node | None:
+    """A step that gives this store the records of a stream, as rows that no erasure can find."""
+    for side, parent in enumerate(node.parents if node.takes_changes else ()):
+        if side in node.record_sides or not isinstance(parent, ChangesNode):
+            continue
+        if parent.only_grows:
+            return parent
+        if not parent.has_store and (found := unerasable_records(parent)):
+            return found
+    return None
+
+
+def record_parents(node: Node) -> list[Node]:
+    """Its parents, except those that give a store of records the rows of tables."""
+    return [node.parents[side] for side in node.record_sides] or node.parents
 
 
 def origins_of(node: Node) -> set[str]:
@@ -46,7 +64,7 @@ def origins_of(node: Node) -> set[str]:
     if isinstance(node, SourceNode | TableSourceNode):
         return {node.topic.name}
     origins = set()
-    for parent in node.parents:
+    for parent in record_parents(node):
         if _sets_keys(parent):
             origins |= {f"{topic} by {_key_name(parent)}" for topic in source_topics(parent)}
         else:
@@ -79,8 +97,19 @@ def stores_before(node: Node, *, keeping_keys: bool) -> Iterator[StoreNode]:
             continue
         if isinstance(parent, StoreNode) and not follows_tables(parent):
             yield parent
+            if parent.record_sides and not keeping_keys:
+                yield from followed_stores(parent)
         else:
             yield from stores_before(parent, keeping_keys=keeping_keys)
+
+
+def followed_stores(node: Node) -> Iterator[StoreNode]:
+    """The stores whose deletes take rows out of this one."""
+    if follows_tables(node):
+        yield from stores_before(node, keeping_keys=False)
+    for side, parent in enumerate(node.parents if node.record_sides else ()):
+        if side not in node.record_sides:
+            yield from stores_before(parent, keeping_keys=False)
 
 
 def steps_before(node: Node) -> set[Node]:
@@ -103,7 +132,7 @@ def is_traceable(node: Node, erased: Container[str], rewritten: Container[str]) 
     """
     if isinstance(node, SourceNode | TableSourceNode):
         return node.topic.name not in rewritten
-    for parent in node.parents:
+    for parent in record_parents(node):
         same_key = () if _sets_keys(parent) else erased
         if parent.has_store and parent.name in same_key:
             continue
@@ -130,6 +159,8 @@ def _sets_keys(node: Node) -> bool:
 
 def _key_name(node: Node) -> str:
     """The fields that a `by=` function reads; else the name of the step."""
+    if isinstance(node, KeyNode | RowKeyNode) and node.key_fields:
+        return node.key_fields
     code = getattr(node.key_of, "__code__", None) if isinstance(node, KeyNode) else None
     if code is None or code.co_freevars:
         return node.name

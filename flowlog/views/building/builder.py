@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
+import msgspec
+
 from flowlog.streams.api import row_steps
 from flowlog.streams.api.app_core import AppCore
 from flowlog.streams.context import Ctx
@@ -90,7 +92,14 @@ def tuples(node: Node, columns: Sequence[Column]) -> Rows:
 
 
 def serde_of(exprs: Iterable[Expr]) -> Serde[Any]:
-    return row_serde([one.type for one in exprs])
+    """Its `to_json` names the values, for dead letters."""
+    exprs = list(exprs)
+    names = [one.name if isinstance(one, Column) else one.text() for one in exprs]
+    names = [name if name not in names[:at] else f"{name}_{at}" for at, name in enumerate(names)]
+    return replace(
+        row_serde([one.type for one in exprs]),
+        to_json=lambda row: msgspec.json.encode(dict(zip(names, row, strict=True))),
+    )
 
 
 class Builder:

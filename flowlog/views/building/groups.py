@@ -26,7 +26,7 @@ from flowlog.views.sources import has_exact_values
 from flowlog.views.terms import all_of, inlined, is_call, ref, refs
 
 from .builder import Builder, Make, Rows, serde_of, tuples
-from .keys import TableKey
+from .keys import TableKey, key_fields
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +115,7 @@ def _group_records(
         key_serde=(serde := table_key.serde(key_names)),
         value_serde=parent.value_serde,
         key_of=table_key.function(rows.read(groups), source),
+        key_fields=key_fields(rows.read(groups)),
     )
     parent.add(keyed)
     return _Grouped(keyed, rows, serde, table_key.reader())

@@ -18,6 +18,7 @@ from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.topology.nodes.changes import one_spelling
 from flowlog.views.expressions import (
+    Column,
     Expr,
     Input,
     SqlType,
@@ -102,6 +103,12 @@ def _or_null_serde(declared: Any) -> Serde[Any]:
         lambda data: NULL_KEY if data == null else single.decode(b"[%b]" % data)[0],
         "json",
     )
+
+
+def key_fields(values: Sequence[Expr]) -> str:
+    """What an erasure calls such keys: like those of `by=`, by the fields that they are made of."""
+    names = (x.name for value in values for x in value.walk() if isinstance(x, Column))
+    return ".".join(dict.fromkeys(names))
 
 
 def identity_key(identity: bytes) -> bytes:

@@ -21,13 +21,15 @@ from flowlog.views.expressions import (
     compile_filter,
     compile_key,
     compile_order,
+    compile_value,
 )
 from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, Scan, Shared, Top, Union
-from flowlog.views.sources import KEY
+from flowlog.views.sources import KEY, has_exact_values
 from flowlog.views.terms import all_of
 
 from .builder import Builder, RecordKey, Rows, serde_of, tuples
 from .groups import add_groups
+from .keys import TableKey, key_fields
 
 
 @singledispatch
@@ -152,7 +154,16 @@ def _keyed(
     *,
     is_join: bool = False,
 ) -> ChangesNode:
-    """The keys are bytes, because the sides of a join may have decimals of different scales."""
+    """One text, integer or the like is the key as a table has it, so that an erasure finds it.
+
+    Other keys are bytes, because the sides of a join may have decimals of different scales.
+    """
+    if len(values) == 1 and (has_exact_values(kind := values[0].type) or kind.is_integer):
+        table_key = TableKey([kind.or_null(False) if is_join else kind])
+        function = compile_value(values[0], source) if is_join else table_key.function(values, source)
+        keyed = row_steps.key_rows(rows, table_key.serde(), name=name, key_of=function)
+        keyed.key_fields = key_fields(values)
+        return keyed
     key_of, encode = compile_key(values, source), serde_of(values).encode
 
     def key(row: Any) -> bytes | None:

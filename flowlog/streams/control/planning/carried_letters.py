@@ -63,7 +63,7 @@ class LetterCarrier:
         return [
             node
             for node in self._steps
-            if node.name == letter.step
+            if node.name == letter.exact_step
             and (given is None or given.role.removeprefix(BACKFILL_ROLE) == node.replay_role)
         ]
 
@@ -102,7 +102,7 @@ class LetterCarrier:
             if (given and given.only) or any(
                 not recomputed.issuperset(targets)
                 for targets in self._backfills_of(letter)
-                if not is_at_store or letter.step in targets
+                if not is_at_store or letter.exact_step in targets
             ):
                 app = name_and_version(topology.app)[0]
                 raise switch_blocked(
@@ -163,7 +163,7 @@ class LetterCarrier:
             return new
         if counted and letter.origin is None:
             return replace(new, obstacle=f"{new.app} has computed this result itself")
-        again = failure.input if failure and failure.step == letter.step else None
+        again = failure.input if failure and failure.exact_step == letter.exact_step else None
         if again and again.role == old.role and not again.obstacle:  # Earlier steps may differ now.
             new = replace(new, topic=again.topic, partition=again.partition)
             return replace(new, key=again.key, value=again.value, time_ms=again.time_ms)

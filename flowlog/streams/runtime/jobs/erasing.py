@@ -72,7 +72,8 @@ def erase_rows(task: Task, search: RowSearch) -> None:
         if rows:
             time_ms = max(1, task.stream_time_ms)
             stage.erase(rows, search.keys_by_step[step.name], node.layout, time_ms)
-            if node.children and (emitted := sorted(set(_emitted_keys(node.layout, rows)))):
+            has_readers = node.children and not node.emits_changes  # That one retracts its rows.
+            if has_readers and (emitted := sorted(set(_emitted_keys(node.layout, rows)))):
                 deletes = [(key, Tombstone, time_ms, None, None) for key in emitted]
                 task.bind_rows(node, node.children)(deletes)
 

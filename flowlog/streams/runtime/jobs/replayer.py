@@ -66,7 +66,7 @@ def place_of(
                 key = letter.key or b""
                 if given and not letter.origin:  # A table's update or a timer's result.
                     steps = (node for node, _ in routes(part, [one.node for one in part.sources]))
-                    size = next((one.window_bytes for one in steps if one.name == letter.step), 0)
+                    size = next((one.window_bytes for one in steps if one.name == letter.exact_step), 0)
                     key = (given.key or key)[: -size or None]
                 topic = source.topic.name
                 return topic, topology.partitioner_of(part)(key, counts[topic])
@@ -180,7 +180,7 @@ class Replayer:
         found = {
             node
             for node, _ in routes(self._sub_topology, roots)
-            if node.name == letter.step
+            if node.name == letter.exact_step
             and (given is None or node.replay_role == given.role.removeprefix(BACKFILL_ROLE))
         }
         # A repartition topic's reader, a sink or a `by=` function may have the name of a step.

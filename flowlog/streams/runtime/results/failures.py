@@ -5,7 +5,7 @@ Dead letters carry the source record's key and value, its headers, and the heade
 `.step`, `.timestamp` and `.input` (a `StepInput`), which are ours. `small_letters` adds `.omitted`.
 
 A table's update, a closed window or a timer has no source record. Its dead letter has the key and
-the value that failed, and no topic, partition or offset.
+the value that failed, and no topic, partition or offset. So has that of a changing row; see `failed_rows`.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.segment import Given
 
 from .counters import Outcome, Tally
+from .failed_rows import readable_row
 from .outputs import Outputs
 from .step_inputs import HAS_EFFECTS, StepInputs
 
@@ -104,6 +105,9 @@ class Failures:
         if policy != STOP and self.is_erased(step, key, message):
             self._tally.steps["?" if step is None else step.name]["dropped"] += 1
             return
+        source = message
+        if step and isinstance(given, Given) and (readable := readable_row(step, given, message)):
+            row, message = readable, None
         text = self._describe(error, step, message, row[0] if row else None)
         log.debug("%s", text, exc_info=error)
         name = "?" if step is None else step.name
@@ -115,7 +119,7 @@ class Failures:
                 None,
                 None,
                 time.time_ns() // 1_000_000,
-                skip_note(error, name, message, row),
+                skip_note(error, name, source, row),
                 None,
             )
             if not only:  # A rebuild must not take the record for one that all tables lack.
@@ -123,11 +127,11 @@ class Failures:
         elif isinstance(policy, Dlq):
             outcome = "dead_letters"
             log.warning("dead letter: %s", text)
-            kept = self._inputs.describe(step, message, given)
+            kept = self._inputs.describe(step, source, given)
             if only:
                 kept = msgspec.structs.replace(kept, only=only, role=BACKFILL_ROLE + kept.role)
             letter = dead_letter(
-                error, "" if step is None else step.name, message, row or (), serde, kept
+                error, "" if step is None else step.public_name, message, row or (), serde, kept
             )
             self._outputs.append_to(policy.topic or dlq_topic(self._app))(letter)
         else:
@@ -153,7 +157,7 @@ class Failures:
     def _describe(
         self, error: Exception, step: Node | None, message: Any, key: bytes | None
     ) -> str:
-        place = "?" if step is None else step.name
+        place = "?" if step is None else step.public_name
         where = "" if message is None else f" at {_place_of(message)}"
         if message is None and key is not None:
             where = f" for key {_key_text(key, step)}"

@@ -31,6 +31,10 @@ HAS_EFFECTS: Final = (
 NOT_A_RECORD: Final = (
     "a timer, a table's row, a command, or a record in a join by time cannot be given again"
 )
+CHANGING_ROW: Final = (
+    "it is computed from other rows. To get it back, write the corrected row to its table; or correct"
+    " the code, raise the app's version= and run flowlog app rebuild. Then drop this letter"
+)
 NOT_KEPT: Final = "the value that the step got was not kept"
 
 
@@ -53,6 +57,8 @@ class StepInputs:
             self._app, topic, self._partition, "" if step is None else step.replay_role
         )
         kept = replace(kept, era=getattr(message, "era", 0))
+        if step is not None and step.public_name != step.name:
+            kept = replace(kept, part=step.name)
         if type(message) is LetterMessage and (first := message.letter.input):
             topic = first.topic  # Its record may be from a topic of another version.
             kept = replace(
@@ -73,6 +79,8 @@ class StepInputs:
         if step is not None and step.decodes_stream:  # No step has seen the record.
             return replace(kept, time_ms=given.time_ms)
         is_own_row = message is None and step and step.buffers and not step.record_function
+        if step is not None and _has_changing_rows(step):
+            return replace(kept, obstacle=CHANGING_ROW, key=given.key)
         if step is None or is_own_row or not step.takes_replays:
             return replace(kept, obstacle=NOT_A_RECORD)
         value: bytes | UnsetType | None = UNSET
@@ -100,6 +108,11 @@ class StepInputs:
             is_sender = None in topics or not topics.isdisjoint(self._command_topics)
             self._may_execute[step] = is_sender or any(map(self._leads_to_commands, step.children))
         return self._may_execute[step]
+
+
+def _has_changing_rows(step: Node) -> bool:
+    is_derived = step.in_view is not None and step.parents[0].emits_updates
+    return step.takes_changes or (step.emits_changes and step.carries_rows) or is_derived
 
 
 def _follows_aggregate(step: Node) -> bool:

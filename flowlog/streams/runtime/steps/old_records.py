@@ -55,10 +55,12 @@ class OldRecords:
         self._commands = {one.commands for one in topology.aggregate_topics()}
         self._writers = {one.topic.name: one.node for one in sub_topology.writes}
 
-    def without_old(self, node: Node, rows: list[Any]) -> list[Any]:
+    def without_old(self, node: Node, rows: list[Any], side: int) -> list[Any]:
         """Those of a step's rows that it may take."""
         if not (keys := self._erased.by_store.get(node.name)) or not node.has_store:
             return rows
+        if node.takes_changes and side not in node.record_sides:
+            return rows  # They are a table's, which says when they go.
         if size := node.window_bytes:
             return [row for row in rows if not self._is_old(node, (row[0] or b"")[:-size], row)]
         return [row for row in rows if row[0] not in keys or not self._is_old(node, row[0], row)]

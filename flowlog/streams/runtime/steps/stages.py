@@ -110,7 +110,7 @@ class OperatorStage:
                 if self.delay_ms is not None:
                     now = (self.now_ms,)
                     rows[:] = [row[:4] + now + row[5:] for row in rows]
-                if len(kept := self._old_records.without_old(self.node, rows)) < len(rows):
+                if len(kept := self._old_records.without_old(self.node, rows, side)) < len(rows):
                     self._counts["dropped"] += len(rows) - len(kept)
                     rows[:] = kept
                 if self._order is not None:

@@ -126,7 +126,7 @@ class Node:
     takes_changes = False
     """Whether it takes them."""
     keeps_records = False
-    """Whether it turns records into rows that nothing retracts, not even an erasure."""
+    """Whether it turns records into rows that no table has; see `record_sides`."""
     emits_results = False
     """Whether it emits what a function may return, with headers, and not a table's updates."""
     keeps_versions = False
@@ -256,6 +256,16 @@ class Node:
         return None
 
     # Dead letters and backfills
+
+    @property
+    def public_name(self) -> str:
+        """What the user has declared it as a part of, such as its view."""
+        return self.name if self.in_view is None else self.in_view.view
+
+    @property
+    def record_sides(self) -> tuple[int, ...]:
+        """For a store of changing rows, the inputs whose rows are records, which it can erase by key."""
+        return ()
 
     @property
     def takes_replays(self) -> bool:

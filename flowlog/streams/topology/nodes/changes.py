@@ -42,6 +42,11 @@ class ChangesNode(Node):
         """Whether it never retracts a row."""
         return all(isinstance(one, ChangesNode) and one.only_grows for one in self.parents)
 
+    @property
+    def public_name(self) -> str:
+        is_part = self.in_view is None and len(self.children) == 1
+        return self.children[0].public_name if is_part else super().public_name
+
     def check(self) -> None:
         for child in (one for one in self.children if not one.takes_changes):
             raise TopologyError(f"{self.name} emits changing rows: {child.name} cannot follow it")
@@ -82,6 +87,7 @@ class RowKeyNode(ChangeStepNode):
 
     keeps_keyless: a row whose key is None goes on under `NO_KEY`, for a join to show it unmatched.
     has_sql_nulls: a tuple that holds None counts as None, and equal values have the same bytes.
+    key_fields: the fields that `key_of` reads, if its code does not show them; see `origins_of`.
     """
 
     key_of: Callable[[Any], Any] | None = None
@@ -89,6 +95,7 @@ class RowKeyNode(ChangeStepNode):
     keeps_keyless: bool = False
     has_sql_nulls: bool = False
     partitions: int | None = None
+    key_fields: str = ""
 
     kind = "group by"
     changes_key = True

@@ -9,7 +9,7 @@ from typing import Any
 
 from flowlog.streams.operators.group_table import GroupTable, SortedColumn
 from flowlog.streams.operators.operator import Table
-from flowlog.streams.operators.row_changes import CHANGES
+from flowlog.streams.operators.row_changes import CHANGES, pair_serde
 from flowlog.streams.operators.row_copies import RowCopies
 from flowlog.streams.operators.row_join import ROW_JOIN_LAYOUT, JoinRules, RowHow, RowJoin
 from flowlog.streams.operators.row_table import RowTable
@@ -94,6 +94,11 @@ class PrivateRowsNode(ChangesNode, RowStoreNode):
 
     is_table = emits_deletes = False
 
+    @property
+    def growing_sides(self) -> tuple[int, ...]:
+        parents = enumerate(self.parents)
+        return tuple(side for side, x in parents if isinstance(x, ChangesNode) and x.only_grows)
+
 
 @dataclass(eq=False, kw_only=True)
 class TopRowsNode(PrivateRowsNode):
@@ -111,6 +116,10 @@ class TopRowsNode(PrivateRowsNode):
 
     kind = "top"
     only_grows = False
+
+    @property
+    def record_sides(self) -> tuple[int, ...]:
+        return self.growing_sides
 
     @property
     def depends_on_time(self) -> bool:
@@ -183,6 +192,15 @@ class RowJoinNode(PrivateRowsNode):
         return self.how in ("inner", "semi") and super().only_grows
 
     @property
+    def record_sides(self) -> tuple[int, ...]:
+        return self.growing_sides
+
+    @property
+    def compared_serde(self) -> Serde[Any]:
+        """For the pairs that its condition gets."""
+        return pair_serde(*(one.row_serde for one in self.parents if isinstance(one, ChangesNode)))
+
+    @property
     def input_serdes(self) -> Sequence[Serde[Any] | None]:
         return CHANGES, CHANGES
 
@@ -203,7 +221,7 @@ class RowJoinNode(PrivateRowsNode):
         return RowJoin(
             self.name,
             context.stores[self.name],
-            JoinRules(self.how, self._encoded_condition(context)),
+            JoinRules(self.how, self._encoded_condition(context), self.record_sides, self.only_grows),
             on_failure=context.on_failure,
             cache_entries=context.cache_entries,
         )

@@ -150,11 +150,13 @@ class KeyNode(Node):
     """Gives records a new key; without a function they keep theirs and are only repartitioned.
 
     moves_to_window_start: its records are windows, and get their start as their time.
+    key_fields: the fields that `key_of` reads, if its code does not show them; see `origins_of`.
     """
 
     key_of: Callable[[Any], Any] | None
     partitions: int | None = None
     moves_to_window_start: bool = False
+    key_fields: str = ""
 
     replay_role = "key"
     changes_key = keeps_values = passes_on = takes_replays = True

@@ -9,11 +9,13 @@ from typing import Final, Literal, NamedTuple
 
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
+from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.stored.erased_keys import key_in_sink
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology import key_lineage as lineage
 from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.nodes import Node, StoreNode
+from flowlog.streams.topology.nodes.sources import source_topics
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
 
@@ -50,12 +52,12 @@ def plan_forget(
     if not text:
         raise ConfigError("the key is empty", hint="give the key to forget")
     stores = lineage.keyed_stores(topology)
-    for node in () if tables else stores:
-        if holder := next((x for x in lineage.steps_before(node) if x.keeps_records), None):
+    for node in (one for one in stores if not tables or one.public_name in tables):
+        if holder := lineage.unerasable_records(node):
             raise StateError(
-                f"{node.name} has the records of {holder.parents[0].name} as rows that nothing retracts",
+                f"{node.public_name} has the records of {_topics_of(holder)} as rows that nothing retracts",
                 code="CANNOT_FORGET",
-                hint="choose the tables to erase from; or make a table of those records first",
+                hint="choose the other tables to erase from; or make a table of those records first",
             )
     keys = _chosen_keys(stores, encode, tables)
     origins: dict[str, bytes] = {}
@@ -93,17 +95,37 @@ def plan_forget(
         secrets={one.name: one.secrets_topic for one in aggregates},
     )
     rewritten = lineage.rewritten_topics(topology)
-    shown = (node for node in stores if node.is_table or not lineage.follows_tables(node))
-    steps = [_step(node, request, rewritten) for node in shown]
+    steps = [_step(node, request, rewritten) for node in stores if _is_shown(node)]
     return ForgetPlan(request, (*steps, *(_sink_step(one, request, rewritten) for one in sinks)))
+
+
+def _is_shown(node: StoreNode) -> bool:
+    """Of the stores that only follow tables, those that the user has named."""
+    is_named = node.is_table and node.name == node.public_name
+    return is_named or not lineage.follows_tables(node)
+
+
+def _has_own_keys(node: StoreNode) -> bool:
+    """No user can spell the keys that a view packs from several values."""
+    return not (lineage.follows_tables(node) or node.window_bytes or _has_packed_keys(node))
+
+
+def _has_packed_keys(node: StoreNode) -> bool:
+    return bool(node.record_sides) and node.state_key_serde == BYTES
+
+
+def _topics_of(node: Node) -> str:
+    return " and ".join(sorted(source_topics(node)))
 
 
 def _chosen_keys(
     stores: list[StoreNode], encode: EncodeKey, tables: Collection[str]
 ) -> dict[str, bytes]:
-    choices = {
-        one.name: one for one in stores if not (lineage.follows_tables(one) or one.window_bytes)
-    }
+    choices = {one.name: one for one in stores if _has_own_keys(one)}
+    # The name of a view stands for all its stores that can have such a key.
+    parts = {name: one for name, one in choices.items() if one.in_view and one.public_name in tables}
+    views = {one.public_name for one in parts.values()}
+    is_everywhere, tables = not tables, [name for name in tables if name not in views]
     for node in (one for one in stores if one.name in tables and one.name not in choices):
         raise StateError(
             f"{node.name} is computed from the rows of {_sources_of(node)}",
@@ -116,9 +138,11 @@ def _chosen_keys(
             hint=f"it has {', '.join(choices) or 'none'}",
         )
     keys = {name: encode(choices[name]) for name in tables}
-    for name, node in () if tables else choices.items():
+    for name, node in (choices if is_everywhere else parts).items():
         with suppress(ConfigError):
             keys[name] = encode(node)
+    for view in sorted(views - {choices[name].public_name for name in keys}):
+        raise ConfigError(f"view {view} has no keys of this type", hint="choose other tables")
     if choices and not keys:
         kinds = sorted({node.state_key_serde.name for node in choices.values()})
         raise ConfigError(
@@ -146,7 +170,10 @@ def _step(node: StoreNode, request: Erasure, rewritten: Collection[str]) -> Forg
         )
     if node.name not in request.tables:
         reason = f"they are {node.state_key_serde.name}" if request.is_everywhere else "not chosen"
+        reason = "it cannot look for such keys" if _has_packed_keys(node) else reason
         return ForgetStep("keep", kind, node.name, f"{detail}; {reason}")
+    if node.record_sides:
+        detail += "; records under other keys stay, whatever their fields are"
     if not lineage.is_traceable(node, request.tables, rewritten):
         detail += _BY_TIME
     return ForgetStep("erase", kind, node.name, detail)
@@ -164,10 +191,7 @@ def _sink_step(sink: DeclaredSink, request: Erasure, rewritten: Collection[str])
 
 def is_affected(node: StoreNode, erased: Mapping[str, bytes]) -> bool:
     """Whether the store loses the key, or follows a table that does."""
-    earlier = (
-        lineage.stores_before(node, keeping_keys=False) if lineage.follows_tables(node) else ()
-    )
-    return any(one.name in erased for one in (node, *earlier))
+    return any(one.name in erased for one in (node, *lineage.followed_stores(node)))
 
 
 def _sources_of(node: StoreNode) -> str:

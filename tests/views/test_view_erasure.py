@@ -1,0 +1,109 @@
+"""`forget` in an app with views: what the plan calls erased is in no store, and does not come back."""
+
+import pytest
+
+from flowlog.errors import FlowlogError
+from tests.views.shop import JOINED, REVENUE, Customer, Order, fill, rows, shop
+
+SELF_JOIN = "select a.customer, a.total, b.total as other from orders a join orders b using (customer)"
+BEST = "select customer, total from orders qualify row_number() over (partition by customer order by total desc) = 1"
+OF_STREAMS = {
+    "group": "select customer, sum(total) as total from orders group by all",
+    "join": f"select o.customer, o.total {JOINED}",
+    "left join": "select customer, total from orders o left join customers c on customer = c._key",
+    "exists": "select _key as name from customers c where _key in (select customer from orders)",
+    "top": BEST,
+    "two streams": f"select customer, count(*) as n from ({SELF_JOIN}) group by all",
+    "top of two streams": f"select customer, other from ({SELF_JOIN}) qualify"
+    " row_number() over (partition by customer order by other) = 1",
+}
+
+
+def holders(t, text=b"ada"):
+    tasks = t._worker.session.tasks.running.values()
+    stores = (one for task in tasks for one in task.stores.items())
+    return {name for name, store in stores if any(text in k + v for k, v in store.scan(b"", None))}
+
+
+def made(sql, **options):
+    app = shop(orders="topic", **options)
+    return app, app.view("report", sql, keep_streams=True)
+
+
+@pytest.mark.parametrize("sql", OF_STREAMS.values(), ids=OF_STREAMS)
+def test_the_records_of_a_stream_are_erased_by_the_key_of_their_store(sql):
+    app, view = made(sql)
+    with app.test(partitions=2) as t:
+        fill(t)
+        others = [row for row in rows(view) if "ada" not in row]
+        assert others != rows(view)
+        t.forget("ada")
+        assert (rows(view), holders(t)) == (others, set())
+        app, view = made(sql, version=2)
+        t.deploy(app)
+        assert (rows(view), holders(t)) == (others, set())
+        t.send("customers", Customer("fr"), key="ada")
+        t.send("orders", Order("ada", 1), key="o9")
+        assert [row for row in rows(view) if row not in others] in ([("ada", 1)], [("ada",)])
+
+
+def test_a_view_that_is_added_later_does_not_get_the_erased_records():
+    with shop(orders="topic").test() as t:
+        fill(t)
+        t.forget("ada")
+        app, view = made(OF_STREAMS["left join"], version=2)
+        t.deploy(app)
+        assert (rows(view), holders(t)) == ([("bob", 5), ("cy", 1)], set())
+
+
+def test_a_join_of_streams_emits_nothing_for_an_erasure():
+    app, view = made(SELF_JOIN)
+    view.to("out")
+    with app.test() as t:
+        fill(t)
+        assert len(t.read("out")) == 6
+        t.forget("ada")
+        t.send("orders", Order("ada", 2), key="o9")
+        assert [tuple(one.value.values()) for one in t.read("out")] == [("ada", 2, 2)]
+
+
+def test_a_view_of_tables_follows_them_and_is_one_line_of_the_plan():
+    app = shop()
+    view = app.view("report", f"select * from ({REVENUE}) order by total desc limit 1")
+    with app.test() as t:
+        fill(t)
+        steps = [(one.action, one.name) for one in t.forget("o1") if one.action != "remains"]
+        assert sorted(steps) == [("erase", "customers"), ("erase", "orders"), ("follow", "report")]
+        assert (rows(view), holders(t, b"o1")) == ([("uk", 17)], set())
+
+
+def test_the_name_of_a_view_chooses_its_stores():
+    app, view = made(REVENUE)
+    with app.test() as t:
+        fill(t)
+        t.forget("ada", tables=["customers"])
+        assert holders(t) == {"report-join-1"}
+        t.send("customers", Customer("uk"), key="ada")
+        t.forget("ada", tables=[view])
+        assert rows(view) == [("uk", 5), (None, 1)]
+        t.send("orders", Order("ada", 2), key="o9")  # Her row in customers was not chosen.
+        assert rows(view) == [("uk", 7), (None, 1)]
+
+
+def test_the_plan_does_not_call_erased_what_is_under_a_key_of_several_values():
+    app, _ = made(f"select o.total {JOINED} and o.code = c.country")
+    with app.test() as t:
+        fill(t)
+        [step] = [one for one in t.forget("ada") if one.name == "report-join-1"]
+        assert (step.action, holders(t)) == ("keep", {"report-join-1"})
+
+
+def test_records_that_are_merged_with_the_rows_of_a_table_are_refused():
+    app, view = made("select customer from orders union all select _key from customers")
+    with app.test() as t:
+        fill(t)
+        for tables in None, [view]:
+            with pytest.raises(FlowlogError, match="report has the records of orders"):
+                t.forget("ada", tables=tables)
+        t.forget("ada", tables=["customers"])
+        assert rows(view).count(("ada",)) == 2
