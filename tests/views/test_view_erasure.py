@@ -5,7 +5,9 @@ import pytest
 from flowlog.errors import FlowlogError
 from tests.views.shop import JOINED, REVENUE, Customer, Order, fill, rows, shop
 
-SELF_JOIN = "select a.customer, a.total, b.total as other from orders a join orders b using (customer)"
+SELF_JOIN = (
+    "select a.customer, a.total, b.total as other from orders a join orders b using (customer)"
+)
 BEST = "select customer, total from orders qualify row_number() over (partition by customer order by total desc) = 1"
 OF_STREAMS = {
     "group": "select customer, sum(total) as total from orders group by all",
@@ -42,6 +44,7 @@ def test_the_records_of_a_stream_are_erased_by_the_key_of_their_store(sql):
         app, view = made(sql, version=2)
         t.deploy(app)
         assert (rows(view), holders(t)) == (others, set())
+        t.advance("1m")  # Behind a join, the time says whether a record is new.
         t.send("customers", Customer("fr"), key="ada")
         t.send("orders", Order("ada", 1), key="o9")
         assert [row for row in rows(view) if row not in others] in ([("ada", 1)], [("ada",)])

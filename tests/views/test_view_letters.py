@@ -11,7 +11,7 @@ NUMBER = "cast(o.code as int)"
 FAILING = {
     "a table's row": f"select {NUMBER} as n from orders o",
     "a join's row": f"select c.country, {NUMBER} + length(c.country) as n {JOINED}",
-    "a join's key": f"select o.total from orders o join customers c on {NUMBER} = length(c.country)",
+    "a join's key": f"select o.total from orders o join customers c on {NUMBER} + 1 = length(c.country)",
     "a join's condition": f"select o.total {JOINED} and {NUMBER} < length(c.country)",
     "a group's key": f"select {NUMBER} as n, count(*) as k from orders o group by all",
     "an aggregate": f"select customer, sum({NUMBER}) as n from orders o group by all",

@@ -18,6 +18,7 @@ from .delays import timed_steps
 from .fuse import Fuser
 from .nodes import DeciderNode, ForeignKeyJoinNode, MapNode, Node, SinkNode, SourceNode, StoreNode
 from .nodes.changes import steps_since_stores
+from .nodes.sources import source_topics
 from .rekeying import leads_to_state
 from .replay import routes
 from .segment import Segment
@@ -157,7 +158,7 @@ def check_backfills(topology: Topology) -> None:
         )
         if backfills(table) and (reason := next(obstacles, None)):
             raise TopologyError(
-                f"{table.name} cannot be backfilled: {reason}",
+                f"{table.public_name} cannot be backfilled: {reason}",
                 code="CANNOT_BACKFILL",
                 hint="leave out backfill=True; to compute it from the first record, raise the app's"
                 " version= and run flowlog app rebuild",
@@ -191,11 +192,13 @@ def _row_obstacles(
         yield "the time of its earlier windows has passed"
     for step in steps_since_stores(table):
         if step.keeps_records:
-            yield f"it also gets the records of {step.parents[0].name}"
+            yield f"it also gets the records of {' and '.join(sorted(source_topics(step)))}"
         if len(step.children) > 1:
             yield f"other steps get the rows of {step.name} too, and would get them twice"
     for parent in table.tables_of_rows:
-        if not parent.is_table:
+        # An earlier part of the same view is new too, and emits all its rows.
+        is_part = table.in_view is not None and parent.public_name == table.public_name
+        if not (parent.is_table or is_part):
             yield f"its rows are results of {parent.name}, which does not keep them"
         if parent.schedule is not None:
             yield f"emit=fl.every() of {parent.name} holds back rows, which it would get twice"

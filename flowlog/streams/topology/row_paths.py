@@ -76,6 +76,8 @@ def following_tables(table: StoreNode) -> list[StoreNode]:
 
 def backfilled_steps(table: StoreNode) -> list[Node]:
     """The children of a table that begin with its existing rows."""
+    if table.emits_changes:
+        return []
     return [
         one
         for one in table.children

@@ -160,7 +160,9 @@ def _keyed(
     """
     if len(values) == 1 and (has_exact_values(kind := values[0].type) or kind.is_integer):
         table_key = TableKey([kind.or_null(False) if is_join else kind])
-        function = compile_value(values[0], source) if is_join else table_key.function(values, source)
+        function = (
+            compile_value(values[0], source) if is_join else table_key.function(values, source)
+        )
         keyed = row_steps.key_rows(rows, table_key.serde(), name=name, key_of=function)
         keyed.key_fields = key_fields(values)
         return keyed

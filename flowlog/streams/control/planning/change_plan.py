@@ -19,14 +19,15 @@ from flowlog.streams.control.resources.findings import ChangeFinding
 from flowlog.streams.control.resources.inventory import Inventory, kind_of
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
-from flowlog.streams.refusals import RESET, rebuild_command, rebuild_hint
+from flowlog.streams.refusals import RESET, UNDO, rebuild_command, rebuild_hint
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.definition import compare, define
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.view_names import ViewNames
 
 from .corrections import correction_gaps
-from .planned_parts import PlannedPart, Way, column_warnings, planned_parts
+from .planned_parts import PlannedPart, Way, by_view, column_warnings, planned_parts
 from .rebuild_input import InputFacts, history_topics, input_gaps
 from .rebuild_plan import (
     check_handover,
@@ -82,7 +83,7 @@ def advised_findings(topology: Topology, inventory: Inventory) -> list[ChangeFin
 
 def problems(topology: Topology, inventory: Inventory) -> list[FlowlogError]:
     """The errors that keep a worker from starting."""
-    return [one.error() for one in advised_findings(topology, inventory) if one.code]
+    return [one.error() for one in _distinct(advised_findings(topology, inventory)) if one.code]
 
 
 def doubts(topology: Topology, inventory: Inventory, option: str = "") -> list[str]:
@@ -91,7 +92,7 @@ def doubts(topology: Topology, inventory: Inventory, option: str = "") -> list[s
         f"{one.message}. Hint: {one.hint}"
         + (". APP is the app's file or module" if "APP" in one.command.split() else "")
         + (one.command and f". Try: {one.command}{option}")
-        for one in advised_findings(topology, inventory)
+        for one in _distinct(advised_findings(topology, inventory))
         if not one.code
     ]
 
@@ -142,6 +143,7 @@ def plan_change(
         if topic in reads:
             costs.append(f"earlier records of {topic} may fail or be misread: {reason}")
     costs += _other_costs(topology, live, route, len(open_letters))
+    parts, found = by_view(parts, ViewNames(topology, live.definition.stores)), _distinct(found)
     return ChangePlan(parts, found, can_start, hint, command, reads, costs)
 
 
@@ -166,7 +168,8 @@ def plan_return(topology: Topology, versions: Versions) -> ChangePlan:
 
 def rebuild_parts(topology: Topology, live: Inventory, kept: Collection[str]) -> list[PlannedPart]:
     """For a rebuild whose tables the user has chosen."""
-    return planned_parts(topology, live, _findings(topology, live), kept, "rebuild")
+    parts = planned_parts(topology, live, _findings(topology, live), kept, "rebuild")
+    return by_view(parts, ViewNames(topology, live.definition.stores))
 
 
 def _findings(topology: Topology, live: Inventory) -> list[ChangeFinding]:
@@ -175,7 +178,26 @@ def _findings(topology: Topology, live: Inventory) -> list[ChangeFinding]:
         findings(topology, live if live.app == topology.app else _as_version(live, topology.app))
     )
     refused = {one.subject for one in found if one.code and one.recomputes}
-    return [one for one in found if one.code or not (one.recomputes and one.subject in refused)]
+    found = [x for x in found if x.code or not (x.recomputes and x.subject in refused)]
+    views = ViewNames(topology, live.definition.stores)
+    return [_about_view(one, views) for one in found]
+
+
+def _about_view(finding: ChangeFinding, views: ViewNames) -> ChangeFinding:
+    """In the same words for all stores of a view, so that it is said once."""
+    if not (finding.recomputes and (view := views.view_of(finding.subject))):
+        return finding
+    if view in views.edited and finding.code:
+        message = f"the query of view {view} has changed, so its stored rows do not fit"
+        return replace(finding, message=message, hint=UNDO)
+    return replace(finding, message=finding.message.replace(finding.subject, view))
+
+
+def _distinct(found: Sequence[ChangeFinding]) -> list[ChangeFinding]:
+    first: dict[tuple[str, str], ChangeFinding] = {}
+    for one in found:
+        first.setdefault((one.message, one.hint), one)
+    return list(first.values())
 
 
 def _as_version(live: Inventory, app: str) -> Inventory:
@@ -213,6 +235,7 @@ def _route_for(topology: Topology, live: Inventory, found: Sequence[ChangeFindin
     if not tables and topology.app == live.app:
         return ChangeRoute("restart", "flowlog worker APP", names)
     tables, kept = tables if tables <= names else set(), frozenset[str]()
+    shown = ViewNames(topology).shown  # A rebuild of a table includes the stores before it.
     try:
         refuse(topology, names)
         unfit = unfit_stores(topology, live, stores_to_keep(topology, live, tables))
@@ -222,11 +245,11 @@ def _route_for(topology: Topology, live: Inventory, found: Sequence[ChangeFindin
     except FlowlogError as error:
         if error.code == "CANNOT_REBUILD" and not live.has_first_format:
             return ChangeRoute("reset", f"flowlog app reset {live.app}", obstacle=error)
-        return ChangeRoute("rebuild", rebuild_command(tables), kept, error)
+        return ChangeRoute("rebuild", rebuild_command(shown(tables)), kept, error)
     if unfit and topology.app == live.app and not any(one.code for one in found):
         kept = stores_to_keep(topology, live, tables)
-        return ChangeRoute("rebuild", rebuild_command(tables), kept, restarts_first=True)
-    return ChangeRoute("rebuild", rebuild_command({*tables, *unfit}), kept)
+        return ChangeRoute("rebuild", rebuild_command(shown(tables)), kept, restarts_first=True)
+    return ChangeRoute("rebuild", rebuild_command(shown({*tables, *unfit})), kept)
 
 
 def _check_same_times(topology: Topology, live: Inventory) -> None:

@@ -16,6 +16,7 @@ from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.definition import define, first_migration
 from flowlog.streams.topology.names import changelog_topic
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.view_names import ViewNames
 
 from .corrections import plan_corrections
 from .rebuild_plan import repeated_calls
@@ -28,7 +29,7 @@ class PlannedPart(NamedTuple):
     """A row of the plan."""
 
     name: str
-    kind: Literal["table", "step", "sink"]
+    kind: Literal["table", "step", "sink", "view"]
     action: PartAction
     reason: str
 
@@ -72,6 +73,18 @@ def planned_parts(
         for name in sorted(live.tables - {node.name for _, node in topology.stores()})
         if changelog_topic(live.app, name) in live.partition_counts
     ]
+
+
+def by_view(parts: Sequence[PlannedPart], views: ViewNames) -> list[PlannedPart]:
+    """One row for each view, with the greatest action among its parts."""
+    order = "remove", "keep", "migrate", "fill", "recompute"
+    rows: dict[object, PlannedPart] = {}
+    for at, part in enumerate(parts):
+        if part.kind == "sink" or not (view := views.view_of(part.name)):
+            rows[at] = part
+        elif view not in rows or order.index(part.action) > order.index(rows[view].action):
+            rows[view] = part._replace(name=view, kind="view")
+    return list(rows.values())
 
 
 def column_warnings(

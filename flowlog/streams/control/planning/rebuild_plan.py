@@ -34,6 +34,7 @@ from flowlog.streams.topology.names import (
 )
 from flowlog.streams.topology.nodes import CLOSES_AFTER, HOLDS_FOR
 from flowlog.streams.topology.sends import sent_topics
+from flowlog.streams.topology.view_names import ViewNames
 from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
 
 from .carried_letters import LetterCarrier
@@ -210,10 +211,13 @@ def _check_new_version(app: str, version: int, versions: Versions) -> None:
 def stores_to_keep(topology: Topology, live: Inventory, tables: Collection[str]) -> frozenset[str]:
     """For `--table`. A store that the live version lacks is computed too."""
     names = {node.name for _, node in topology.stores()}
+    views = ViewNames(topology)  # A view that is a stream has only the stores of its parts.
+    parts = {one for one in names if views.view_of(one) in tables}
+    tables = {*tables, *parts} - ({*views.shown(parts)} - names)
     if unknown := sorted(set(tables) - names):
         raise ConfigError(
             f"the app has no table {unknown[0]!r}",
-            hint=f"it has {', '.join(sorted(names)) or 'none'}",
+            hint=f"it has {', '.join(sorted(views.shown(names))) or 'none'}",
         )
     return kept_stores(topology, {*tables, *(names - live.tables)}) if tables else frozenset()
 

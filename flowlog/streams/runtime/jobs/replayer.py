@@ -66,7 +66,9 @@ def place_of(
                 key = letter.key or b""
                 if given and not letter.origin:  # A table's update or a timer's result.
                     steps = (node for node, _ in routes(part, [one.node for one in part.sources]))
-                    size = next((one.window_bytes for one in steps if one.name == letter.exact_step), 0)
+                    size = next(
+                        (one.window_bytes for one in steps if one.name == letter.exact_step), 0
+                    )
                     key = (given.key or key)[: -size or None]
                 topic = source.topic.name
                 return topic, topology.partitioner_of(part)(key, counts[topic])

@@ -10,7 +10,7 @@ from typing import Any
 
 from flowlog.streams.operators.row_changes import CHANGES, NO_KEY, row_json
 from flowlog.streams.serdes.serde import BYTES
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.nodes import Node, TableJoinNode
 from flowlog.streams.topology.nodes.changes import ChangesNode, RowKeyNode
 from flowlog.streams.topology.nodes.row_stores import RowJoinNode
 from flowlog.streams.topology.segment import Given
@@ -23,6 +23,7 @@ def readable_row(step: Node, given: Given, message: Any) -> tuple[bytes | None, 
             return _of_change(step, given, message)
         if step.in_view and message is None and (serde := step.parents[0].value_serde):
             value = serde.decode(given.raw) if given.value is None and given.raw else given.value
+            value = value[0] if isinstance(step, TableJoinNode) else value  # It has one table twice.
             return given.key, row_json(serde, value), given.time_ms
     return None
 

@@ -111,7 +111,7 @@ class StepInputs:
 
 
 def _has_changing_rows(step: Node) -> bool:
-    is_derived = step.in_view is not None and step.parents[0].emits_updates
+    is_derived = step.in_view is not None and step.follows_changes
     return step.takes_changes or (step.emits_changes and step.carries_rows) or is_derived
 
 

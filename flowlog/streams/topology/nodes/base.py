@@ -72,6 +72,11 @@ class ViewPart:
         """A text of `wiring`."""
         return f"the SQL of view {self.view} with the plan {sha256(self.plan.encode()).hexdigest()[:12]}"
 
+    @staticmethod
+    def view_in(fact: str) -> str:
+        """The view that a text of `wiring` is the `fact` of; "" for any other text."""
+        return fact.split()[4] if fact.startswith("the SQL of view ") else ""
+
 
 @dataclass(eq=False, kw_only=True)
 class Node:

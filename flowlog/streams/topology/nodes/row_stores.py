@@ -221,7 +221,9 @@ class RowJoinNode(PrivateRowsNode):
         return RowJoin(
             self.name,
             context.stores[self.name],
-            JoinRules(self.how, self._encoded_condition(context), self.record_sides, self.only_grows),
+            JoinRules(
+                self.how, self._encoded_condition(context), self.record_sides, self.only_grows
+            ),
             on_failure=context.on_failure,
             cache_entries=context.cache_entries,
         )

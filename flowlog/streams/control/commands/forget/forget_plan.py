@@ -123,7 +123,9 @@ def _chosen_keys(
 ) -> dict[str, bytes]:
     choices = {one.name: one for one in stores if _has_own_keys(one)}
     # The name of a view stands for all its stores that can have such a key.
-    parts = {name: one for name, one in choices.items() if one.in_view and one.public_name in tables}
+    parts = {
+        name: one for name, one in choices.items() if one.in_view and one.public_name in tables
+    }
     views = {one.public_name for one in parts.values()}
     is_everywhere, tables = not tables, [name for name in tables if name not in views]
     for node in (one for one in stores if one.name in tables and one.name not in choices):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing
 from typing import Final
@@ -17,6 +18,7 @@ from flowlog.streams.topology.key_lineage import steps_before
 from flowlog.streams.topology.names import erasure_topic, failure_topic, replay_topic
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.view_names import ViewNames
 
 from .forget_plan import ForgetStep, is_affected
 
@@ -32,8 +34,15 @@ def list_remains(
     unused_topics: Collection[str],
 ) -> Iterator[ForgetStep]:
     """It reads the topics' settings, and does not search their records for the key."""
-    for place in *_topics(admin, topology, request, inputs), *_other_places(topology, request):
-        yield ForgetStep("remains", *place)
+    places = *_topics(admin, topology, request, inputs), *_other_places(topology, request)
+    views, grouped = ViewNames(topology), defaultdict[tuple[str, str, str], list[str]](list)
+    for kind, name, detail in places:
+        step = name.removeprefix(f"{topology.app}-").removesuffix(f"-{kind}")
+        view = views.view_of(step) if kind in ("changelog", "repartition") else ""
+        grouped[kind, view or name, detail].append(name)
+    for (kind, view, detail), names in grouped.items():
+        shown = names[0] if len({*names}) == 1 else f"{topology.app}-{view}-*"
+        yield ForgetStep("remains", kind, shown, detail)
     for topic in unused_topics:
         yield ForgetStep("remains", "removed step", topic, "until you delete the topic")
 

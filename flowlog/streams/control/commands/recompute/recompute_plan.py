@@ -22,6 +22,7 @@ from flowlog.streams.topology.rekeying import skips_old_events
 from flowlog.streams.topology.sends import sent_topics
 from flowlog.streams.topology.step_digests import WHOLE_APP, part_of
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.view_names import ViewNames
 
 from .code_record import CodeRecord
 from .rereading import Reread
@@ -99,7 +100,8 @@ class Edit:
         """Without the steps that only write a sink's topic."""
         hidden = {f"step {one.topic.name}" for one in sinks_of(self.topology) if one.owns_topic}
         names = [one for one in parts if one not in hidden] or parts
-        return ["the app" if one == WHOLE_APP else one.removeprefix("step ") for one in names]
+        names = ["the app" if one == WHOLE_APP else one.removeprefix("step ") for one in names]
+        return ViewNames(self.topology).shown(names)
 
 
 @dataclass(frozen=True, slots=True)
