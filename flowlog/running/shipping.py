@@ -28,9 +28,13 @@ _CODECS: Final[Mapping[type, tuple[str, ...]]] = {
     msgspec.msgpack.Encoder: ("enc_hook", "decimal_format", "uuid_format", "order"),
     msgspec.json.Decoder: ("type", "strict", "dec_hook", "float_hook"),
     msgspec.msgpack.Decoder: ("type", "strict", "dec_hook", "ext_hook"),
+    msgspec.Meta: (
+        *("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length", "tz"),
+        *("title", "description", "examples", "extra_json_schema", "extra"),
+    ),
     struct.Struct: ("format",),
 }
-"""Compiled encoders and decoders, and the arguments needed to recreate them."""
+"""Compiled encoders, decoders and constraints, and the arguments needed to recreate them."""
 _CACHE: Final = "__msgspec_cache__"
 _STRUCT_OPTIONS: Final = (
     *("frozen", "eq", "order", "array_like", "gc", "repr_omit_defaults", "omit_defaults"),
@@ -82,7 +86,8 @@ class _Packer(cloudpickle.Pickler):  # type: ignore[misc]
                 return _struct, _struct_parts(obj)
             if typing.is_typeddict(obj) and not _can_be_imported(obj):
                 required = vars(obj)["__required_keys__"]
-                return _typed_dict, (obj.__name__, typing.get_type_hints(obj), required)
+                fields = typing.get_type_hints(obj, include_extras=True)
+                return _typed_dict, (obj.__name__, fields, required)
         if isinstance(obj, FunctionType) and (defined := defined_annotations(obj)) is not None:
             obj.__annotations__ = defined  # cloudpickle would raise the others' NameError.
         return super().reducer_override(obj)

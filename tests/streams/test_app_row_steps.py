@@ -335,7 +335,7 @@ def test_a_row_of_a_window_that_the_ranking_has_forgotten_is_late():
     assert (top.late, len(commit(top, store))) == ([late], 1)
 
 
-def test_a_top_n_of_a_stream_keeps_only_its_rows_and_an_erasure_is_refused():
+def test_a_top_n_of_a_stream_keeps_only_its_rows_until_they_are_erased():
     app = fl.App("app")
     numbers = row_steps.stream_rows(app.topic("numbers", value=int)._as_node(), name="rows")
     top = row_steps.top_rows(numbers, encode_value, TopRules(3), name="top")
@@ -346,8 +346,8 @@ def test_a_top_n_of_a_stream_keeps_only_its_rows_and_an_erasure_is_refused():
             t.send("numbers", number, key="k")
         assert rows(totals) == {"k": {"total": 2 + 2 + 4}}
         assert stored_count(t, "top") == 3
-        with pytest.raises(FlowlogError, match="nothing retracts"):
-            t.forget("k")
+        t.forget("k")
+        assert (rows(totals), stored_count(t, "top")) == ({"k": {"total": 0}}, 0)
 
 
 def int_of(number: int) -> int:

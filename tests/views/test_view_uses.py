@@ -7,7 +7,10 @@ from contextlib import closing
 from dataclasses import dataclass
 from decimal import Decimal
 
+from types import SimpleNamespace
 import httpx
+from click.testing import CliRunner
+from flowlog.cli.main import cli
 import pytest
 
 import flowlog as fl
@@ -154,11 +157,17 @@ def test_http_and_sql_read_a_view_with_its_types(tmp_path):
     spent = app.view("spent", SPENT)
     app.view("revenue", REVENUE)
     app.view("sales", f"select c.country, o.total, o.price {JOINED}")
-    with fl.Broker() as broker, app.running(broker.bootstrap, state_dir=str(tmp_path)) as client:
-        fill(client)
+    with fl.Broker() as broker, app.running(
+        broker.bootstrap, state_dir=str(tmp_path), http="127.0.0.1:0"
+    ) as client:
+        fill(SimpleNamespace(send=lambda name, *row, key: client.send(app.topics[name], *row, key=key)))
         client.caught_up()
+        print([x for x in dir(client) if x[0] != "_"], vars(client)); port = 0
         assert client.get(spent, "ada")["paid"] == Decimal("3.00")
-        print(client.scan(spent), dir(client))
+        for x in "spent/ada", "revenue/%5CN", "sales", "":
+            print(CliRunner().invoke(cli, ["-b", broker.bootstrap, "state", "scan", x.split("/")[0]]).output)
         for x in "spent", "revenue", "sales":
-            print(fl.sql(f"select * from shop.{x}", broker.bootstrap))
+            print(client.to_arrow(locals().get(x, spent)).schema)
+            for q in f"describe shop.{x}", f"from shop.{x}", "show all tables":
+                r = CliRunner().invoke(cli, ["-b", broker.bootstrap, "sql", "-o", "csv", q]); print(r.output, r.exception)
         assert 0

@@ -431,6 +431,23 @@ def row_joins(kit):
 
 
 @case
+def views_of_tables(kit):
+    kit.table(), kit.table("more")
+    pairs = "from rows a left join more b on a.n % 4 = b.n % 4 group by all"
+    yield kit.app.view("sums", f"select a.n % 3 as part, sum(b.n) as total, max(a.n) as high {pairs}")
+    best = "qualify row_number() over (partition by part % 2 order by high, part) = 1"
+    yield kit.app.view("best", f"select part, total from sums {best}")
+
+
+@case
+def views_of_streams(kit):
+    kit.events, kit.table()
+    joined = "select e._key as name, sum(e.n) as total, max(r.n) as latest from events e left join rows r using (_key)"
+    yield kit.app.view("joined", f"{joined} group by all", keep_streams=True)
+    yield kit.app.view("least", "select distinct on (_key) _key as name, n from events order by n")
+
+
+@case
 def lookups(kit):
     rows = kit.table()
     yield kit.app.join(kit.events, rows, how="left", name="row")(pair)
