@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shutil
+from typing import Any
 
 import pytest
 
@@ -49,6 +50,17 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
     http = f"--http 127.0.0.1:{free_port()}"
     terminal.start(f"{worker} {http}", until="worker started")
     wait_for_the_readmes_table(terminal, f"{scan} {http}")
+
+
+def test_the_readmes_view_ranks_the_customers() -> None:
+    names: dict[str, Any] = {}
+    for block in list(blocks(ROOT / "README.md", "python"))[1:]:
+        exec(block.text, names)
+    with names["app"].test() as t:
+        for customer, amount in ("ada", 30), ("bob", 5), ("cy", 1), ("di", 6), ("ada", 12):
+            t.send("orders", amount, key=customer)
+        found = {row["customer"]: row["total"] for _, row in t.table(names["best"]).items()}
+    assert found == {"ada": 42, "di": 6, "bob": 5}
 
 
 @pytest.mark.slow

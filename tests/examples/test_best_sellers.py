@@ -6,6 +6,7 @@ import sys
 import pytest
 
 import flowlog as fl
+from flowlog.base.ports import free_port
 from tests.e2e.waiting import wait_until
 from tests.examples.test_small_examples import load
 from tests.servers.postgres import PostgresServer, programs_folder
@@ -36,7 +37,8 @@ READ = "SELECT country, place, product, round(revenue, 2) FROM store.best_seller
 
 def psql(url):
     command = [programs_folder() / "psql", "-XAt", "-c", READ, url]
-    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.splitlines()
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    return done.stdout.splitlines()
 
 
 @pytest.mark.servers
@@ -45,18 +47,19 @@ def test_psql_reads_the_ranking_as_the_tables_change(tmp_path, monkeypatch):
     with PostgresServer(wal_level="logical") as server, fl.Broker() as broker:
         server.sql(TABLES)
         monkeypatch.setenv("DATABASE_URL", server.url)
+        http = f"127.0.0.1:{free_port()}"
         command = [sys.executable, "-m", "flowlog", "sql", "-b", broker.bootstrap]
         command += ["--listen", "127.0.0.1:0", "--dialect", "postgres"]
         with (
-            load("best_sellers").app.running(broker.bootstrap, state_dir=str(tmp_path), http=None),
+            load("best_sellers").app.running(broker.bootstrap, state_dir=str(tmp_path), http=http),
             subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as port,
         ):
             try:
                 url, first = port.stdout.readline().split()[-1], server.sql(BATCH)
-                wait_until(lambda: psql(url) == first, what="the first ranking", deadline_s=60)
+                wait_until(lambda: psql(url) == first, what="the first ranking", deadline_s=20)
                 server.sql(CHANGES)
                 second = server.sql(BATCH)
-                wait_until(lambda: psql(url) == second, what="the new ranking", deadline_s=60)
+                wait_until(lambda: psql(url) == second, what="the new ranking", deadline_s=20)
             finally:
                 port.terminate()
     assert (len(first), len(second)) == (6, 9)

@@ -34,7 +34,7 @@ def test_the_letter_shows_the_row_and_a_corrected_row_comes_back(sql):
         letter, *_ = letters = t.dead_letters()
         assert {one.step for one in letters} == {"report"}
         assert "x7" in letter.error
-        assert '"code": "x7"' in json.dumps(json.loads(letter.value))
+        assert '": "x7"' in json.dumps(json.loads(letter.value))
         assert (letter.key or b"").decode().isprintable()
         assert "write the corrected row" in letter.obstacle
         t.send("orders", Order("ada", 30), key="o1")

@@ -7,13 +7,13 @@ from contextlib import closing
 from dataclasses import dataclass
 from decimal import Decimal
 
-from types import SimpleNamespace
 import httpx
 from click.testing import CliRunner
 from flowlog.cli.main import cli
 import pytest
 
 import flowlog as fl
+from flowlog.base.ports import free_port
 from flowlog.running.shipping import pack_app
 from tests.views.shop import JOINED, NOON, REVENUE, Customer, Order, fill, rows, shop
 
@@ -111,44 +111,12 @@ def test_another_process_runs_the_shipped_views():
         from tests.views.shop import fill
         with app.test() as t:
             fill(t)
-            print(t.read_raw("out")[-1].value.decode())"""
-    done = subprocess.run(
-        [sys.executable, "-c", code], input=pack_app(app), capture_output=True, check=False
-    )
-    assert done.stdout == b'{"land":"UK","paid":"9.00","due":"2026-03-02T12:00:00Z","n":2}\n', (
-        done.stderr.decode()
-    )
-
-
-@pytest.mark.thorough
-def test_a_run_writes_typed_columns_with_a_primary_key(tmp_path):
-    (tmp_path / "orders.csv").write_text("customer,total,code\nada,30,1\nbob,5,2\nada,12,1\n")
-    app, url = fl.App("shop", partitions=1), f"sqlite:///{tmp_path}/shop.db"
-    app.source("orders", fl.io.files(str(tmp_path / "orders.csv"), value=Order))
-    groups = {
-        "plain": "customer",
-        "both_": "customer, code",
-        "nulls": "nullif(customer, 'bob') as who",
-    }
-    for name, group in groups.items():
-        sql = f"select {group}, sum(total) as total, avg(total) as mean from orders group by all"
-        app.view(name, sql).to(fl.io.sql(url, table=name))
-    assert app.run_once().is_complete
-    with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
-
-        def columns(name):
-            return database.execute(
-                "select name, type, pk from pragma_table_info(?)", [name]
-            ).fetchall()
-
-        print(
-            [columns(x) for x in groups],
-            [
-                database.execute(f"from {x}".replace("from", "select * from")).fetchall()
-                for x in groups
-            ],
-        )
-        assert 0
+            values = [("total", "INTEGER", 0), ("mean", "REAL", 0)]
+        assert columns("plain") == [("customer", "TEXT", 1), *values]
+        assert columns("both_") == [("customer", "TEXT", 1), ("code", "TEXT", 2), *values]
+        assert columns("nulls") == [("key", "TEXT", 1), ("who", "TEXT", 0), *values]
+        found = database.execute("select who, total, mean from nulls order by total").fetchall()
+        assert found == [(None, 5, 5.0), ("ada", 42, 21.0)]
 
 
 @pytest.mark.thorough
@@ -156,18 +124,18 @@ def test_http_and_sql_read_a_view_with_its_types(tmp_path):
     app = shop(partitions=1)
     spent = app.view("spent", SPENT)
     app.view("revenue", REVENUE)
-    app.view("sales", f"select c.country, o.total, o.price {JOINED}")
-    with fl.Broker() as broker, app.running(
-        broker.bootstrap, state_dir=str(tmp_path), http="127.0.0.1:0"
-    ) as client:
-        fill(SimpleNamespace(send=lambda name, *row, key: client.send(app.topics[name], *row, key=key)))
+    http = f"127.0.0.1:{free_port()}"
+    with (
+        fl.Broker() as broker,
+        app.running(broker.bootstrap, state_dir=str(tmp_path), http=http) as client,
+    ):
+        client.send(app.topics["customers"], Customer(None), key="ada")
+        client.send(app.topics["orders"], Order("ada", 30), key="o1")
         client.caught_up()
-        print([x for x in dir(client) if x[0] != "_"], vars(client)); port = 0
-        assert client.get(spent, "ada")["paid"] == Decimal("3.00")
-        for x in "spent/ada", "revenue/%5CN", "sales", "":
-            print(CliRunner().invoke(cli, ["-b", broker.bootstrap, "state", "scan", x.split("/")[0]]).output)
-        for x in "spent", "revenue", "sales":
-            print(client.to_arrow(locals().get(x, spent)).schema)
-            for q in f"describe shop.{x}", f"from shop.{x}", "show all tables":
-                r = CliRunner().invoke(cli, ["-b", broker.bootstrap, "sql", "-o", "csv", q]); print(r.output, r.exception)
-        assert 0
+        assert client.get(spent, "ada") == {"customer": "ada", "paid": 1.5, "seen": NOON, "n": 1}
+        answer = httpx.get(f"http://{http}/v1/tables/revenue/%5CN", trust_env=False).json()
+        assert answer["value"] == {"country": None, "total": 30}
+        sql = "select paid * 2, year(seen), typeof(n) from shop.spent"
+        shown = CliRunner().invoke(cli, ["-b", broker.bootstrap, "sql", "-o", "csv", sql])
+        paid, *others = shown.stdout.splitlines()[1].split(",")
+        assert (Decimal(paid), others) == (3, ["2026", "BIGINT"])

@@ -434,7 +434,9 @@ def row_joins(kit):
 def views_of_tables(kit):
     kit.table(), kit.table("more")
     pairs = "from rows a left join more b on a.n % 4 = b.n % 4 group by all"
-    yield kit.app.view("sums", f"select a.n % 3 as part, sum(b.n) as total, max(a.n) as high {pairs}")
+    yield kit.app.view(
+        "sums", f"select a.n % 3 as part, sum(b.n) as total, max(a.n) as high {pairs}"
+    )
     best = "qualify row_number() over (partition by part % 2 order by high, part) = 1"
     yield kit.app.view("best", f"select part, total from sums {best}")
 

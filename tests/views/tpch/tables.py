@@ -63,7 +63,9 @@ def random_row(random: Random, table: str, number: int) -> dict:
                 "p_name": of(["forest green", "forest blue", "lime green"]),
                 "p_mfgr": of(["one", "two"]),
                 "p_brand": brand,
-                "p_type": of(["ECONOMY ANODIZED BRASS", "PROMO PLATED BRASS", "MEDIUM POLISHED TIN"]),
+                "p_type": of(
+                    ["ECONOMY ANODIZED BRASS", "PROMO PLATED BRASS", "MEDIUM POLISHED TIN"]
+                ),
                 "p_size": of([3, 3, 9, 12]),
                 "p_container": container,
             }

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import pairwise
 
 from msgspec import structs
 
@@ -180,7 +181,16 @@ def _findings(topology: Topology, live: Inventory) -> list[ChangeFinding]:
     refused = {one.subject for one in found if one.code and one.recomputes}
     found = [x for x in found if x.code or not (x.recomputes and x.subject in refused)]
     views = ViewNames(topology, live.definition.stores)
-    return [_about_view(one, views) for one in found]
+    edited = views.edited & {views.view_of(name) for name in refused}
+    return [_about_view(x, views) for x in found if not _follows_edit(x, views, edited)]
+
+
+def _follows_edit(finding: ChangeFinding, views: ViewNames, edited: set[str]) -> bool:
+    """Whether it only says that a refused view now has other parts, which its rebuild mends."""
+    words = finding.message.split()
+    is_internal = finding.code == "OFFSETS_MOVED" and any(x.endswith("-repartition") for x in words)
+    tables = (views.view_of(name) for word, name in pairwise(words) if word == "table")
+    return (is_internal or finding.code == "STORE_RENAMED") and not edited.isdisjoint(tables)
 
 
 def _about_view(finding: ChangeFinding, views: ViewNames) -> ChangeFinding:

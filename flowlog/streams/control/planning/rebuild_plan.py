@@ -34,8 +34,8 @@ from flowlog.streams.topology.names import (
 )
 from flowlog.streams.topology.nodes import CLOSES_AFTER, HOLDS_FOR
 from flowlog.streams.topology.sends import sent_topics
-from flowlog.streams.topology.view_names import ViewNames
 from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
+from flowlog.streams.topology.view_names import ViewNames
 
 from .carried_letters import LetterCarrier
 from .corrections import correction_gaps

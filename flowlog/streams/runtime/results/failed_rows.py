@@ -23,7 +23,9 @@ def readable_row(step: Node, given: Given, message: Any) -> tuple[bytes | None, 
             return _of_change(step, given, message)
         if step.in_view and message is None and (serde := step.parents[0].value_serde):
             value = serde.decode(given.raw) if given.value is None and given.raw else given.value
-            value = value[0] if isinstance(step, TableJoinNode) else value  # It has one table twice.
+            value = (
+                value[0] if isinstance(step, TableJoinNode) else value
+            )  # It has one table twice.
             return given.key, row_json(serde, value), given.time_ms
     return None
 
