@@ -17,15 +17,23 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from flowlog.streams.column_functions import PURE_SOURCE
+
 from . import numbers, texts, times
 from .declared import DeclaredColumn, columns_of
-from .errors import SqlValueError, UnsupportedSqlError
+from .errors import SqlLimitError, SqlValueError, UnsupportedSqlError
 from .sql_types import MOMENTS
 from .tree import Call, Column, Constant, Expr
 
 _HELPERS: Final = {
-    "numbers": numbers, "texts": texts, "times": times, "SqlValueError": SqlValueError,
-    "Decimal": Decimal, "datetime": datetime, "timedelta": timedelta, "UTC": UTC,
+    "numbers": numbers,
+    "texts": texts,
+    "times": times,
+    "SqlLimitError": SqlLimitError,
+    "Decimal": Decimal,
+    "datetime": datetime,
+    "timedelta": timedelta,
+    "UTC": UTC,
     "UNSET": msgspec.UNSET,
 }
 
@@ -90,6 +98,7 @@ def compile_row(
         condition = writer.truth(where)
         writer.lines.append(f"if not {condition}: return None")
     values = [writer.value(one).code for one in exprs]
+    writer.calls_the_app |= into not in (tuple, dict)
     if into is tuple or not names:
         row = f"({''.join(f'{one}, ' for one in values)})"
     elif into is not dict and all(map(_is_name, names)):
@@ -134,6 +143,7 @@ class _Writer:
 
     def __init__(self, inputs: Inputs, *, folds: bool = True) -> None:
         self.lines: list[str] = []
+        self.calls_the_app = False
         self._inputs = [inputs] if isinstance(inputs, TupleInput | ClassInput) else list(inputs)
         self._declared = [
             {one.name: one for one in columns_of(source.declared)}
@@ -144,6 +154,7 @@ class _Writer:
         self._folds = folds
         self._globals: dict[str, Any] = dict(_HELPERS)
         self._variables: dict[str, str] = {}
+        self._converters: dict[Any, str] = {}
         self._numbers = count()
         self._computes_times = False
 
@@ -152,10 +163,11 @@ class _Writer:
         lines = [*([f"{rows}, = pair"] if as_pair else []), *self.lines, f"return {result}"]
         if self._computes_times:
             lines = ["try:", *(f"    {line}" for line in lines), "except OverflowError as error:"]
-            lines.append("    raise SqlValueError(f'a time is out of range: {error}') from error")
+            lines.append("    raise SqlLimitError(f'a time is out of range: {error}') from error")
         source = "\n    ".join([f"def view({'pair' if as_pair else rows}):", *lines])
+        file_name = "<flowlog view>" if self.calls_the_app else PURE_SOURCE
         try:
-            exec(compile(source, "<flowlog view>", "exec"), self._globals)
+            exec(compile(source, file_name, "exec"), self._globals)
         except (SyntaxError, RecursionError, MemoryError) as error:
             raise UnsupportedSqlError(
                 "an expression is nested too deeply", hint="compute a part of it in another view"
@@ -186,6 +198,7 @@ class _Writer:
         assert isinstance(expr, Call), expr
         assert not expr.function.is_aggregate, f"{expr.text()} was not replaced by its result"
         self._computes_times |= expr.type.kind in (*MOMENTS, "time", "interval")
+        self.calls_the_app |= expr.function.is_python
         if expr.function.code:
             return self._call(expr)
         if expr.name == "case":
@@ -224,9 +237,9 @@ class _Writer:
                     return self._attribute(_Value(f"row{at}", source.may_be_none), column), column
         elif isinstance(expr, Call) and expr.name == "struct_extract":
             struct = self._declared_place(expr.args[0])
-            for field in struct[1].fields if struct else ():
-                if struct and field.name == expr.function.bound:
-                    return self._attribute(struct[0], field), field
+            if struct and struct[1].fields:
+                field = next(one for one in struct[1].fields if one.name == expr.function.bound)
+                return self._attribute(struct[0], field), field
         return None
 
     def _attribute(self, whole: _Value, column: DeclaredColumn) -> _Value:
@@ -247,8 +260,9 @@ class _Writer:
     def _converted(self, held: _Value, column: DeclaredColumn) -> _Value:
         if column.convert is None:
             return held
-        self._globals[convert := f"read_{held.code}_{id(column)}"] = column.convert
-        code = f"{convert}({held.code})"
+        if column.convert not in self._converters:
+            self._converters[column.convert] = self.bind(column.convert)
+        code = f"{self._converters[column.convert]}({held.code})"
         if column.convert is times.in_utc:
             code = f"({held.code} if {held.code}.tzinfo is UTC else {code})"
         return self._part(held, code, column.type.nullable)

@@ -65,6 +65,11 @@ def float_remainder(a: float, b: float) -> float:
     return math.fmod(a, b) if b and isfinite(a) else nan
 
 
+def wide_remainder(a: float, b: float) -> float:
+    """Of decimals that have too many digits for a common type."""
+    return math.fmod(a, b) if b else _by_zero(a)
+
+
 def whole(to_int: Callable[[float], int]) -> Callable[[float], float]:
     """floor, ceil or trunc of a double."""
     return lambda x: copysign(to_int(x), x) if isfinite(x) else x
@@ -80,9 +85,10 @@ def _nearest(x: float) -> float:
 
 def round_float(x: float, digits: int = 0) -> float:
     factor = power(10.0, abs(digits))
-    if digits < 0:
-        return rounded if isfinite(rounded := _nearest(x / factor) * factor) else 0.0
-    return rounded if isfinite(rounded := _nearest(x * factor) / factor) else x
+    if digits < 0 and factor == inf and isfinite(x):
+        return 0.0
+    rounded = _nearest(x / factor) * factor if digits < 0 else _nearest(x * factor) / factor
+    return rounded if isfinite(rounded) else x
 
 
 def round_decimal(x: Decimal, digits: int, rounding: str) -> Decimal:
