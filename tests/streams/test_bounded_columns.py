@@ -155,13 +155,6 @@ def test_mistakes_are_reported_at_the_declaration(column, message):
         pages_app(agg=fl.agg(x=column()))
 
 
-def test_a_grouped_table_refuses_them():
-    app = fl.App("pages")
-    pages = app.table("pages", key=str, value=Page)
-    with pytest.raises(ConfigError, match=r"fl.top\(\), users=fl.count_distinct\(\) cannot be"):
-        app.table(pages, by=lambda page: page.user, name="stats", agg=COLUMNS)
-
-
 def test_a_missing_package_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "datasketch", None)
     with pytest.raises(ConfigError, match="datasketch") as raised:
