@@ -3,6 +3,11 @@
 import pytest
 
 from flowlog.errors import FlowlogError
+from flowlog.streams.control.commands.forget.forget_plan import plan_forget
+from flowlog.streams.operators.row_join import JoinRules, RowJoin
+from flowlog.streams.queries.texts import key_from_text
+from flowlog.streams.state.memory import MemoryStore
+from tests.streams.test_app_row_steps import commit
 from tests.views.shop import JOINED, REVENUE, Customer, Order, fill, rows, shop
 
 SELF_JOIN = (
@@ -108,5 +113,35 @@ def test_records_that_are_merged_with_the_rows_of_a_table_are_refused():
         for tables in None, [view]:
             with pytest.raises(FlowlogError, match="report has the records of orders"):
                 t.forget("ada", tables=tables)
-        t.forget("ada", tables=["customers"])
+        [step] = [x for x in t.forget("ada", tables=["customers"]) if x.name == "report"]
+        assert step.detail.endswith("it keeps what it has of the records of orders")
         assert rows(view).count(("ada",)) == 2
+
+
+@pytest.mark.parametrize("total", ["o.total", "nullif(o.total, 1)"])
+def test_the_command_finds_a_number_as_a_key(total):
+    sql = f"select count(*) as n from orders o join orders p on {total} = p.total group by {total}"
+    plan = plan_forget(
+        made(sql)[0].topology(), "30", lambda x: key_from_text(x.state_key_serde, "30")
+    )
+    assert {plan.request.tables[name] for name in ("report", "report-join-1")} == {b"30"}
+
+
+def test_a_join_also_erases_the_records_that_wait_for_their_matches(monkeypatch):
+    monkeypatch.setattr(RowJoin, "step_rows", 1)
+    store, rules = MemoryStore(), JoinRules("inner", record_sides=(0,))
+    join = RowJoin("join", store, rules, on_failure=None, cache_entries=0)
+
+    def add(side, names):
+        join.process([(b"k", (None, x, x, 1), 1, None, 1) for x in names], side)
+        return commit(join, store)
+
+    add(1, [b"row %d" % at for at in range(40)])
+    updates = add(0, [b"first", b"second"])
+    assert join.due is not None
+    join.erase([at for at, _ in store.scan(b"", None)], 2)
+    updates += commit(join, store)
+    while join.due is not None:
+        updates += join.take_due(50) + commit(join, store)
+    assert sum((new is not None) - (old is not None) for _, (old, new, _, _), *_ in updates) == 0
+    assert len(list(store.scan(b"", None))) == 40

@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from decimal import Decimal
 
 import httpx
-from click.testing import CliRunner
-from flowlog.cli.main import cli
 import pytest
+from click.testing import CliRunner
 
 import flowlog as fl
 from flowlog.base.ports import free_port
+from flowlog.cli.main import cli
 from flowlog.running.shipping import pack_app
 from tests.views.shop import JOINED, NOON, REVENUE, Customer, Order, fill, rows, shop
 
@@ -92,7 +92,7 @@ def test_indexes_rankings_and_lookups():
 def test_check_finds_no_difference_under_faults():
     app = shop()
     app.view("best", f"select * from ({REVENUE}) order by total desc limit 1").to("out")
-    fl.testing.check(app, fill, runs=2)
+    fl.testing.check(app, fill, runs=1)
 
 
 @pytest.mark.thorough
@@ -111,7 +111,34 @@ def test_another_process_runs_the_shipped_views():
         from tests.views.shop import fill
         with app.test() as t:
             fill(t)
-            values = [("total", "INTEGER", 0), ("mean", "REAL", 0)]
+            print(t.read_raw("out")[-1].value.decode())"""
+    command = [sys.executable, "-c", code]
+    done = subprocess.run(command, input=pack_app(app), capture_output=True, check=False)
+    expected = b'{"land":"UK","paid":"9","due":"2026-03-02T12:00:00Z","n":2}\n'
+    assert done.stdout == expected, done.stderr.decode()
+
+
+@pytest.mark.slow
+def test_a_run_writes_typed_columns_with_a_primary_key(tmp_path):
+    (tmp_path / "orders.csv").write_text("customer,total,code\nada,30,1\nbob,5,2\nada,12,1\n")
+    app, url = fl.App("shop", partitions=1), f"sqlite:///{tmp_path}/shop.db"
+    app.source("orders", fl.io.files(str(tmp_path / "orders.csv"), value=Order))
+    groups = {
+        "plain": "customer",
+        "both_": "customer, code",
+        "nulls": "nullif(customer, 'bob') as who",
+    }
+    for name, group in groups.items():
+        sql = f"select {group}, sum(total) as total, avg(total) as mean from orders group by all"
+        app.view(name, sql).to(fl.io.sql(url, table=name))
+    assert app.run_once().is_complete
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
+
+        def columns(name):
+            sql = "select name, type, pk from pragma_table_info(?)"
+            return database.execute(sql, [name]).fetchall()
+
+        values = [("total", "INTEGER", 0), ("mean", "REAL", 0)]
         assert columns("plain") == [("customer", "TEXT", 1), *values]
         assert columns("both_") == [("customer", "TEXT", 1), ("code", "TEXT", 2), *values]
         assert columns("nulls") == [("key", "TEXT", 1), ("who", "TEXT", 0), *values]

@@ -112,7 +112,7 @@ def plan_change(
         refusals: of the checks that ask the cluster.
     """
     is_raised = topology.app != live.app
-    found = [*_findings(topology, live), *map(ChangeFinding.of, refusals)]
+    found = _findings(topology, live, refusals)
     route = _route(topology, live, found)
     parts = planned_parts(topology, live, found, route.kept, route.way)
     blocked = _blocking_letter(topology, live, route, open_letters)
@@ -173,13 +173,16 @@ def rebuild_parts(topology: Topology, live: Inventory, kept: Collection[str]) ->
     return by_view(parts, ViewNames(topology, live.definition.stores))
 
 
-def _findings(topology: Topology, live: Inventory) -> list[ChangeFinding]:
+def _findings(
+    topology: Topology, live: Inventory, refusals: Sequence[FlowlogError] = ()
+) -> list[ChangeFinding]:
     """A store that is refused needs no warning."""
     found = list(
         findings(topology, live if live.app == topology.app else _as_version(live, topology.app))
     )
     refused = {one.subject for one in found if one.code and one.recomputes}
     found = [x for x in found if x.code or not (x.recomputes and x.subject in refused)]
+    found += map(ChangeFinding.of, refusals)
     views = ViewNames(topology, live.definition.stores)
     edited = views.edited & {views.view_of(name) for name in refused}
     return [_about_view(x, views) for x in found if not _follows_edit(x, views, edited)]

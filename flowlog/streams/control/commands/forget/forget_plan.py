@@ -159,6 +159,9 @@ def _step(node: StoreNode, request: Erasure, rewritten: Collection[str]) -> Forg
         if not is_affected(node, request.tables):
             return ForgetStep("keep", kind, node.name, f"computed from {_sources_of(node)}")
         detail = f"computed from the rows that {_sources_of(node)} still has, whatever their keys"
+        holders = map(lineage.unerasable_records, (node, *lineage.steps_before(node)))
+        if kept := sorted({_topics_of(one) for one in holders if one}):
+            detail += f"; it keeps what it has of the records of {' and '.join(kept)}"
         return ForgetStep("follow", kind, node.name, detail)
     detail = f"keys of {', '.join(sorted(lineage.origins_of(node)))}"
     earlier = (
