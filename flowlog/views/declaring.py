@@ -55,7 +55,10 @@ def add_view(
     by_name, builder = _by_name(functions), Builder(app, name, keep_streams=keep_streams)
     with _naming(name), _new_steps(app) as added:
         query = plan_of(app, sql, by_name)
-        result = add_result(builder, query, RowType.of(query, value))
+        try:
+            result = add_result(builder, query, RowType.of(query, value))
+        except UnsupportedSqlError as error:
+            raise error.at(parse(sql)) from None
         steps, text, called = added(), plan_text(query), _called(query, by_name)
         for step in steps:
             step.on_error = policy

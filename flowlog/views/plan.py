@@ -228,7 +228,8 @@ class Aggregate(Unary):
     streams = ()
 
     def line(self, show: Show) -> str:
-        return f"group by ({_listed(self.groups, show)}) with ({_listed(self.aggregates, show)})"
+        groups = (_listed([one], show) + " or null" * one[0].type.nullable for one in self.groups)
+        return f"group by ({', '.join(groups)}) with ({_listed(self.aggregates, show)})"
 
     @property
     def expressions(self) -> Sequence[Expr]:

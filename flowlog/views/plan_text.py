@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from .expressions import Column, Expr
-from .plan import Plan, Query, Shared
+from .plan import Plan, Query, Shared, Show
 from .terms import Ref, ref
 
 PLAN_FORMAT: Final = 1
@@ -21,7 +21,17 @@ def plan_text(query: Query) -> str:
     writer = _Writer()
     named = zip(query.names, query.columns, strict=True)
     results = (f"{writer.show(one)} as {name} {one.type.text()}" for name, one in named)
-    return "\n".join([f"plan {PLAN_FORMAT}: {', '.join(results)}", *writer.lines(query.plan, 1)])
+    head = f"plan {PLAN_FORMAT}: {', '.join(results)}; {_kind(query.plan, writer.show)}"
+    return "\n".join([head, *writer.lines(query.plan, 1)])
+
+
+def _kind(plan: Plan, show: Show) -> str:
+    """A key that may be NULL has other bytes."""
+    if plan.only_grows or plan.key is None:
+        return "a stream" if plan.only_grows else "a table by opaque keys"
+    columns = {ref(one): one for one in plan.columns}
+    parts = (show(columns[x]) + " or null" * columns[x].type.nullable for x in plan.key)
+    return f"a table by ({', '.join(parts)})"
 
 
 class _Writer:

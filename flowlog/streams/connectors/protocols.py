@@ -171,7 +171,6 @@ class SourceRun:
     serde: Serde[Any] = BYTES
     serve: Callable[[ASGIApp], AbstractContextManager[object]] = nullcontext
     is_resync: bool = False
-    key_names: tuple[str, ...] | None = None
     report_held_bytes: Callable[[int], object] = lambda size: None
     report_unreadable: Callable[[int], object] = lambda count: None
     is_once: bool = False
@@ -260,6 +259,7 @@ class SinkRun:
     is_table: bool
     has_sessions: bool = False
     is_resync: bool = False
+    key_names: tuple[str, ...] | None = None
 
 
 class SinkRow(NamedTuple):

@@ -195,7 +195,7 @@ def _row_obstacles(
         if len(step.children) > 1:
             yield f"other steps get the rows of {step.name} too, and would get them twice"
     for parent in table.tables_of_rows:
-        if not parent.is_table:
+        if not (parent.is_table or is_backfilled(parent)):
             yield f"its rows are results of {parent.name}, which does not keep them"
         if parent.schedule is not None:
             yield f"emit=fl.every() of {parent.name} holds back rows, which it would get twice"

@@ -1,0 +1,367 @@
+"""What the generated queries do not show: keys, types, steps, refusals and edits."""
+
+import enum
+import sys
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from math import isnan
+
+import pytest
+
+import flowlog as fl
+from flowlog.cli.topology import as_text
+from flowlog.errors import ConfigError, FlowlogError
+from flowlog.io.columns import layout_of
+from flowlog.running.shipping import pack_app, unpack_app
+from flowlog.streams.api.stream import Stream
+from flowlog.streams.runtime.reporting.graph import graph_of
+from flowlog.streams.topology.batch_plan import plan_batches
+from flowlog.streams.topology.step_digests import step_digests
+from flowlog.views.expressions import UnsupportedSqlError
+
+
+@dataclass
+class Order:
+    customer: str
+    total: int
+    rating: int | None = None
+
+
+@dataclass
+class Customer:
+    country: str
+    city: str | None = None
+
+
+@dataclass
+class Click:
+    page: str
+    ms: int
+
+
+REVENUE = """
+    select c.country, sum(o.total) as total
+    from orders o, customers c where o.customer = c._key and o.total > 0
+    group by all"""
+
+
+def shop(sql=None, **options):
+    app = fl.App("shop")
+    app.table("orders", value=Order)
+    app.table("customers", value=Customer)
+    app.topic("clicks", value=Click)
+    return app, sql and app.view("view", sql, **options)
+
+
+def fill(t):
+    t.send("customers", Customer("NO", "Oslo"), key="ann")
+    t.send("customers", Customer("SE"), key="bob")
+    t.send("orders", Order("ann", 5, 1), key="1")
+    t.send("orders", Order("ann", 7), key="2")
+    t.send("orders", Order("bob", 1), key="3")
+    for ms in 10, 10, 40:
+        t.send("clicks", Click("home", ms), key="ann")
+
+
+def rows(view):
+    return dict(view.local.items())
+
+
+def result(sql, **options):
+    app, view = shop(sql, **options)
+    with app.test(partitions=3) as t:
+        fill(t)
+        return rows(view)
+
+
+def steps(app):
+    parts = app.topology().describe()["sub_topologies"]
+    return [(x["kind"], x["name"]) for part in parts for x in part["steps"] if "view" in x["name"]]
+
+
+@pytest.mark.parametrize(
+    ("sql", "expected"),
+    [
+        (REVENUE, {"NO": ["NO", 12], "SE": ["SE", 1]}),
+        ("select total from orders where total > 5", {"2": [7]}),
+        ("select _key, total from orders where total > 5", {"2": ["2", 7]}),
+        ("select city from orders join customers c on customer = c._key where total = 5", {"1": ["Oslo"]}),
+        ("select city, count(*) from customers group by 1", {"Oslo": ["Oslo", 1], "\\N": [None, 1]}),
+        ("select rating r, count(*) from orders group by r", {1: [1, 1], "\\N": [None, 2]}),
+        ("select page, ms from clicks group by all having count(*) > 1", {("home", 10): ["home", 10]}),
+        ("select _key, max(ms) from clicks group by _key", {"ann": ["ann", 40]}),
+        ("select count(*), sum(ms) from clicks where ms > 99", {"all": [0, None]}),
+        ("select distinct on (page) ms from clicks order by ms desc", {"home": [40]}),
+        ("select total from orders order by total desc limit 1 offset 1", {"1": [5]}),
+        ("select sum(total) as total from orders group by customer having total > 7", {"ann": [12]}),
+        (
+            "select * exclude (rating) replace (n as total) from orders"
+            " join (select customer, count(*) n from orders group by all) using (customer) where n = 1",
+            {"3": ["bob", 1, 1]},
+        ),
+        (
+            "select customer from (from orders where total = 1) natural full join"
+            " (select _key as customer from customers where false) group by all",
+            {"bob": ["bob"]},
+        ),
+    ],
+)
+def test_a_table_has_the_key_of_its_groups_or_its_source(sql, expected):
+    assert {key: list(row.values()) for key, row in result(sql).items()} == expected
+
+
+def test_duplicates_stay_duplicates():
+    found = result("select country from clicks k join customers c on k._key = c._key", keep_streams=True)
+    assert list(found.values()) == [{"country": "NO"}] * 3
+
+
+def test_a_total_has_its_row_from_the_first_input_on():
+    app, view = shop("select count(*) as n from orders join customers c on customer = c._key")
+    with app.test(partitions=2) as t:
+        t.commit()
+        assert rows(view) == {}
+        t.send("customers", Customer("NO"), key="ann")
+        assert rows(view) == {"all": {"n": 0}}
+        t.send("customers", None, key="ann")
+        assert rows(view) == {"all": {"n": 0}}
+
+
+def test_columns_are_named_as_in_duckdb_but_never_after_an_alias():
+    [row] = result("select O.Customer, customer, SUM(o.total), count(*), 1 from orders o where total = 1 group by 1").values()
+    assert list(row) == ["customer", "customer_1", "sum(total)", "count_star()", "column5"]
+
+
+def test_a_view_of_a_stream_is_one_step_and_keeps_the_keys():
+    app, view = shop("select upper(page) as page from (from clicks where ms > 10) where ms < 99")
+    view.to("out")
+    assert (type(view), steps(app)) == (Stream, [("map", "view")])
+    with app.test() as t:
+        fill(t)
+        assert [(one.key, one.value) for one in t.read("out")] == [("ann", {"page": "HOME"})]
+
+
+@pytest.mark.parametrize(
+    ("key", "kinds"), [("page", ["filter", "group by", "aggregate"]), ("_key", ["filter", "aggregate"])]
+)
+def test_groups_of_a_stream_have_the_steps_of_decorators_and_take_batches_as_columns(key, kinds):
+    app, _ = shop(f"select {key}, sum(ms), avg(ms) / 2 from clicks where ms > 0 group by {key}")
+    topology = app.topology()
+    assert [kind for kind, _ in steps(app)] == kinds
+    own = [x for x in topology.sub_topologies if not x.sources[0].node.mirrors_topic]
+    assert all(plan_batches(topology, one) for one in own)
+
+
+def test_a_cte_that_is_used_twice_is_computed_once():
+    sql = """with spent as (select customer, sum(total) as total from orders group by all)
+        select customer from spent where total = (select max(total) from spent)"""
+    plan = shop(sql)[0].topology().describe()["views"][0]["plan"]
+    assert plan.count("sum(orders.total)") == 1
+    assert result(sql) == {"ann": {"customer": "ann"}}
+
+
+@dataclass
+class Sale:
+    price: Decimal
+    sold: datetime
+    share: float
+
+
+def test_rows_keep_their_types_through_views_and_restores_and_sinks_see_them():
+    app = fl.App("shop")
+    app.table("sales", value=Sale)
+    app.view("days", "select sold::date as day, price, max(share) as share from sales group by all")
+    view = app.view("view", "select * from days where price > 1")
+    with app.test() as t:
+        t.send("sales", Sale(Decimal("1.50"), datetime(2026, 1, 2, tzinfo=UTC), float("nan")), key="a")
+        t.restart(wipe_state=True)
+        row = view.local[date(2026, 1, 2), Decimal("1.500")]
+    assert (row["day"], row["price"], isnan(row["share"])) == (date(2026, 1, 2), Decimal("1.5"), True)
+    keys, values = view._node.key_serde, view._node.value_serde
+    run = fl.io.SinkRun("id", "view", [0], keys.type, values.row_type, True, key_names=keys.key_names)
+    columns = [(one.name, one.kind, one.is_key) for one in layout_of(run).columns]
+    assert columns == [("day", "date", True), ("price", "decimal", True), ("share", "float", False)]
+
+
+class Country(enum.Enum):
+    NO, SE = "NO", "SE"
+
+
+@dataclass
+class Revenue:
+    country: str
+    total: float
+
+
+@dataclass
+class ByCountry:
+    country: Country
+    total: int
+
+
+def test_rows_may_be_of_a_class_that_fits():
+    assert result(REVENUE, value=Revenue)["NO"] == Revenue("NO", 12.0)
+    assert result(REVENUE, value=ByCountry)["NO"] == ByCountry(Country.NO, 12)
+    for sql, reason in {
+        "select country from customers": "has total",
+        "select city as country, 1 as total from customers": "may be NULL",
+        "select country, country as total from customers": "is varchar",
+    }.items():
+        with pytest.raises(UnsupportedSqlError, match=reason):
+            shop(sql, value=Revenue)
+
+
+def inverse(total: int) -> int:
+    return 70 // (total - 1)
+
+
+def doubled(total: int) -> int:
+    return 2 * total
+
+
+def test_a_row_whose_function_fails_is_a_dead_letter_and_is_not_taken_back():
+    sql = "select sum(inverse(total)) as n from orders"
+    app, view = shop(sql, functions=[inverse], on_error=fl.dlq())
+    with app.test() as t:
+        fill(t)
+        assert len(t.dead_letters()) == 1
+        t.send("orders", None, key="3")
+        assert rows(view) == {"all": {"n": 17 + 11}}
+
+
+def test_a_view_reads_tables_and_steps_of_python_and_they_read_it():
+    app, _ = shop()
+    app.table(app.topics["clicks"], agg=fl.agg(ms=fl.sum("ms")), name="time-spent")
+    view = app.view("view", 'select ms, country from shop."time-spent" t join customers using (_key)')
+    counts = view.by(lambda row: row["country"], name="by", key=str).count(name="counts")
+    with app.test(partitions=2) as t:
+        fill(t)
+        assert (rows(view), rows(counts)) == ({"ann": {"ms": 60, "country": "NO"}}, {"NO": 1})
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        REVENUE,
+        "select _key, total from orders",
+        "select total from orders",
+        "select count(*) from orders where total > 1",
+        "select page, count(*) from clicks where ms > 10 group by page",
+        "select count(*) from orders join customers c on customer = c._key",
+        "select a.total, b.rating from orders a join customers c on a.customer = c._key join orders b on b.customer = c._key",
+        "select total from orders o where total = (select max(total) from orders where customer = o.customer)",
+    ],
+)
+def test_a_view_that_is_added_later_is_backfilled(sql):
+    expected = result(sql)
+    with shop("select page, count(*) from clicks group by page")[0].test(partitions=3) as t:
+        fill(t)
+        app, _ = shop("select page, count(*) from clicks group by page")
+        view = app.view("later", sql, backfill=True)
+        t.deploy(app)
+        assert rows(view) == expected
+
+
+@pytest.mark.parametrize(
+    ("sql", "text", "hint"),
+    [
+        ("select total\nfrom order_s", "line 2, column 6: shop has no topic", '"orders"'),
+        ("select totl from orders", "column 8: there is no column totl", "total"),
+        ("select from from", "syntax error", "flowlog sql"),
+        ("delete from orders", "one query", "SELECT"),
+        ("select _key from orders, customers", "ambiguous", "orders._key"),
+        ("select total from orders group by customer", "total is not in GROUP BY", "min()"),
+        ("select 1 from orders, customers", "no equality", "a.region"),
+        ("from orders where total > (select avg(total) from orders)", "no equality", "flowlog sql"),
+        ("from orders where total not in (select rating from orders)", "may be NULL", "NOT EXISTS"),
+        ("from clicks join orders on page = customer", "every record of clicks", "keep_streams"),
+        ("select page from clicks union all select city from customers", "forever", "keep_streams"),
+        ("from orders limit 3", "LIMIT 3", "ORDER BY"),
+        ("select row_number() over (order by total) from orders", "needs a limit", "QUALIFY"),
+        ("from orders qualify rank() over (order by total) < 3", "RANK", "row_number"),
+        ("select 1 from orders group by rollup (total)", "ROLLUP", "UNION ALL"),
+        ("from orders except from orders", "EXCEPT", "NOT EXISTS"),
+        ("from orders using sample 5", "SAMPLE", "filter"),
+        ("with recursive a as (from orders) from a", "RECURSIVE", "Python"),
+        ("from orders a positional join orders b", "POSITIONAL", "inner"),
+        ("from range(3)", "RANGE", "subqueries"),
+        ("select (select total from orders) from orders", "SELECT total", "left join"),
+        ("from orders o where exists (from orders where total = o.total order by 1 limit 1)", "outer query", "LIMIT"),
+        ("from raw", "no declared fields", "TypedDict"),
+    ],
+)
+def test_a_refusal_has_a_place_and_advice_and_leaves_the_app_as_it_was(sql, text, hint):
+    app, _ = shop()
+    app.topic("raw", value=dict)
+    before = app.topology().describe()
+    with pytest.raises(UnsupportedSqlError, match=r"^view view: line \d") as refused:
+        app.view("view", sql)
+    assert (text in str(refused.value), hint in refused.value.hint) == (True, True), refused.value
+    assert app.topology().describe() == before
+
+
+def test_the_missing_extra_is_named(monkeypatch):
+    monkeypatch.setitem(sys.modules, "sqlglot", None)
+    with pytest.raises(ConfigError, match="needs the package sqlglot"):
+        shop(REVENUE)
+
+
+PINNED = """\
+view view
+  plan 1: c1 as country varchar, c2 as total hugeint; a table by (c1)
+    select customers.country as c1, c3 as c2
+      group by (customers.country) with (sum(orders.total) as c3)
+        inner join on orders.customer = customers._key
+          where orders.total > 0
+            table orders(customer varchar not null, total bigint not null)
+          table customers(_key varchar not null, country varchar not null)
+  store view-join-1 keeps each row of both inputs
+  store view keeps a row for each group
+  store view-groups keeps a row for each group
+"""
+
+
+def test_the_plan_and_the_bounds_are_shown_and_depend_on_no_library():
+    """If this changes, every stored view of this shape needs a rebuild; see `plan_text`."""
+    topology = shop(REVENUE)[0].topology()
+    assert as_text(topology.describe()).endswith(PINNED)
+    assert [one.plan.splitlines()[0] in PINNED for one in graph_of(topology).views] == [True]
+
+
+def test_reformatting_changes_nothing():
+    other = """SELECT who.COUNTRY, Sum(x.Total) AS total -- by country
+        FROM Orders AS x INNER JOIN customers who ON (x.customer = who._key) WHERE x.total > 0 GROUP BY 1;"""
+    (app, _), (again, view) = shop(REVENUE), shop(other)
+    assert step_digests(app.topology()) == step_digests(again.topology())
+    with app.test() as t:
+        fill(t)
+        t.deploy(again)
+        t.send("orders", None, key="1")
+        assert view.local["NO"]["total"] == 7
+
+
+@pytest.mark.parametrize(
+    ("sql", "edited", "function"),
+    [
+        (REVENUE, REVENUE.replace("> 0", "> 1"), inverse),
+        ("select total + 1 from orders", "select total + 2 from orders", inverse),
+        ("select sum(ms) from clicks", "select sum(ms + 1) from clicks", inverse),
+        ("select sum(f(total + 1)) from orders", "", doubled),
+    ],
+)
+def test_an_edit_is_seen_by_dev_and_refused_by_a_worker(sql, edited, function):
+    app, new = shop(sql, functions={"f": inverse})[0], shop(edited or sql, functions={"f": function})[0]
+    assert step_digests(app.topology())["step view"] != step_digests(new.topology())["step view"]
+    with app.test() as t:
+        fill(t)
+        with pytest.raises(FlowlogError, match="view"):
+            t.deploy(new)
+
+
+def test_an_app_with_views_can_be_sent_to_worker_processes():
+    app, _ = shop(REVENUE)
+    app.view("pages", "select page, count(*) from clicks group by all").to("out")
+    copy = unpack_app(pack_app(app))
+    with copy.test() as t:
+        fill(t)
+        assert t.read("out")[-1].value == {"page": "home", "count_star()": 3}
