@@ -265,7 +265,9 @@ def test_one_side_may_be_a_table_by_its_keys_and_a_tuple_with_none_matches_nothi
 def test_a_sink_gets_keys_without_null_for_an_outer_join():
     def key_columns(how):
         _, table = joining(how).topology().store("pairs")
-        run = fl.io.SinkRun("id", "pairs", [0], table.key_serde.type, int, is_table=True)
+        run = SimpleNamespace(
+            key_type=table.key_serde.type, value_type=int, is_table=True, key_names=None
+        )
         layout = layout_of(run)
         return layout.tuple_of((("a", None if how == "left" else "b"), 1, 0))[: layout.key_count]
 

@@ -35,7 +35,8 @@ def database() -> duckdb.DuckDBPyConnection:
 class Run:
     """One seed: a view, and for some seeds a second one that may read it."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, given: str = "") -> None:
+        """`given` replaces the first query. It must give each source an alias that begins with x."""
         self.random = random = Random(seed)
         self.app, queries = fl.App("app"), Queries(random)
         for name in TABLES:
@@ -43,11 +44,11 @@ class Run:
         for name in STREAMS:
             self.app.topic(name, value=Row)
         self.queries, self.views, self.added = {}, {}, {}
-        for name in ("v1", "v2")[: random.choice((1, 1, 1, 2))]:
+        for name in ("v1", "v2")[: 1 if given else random.choice((1, 1, 1, 2))]:
             sql, columns = queries.query(
                 depth=random.choice((0, 1, 1, 1, 2)) if name == "v1" else 1
             )
-            self.queries[name] = sql
+            sql = self.queries[name] = given or sql
             view = self.views[name] = self.app.view(name, sql, keep_streams=True)
             if not isinstance(view, Table):
                 view.to(f"{name}-out")

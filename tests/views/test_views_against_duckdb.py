@@ -1,6 +1,6 @@
 import pytest
 
-from tests.views.against_duckdb import run_seed
+from tests.views.against_duckdb import Run, run_seed
 
 
 @pytest.mark.thorough
@@ -8,3 +8,48 @@ from tests.views.against_duckdb import run_seed
 def test_generated_views_equal_duckdb_under_changes_and_crashes(first):
     outcomes = [run_seed(seed) for seed in range(first, first + 15)]
     assert outcomes.count("rows") > 5
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    "sql",
+    [
+        pytest.param(
+            """select x1.word from t1 x1, t2 x2, t3 x3 where x1.id = x3.id and x2.id = x3.id and x3.n = (
+            select min(x4.n) from t3 x4, t2 x5 where x1.id = x4.id and x5.id = x4.id)""",
+            id="a correlated minimum over a join, and commas out of order",
+        ),
+        pytest.param(
+            """select word from t1 x1 where id in (select id from t2 x2 where n in (select m from t3 x3)
+            and m >= (select 0.5 * sum(n) from s1 x4 where x4.id = x2.id))""",
+            id="subqueries within a subquery",
+        ),
+        pytest.param(
+            """select 100.00 * sum(case when x1.n > 0 then 1 else 0 end) / count(*) as share from t1 x1, t2 x2
+            where (x1.id = x2.id and x1.n = 1) or (x2.m > 0 and x1.id = x2.id) having count(*) > 0""",
+            id="an equality in each branch of OR",
+        ),
+        pytest.param(
+            """select id, (select count(*) from t2 x2 where x2.id = x1.id) as n from t1 x1 group by id
+            having max(m) in (select id from t3 x3) and id not in (select id + 1 from s1 x4 where n = 3)""",
+            id="subqueries after GROUP BY",
+        ),
+        pytest.param(
+            """select n, count(*) as c from (select x1.id, count(x2.m) from t1 x1 left outer join
+            (t2 x2 join t3 x3 using (id)) on x1.id = x2.id and x3.word <> 'a' group by 1) as t (id, n)
+            group by n order by c desc, n""",
+            id="nested joins and named columns",
+        ),
+        pytest.param(
+            """select n, x1.n, x2.n, x2.word from t1 x1
+            full join t2 x2 using (n, word) right join t3 x3 using (n)""",
+            id="USING in outer joins",
+        ),
+    ],
+)
+def test_shapes_that_are_not_generated_equal_duckdb(sql):
+    for run in (Run(seed, sql) for seed in range(20)):
+        run.run()
+        if run.row_count:
+            return
+    pytest.fail("the view never had a row")

@@ -6,10 +6,19 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+import msgspec
+
 from flowlog.streams.aggregates import GROUP_KEY, Aggregation, ReadyAggregation
 from flowlog.streams.api import row_steps
 from flowlog.streams.serdes.serde import STR, Serde
-from flowlog.streams.topology.nodes import FilterNode, FoldNode, KeyedFoldNode, KeyNode, Node
+from flowlog.streams.topology.nodes import (
+    FilterNode,
+    FoldNode,
+    KeyedFoldNode,
+    KeyNode,
+    Node,
+    StoreNode,
+)
 from flowlog.streams.topology.nodes.changes import ChangesNode
 from flowlog.streams.topology.nodes.row_stores import GroupFoldNode
 from flowlog.views.expressions import (
@@ -123,11 +132,28 @@ def _group_records(
 def _group_changes(
     builder: Builder, plan: Aggregate, rows: Rows, name: str, key_names: Sequence[str]
 ) -> _Grouped:
-    columns, key = _read_by(plan, plan.expressions), TableKey([x.type for x, _ in plan.groups])
-    key_of = key.function([expr for _, expr in plan.groups], TupleInput(columns))
-    serde = key.serde(key_names)
+    """A table's rows go to their groups as they are, as after `table.by`."""
+    key, groups = TableKey([x.type for x, _ in plan.groups]), [expr for _, expr in plan.groups]
+    serde, table = key.serde(key_names), rows.node
+    if (
+        rows.form == "table"
+        and isinstance(table, StoreNode)
+        and not rows.needs_key(plan.expressions)
+    ):
+        [source] = rows.inputs
+        key_of = key.function(rows.read(groups), source)
+        if (condition := all_of(rows.conditions)) is not None:
+            key_of = _only_if(compile_filter(condition, source), key_of)
+        grouped = row_steps.table_rows(table, name=name, key_of=key_of, key_serde=serde)
+        return _Grouped(grouped, rows, serde, key.reader())
+    columns = _read_by(plan, plan.expressions)
+    key_of = key.function(groups, TupleInput(columns))
     keyed = row_steps.key_rows(builder.changes(rows, columns), serde, name=name, key_of=key_of)
     return _Grouped(keyed, tuples(keyed, columns), serde, key.reader())
+
+
+def _only_if(holds: Callable[[Any], Any], key_of: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    return lambda row: key_of(row) if holds(row) else None
 
 
 def _read_by(plan: Aggregate, exprs: Sequence[Expr]) -> list[Column]:
@@ -144,7 +170,8 @@ def _ready(
 ) -> ReadyAggregation:
     """The aggregation, with the view's rows as its results. The groups' values come from the key."""
     columns = {**aggregates.agg.columns, "key": GROUP_KEY}
-    ready = Aggregation[Any](None, columns).for_values(
+    into = msgspec.defstruct("Group", [("key", bytes, b"")], bases=(aggregates.output.declared,))
+    ready = Aggregation[Any](into, columns).for_values(
         value_type, subtracts=grouped.node.emits_changes
     )
     results = {
@@ -153,10 +180,10 @@ def _ready(
     }
     inputs = TupleInput([column for column, _ in plan.groups]), aggregates.output
     finish = shown.make([inlined(one, results) for one in shown.values], inputs)
-    kept, into, read_key = ready.result, aggregates.output.declared, grouped.read_key
+    kept, read_key = ready.result, grouped.read_key
 
     def result(state: Any) -> Any:
-        *values, key = kept(state).values()
-        return finish(read_key(key), into(*values))
+        group = kept(state)
+        return finish(read_key(group.key), group)
 
-    return replace(ready, result=result, result_serde=shown.serde, formula="")
+    return replace(ready, result=result, result_serde=shown.serde, formula="", needs_a_value=())

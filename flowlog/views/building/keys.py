@@ -80,6 +80,8 @@ class TableKey:
         if len(reads) != 1:
             return lambda key: tuple(read(x) for read, x in zip(reads, decode(key), strict=False))
         [read] = reads
+        if not self.has_nulls and self.types[0].kind != "decimal":
+            return lambda key: (decode(key),)
         if not self.has_nulls:
             return lambda key: (read(decode(key)),)
 

@@ -74,7 +74,7 @@ class Scope:
 
     def find(self, name: str, table: str = "") -> Entry | None:
         """Like `own`, also in the enclosing queries."""
-        return self.own(name, table) or (self.outer and self.outer.find(name, table))
+        return self.own(name, table) or (self.outer.find(name, table) if self.outer else None)
 
     def resolve(self, column: Node) -> Expr | None:
         """The value of a column; None if its last part may be a field of a struct."""

@@ -53,7 +53,8 @@ def _scalar(join: Join, namer: Namer) -> Plan:
     """A left join with the groups. Where there is none, counts are 0 and other aggregates NULL."""
     value = join.right
     assert isinstance(value, Project), value
-    assert isinstance(total := value.input, Aggregate), total
+    total = value.input
+    assert isinstance(total, Aggregate), total
     values: dict[tuple[str, str], Expr] = {}
     if not total.outer_refs:
         joined = Join(join.left, total, "inner", origin=join.origin)

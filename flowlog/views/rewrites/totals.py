@@ -19,7 +19,7 @@ def with_lasting_totals(plan: Plan, namer: Namer) -> Plan:
         return plan
     below, values = plan.input, {}
     if isinstance(below, Project):
-        below, values = below.input, by_ref(below.outputs)
+        values, below = by_ref(below.outputs), below.input
     if isinstance(below, Filter) and _passes_any_row(below.input):
         return _counting_only(plan, below.input, joined("and", below.conditions), values)
     read = [one for one in plan.input.columns if ref(one) in refs(plan.expressions)]

@@ -8,6 +8,8 @@ from dataclasses import astuple, dataclass, field
 from functools import partial
 
 import flowlog as fl
+from flowlog.streams.api import row_steps
+from flowlog.streams.api.table import Table
 from flowlog.streams.windows.emit import When
 
 HOUR = 3_600_000
@@ -248,6 +250,13 @@ def ranked_rows(kit):
     best = rows.top(1, by="n", per=lambda row: row.n % 3, name="top").to_table(name="best")
     yield best
     yield kit.app.join(rows, best, how="left", name="is-best")(pair)
+
+
+@case
+def copies_of_rows(kit):
+    rows = row_steps.table_rows(kit.table()._as_node(), name="changes")
+    single = row_steps.single_rows(rows, name="copies")
+    yield Table(kit.app, row_steps.rows_table(single, name="single"))
 
 
 @case
