@@ -106,6 +106,14 @@ def test_the_plan_does_not_call_erased_what_is_under_a_key_of_several_values():
         assert (step.action, holders(t)) == ("keep", {"report-join-1"})
 
 
+def test_a_total_over_a_join_follows_it():
+    app, view = made(f"select sum(o.total) as total {JOINED}")
+    with app.test() as t:
+        fill(t)
+        t.forget("ada")
+        assert (rows(view), holders(t)) == ([(6,)], set())
+
+
 def test_records_that_are_merged_with_the_rows_of_a_table_are_refused():
     app, view = made("select customer from orders union all select _key from customers")
     with app.test() as t:

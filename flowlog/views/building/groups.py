@@ -87,6 +87,7 @@ def add_groups(
     )
     if isinstance(fold, GroupFoldNode):
         fold.drops_empty = bool(plan.groups)
+        fold.is_total = not refs(expr for _, expr in plan.groups)
     parent.add(fold)
     keeps_values = ready.sorted_columns or any(is_call(one, "count distinct") for one in calls)
     bound = "a row for each group" if plan.groups else "one row"

@@ -281,9 +281,13 @@ class RowTableNode(RowStoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class GroupFoldNode(KeyedFoldNode, RowStoreNode):
-    """A fold of changing rows. With `drops_empty`, a group is deleted with its last row."""
+    """A fold of changing rows. With `drops_empty`, a group is deleted with its last row.
+
+    is_total: all rows are in one group, so it has nothing under a key that could be erased.
+    """
 
     drops_empty: bool = False
+    is_total: bool = False
 
     takes_replays = False
 
