@@ -32,12 +32,12 @@ from flowlog.streams.records import Tombstone, Windowed
 from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.stored.failures import DeferredError, skip_note
+from flowlog.streams.topology.failed_rows import readable_row
 from flowlog.streams.topology.names import dlq_topic, failure_topic
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.segment import Given
 
 from .counters import Outcome, Tally
-from .failed_rows import readable_row
 from .outputs import Outputs
 from .step_inputs import HAS_EFFECTS, StepInputs
 

@@ -10,10 +10,11 @@ from typing import Any
 
 from flowlog.streams.operators.row_changes import CHANGES, NO_KEY, row_json
 from flowlog.streams.serdes.serde import BYTES
-from flowlog.streams.topology.nodes import Node, TableJoinNode
-from flowlog.streams.topology.nodes.changes import ChangesNode, RowKeyNode
-from flowlog.streams.topology.nodes.row_stores import RowJoinNode
-from flowlog.streams.topology.segment import Given
+
+from .nodes import Node, TableJoinNode
+from .nodes.changes import ChangesNode, RowKeyNode
+from .nodes.row_stores import RowJoinNode
+from .segment import Given
 
 
 def readable_row(step: Node, given: Given, message: Any) -> tuple[bytes | None, bytes, int] | None:
