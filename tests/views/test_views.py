@@ -412,7 +412,7 @@ def test_an_app_with_views_can_be_sent_to_worker_processes():
 def test_a_sink_has_the_columns_of_group_by_as_its_primary_key(tmp_path):
     (tmp_path / "in.jsonl").write_text('{"page": "home", "ms": 3}\n{"page": "home", "ms": 4}\n')
     app = fl.App("shop")
-    app.source("clicks", fl.io.jsonl(str(tmp_path / "in.jsonl"), value=Click))
+    app.source("clicks", fl.io.files(str(tmp_path / "in.jsonl"), value=Click))
     view = app.view("view", "select page, sum(ms) as ms from clicks group by page")
     view.to(fl.io.sql(f"sqlite:///{tmp_path}/out.db", table="pages"))
     app.run_once()
