@@ -53,6 +53,7 @@ from .patterns import check_patterns
 from .regrouped_windows import match_regrouped_windows
 from .rekeying import find_repartitions, grace_behind_ms, leads_to_state
 from .resources import DeclaredResource, check_resources
+from .step_order import in_order as in_order
 from .topics import Topic, TopicPattern
 from .topology import (
     DELETES_KEPT_MS,
@@ -174,37 +175,6 @@ def _add_histories(joins: Iterable[MapNode]) -> list[HistoryNode]:
         )
         join.history = histories.setdefault(join.table, history)
     return list(histories.values())
-
-
-def in_order(roots: Iterable[Node]) -> list[Node]:
-    """All steps, each after those that it gets records or values from."""
-    readers: dict[Node, list[Node]] = {}
-    _note_readers(roots, readers)
-    done: dict[Node, None] = {}
-    seen: set[Node] = set()
-
-    def visit(node: Node) -> None:
-        if node not in seen:
-            seen.add(node)
-            for follower in reversed([*node.children, *readers.get(node, ())]):
-                visit(follower)
-            done[node] = None
-
-    for root in reversed(list(roots)):
-        visit(root)
-    return list(reversed(done))
-
-
-def _note_readers(roots: Iterable[Node], readers: dict[Node, list[Node]]) -> None:
-    """Collect, for each table, the steps that look values up in it."""
-    left, seen = list(roots), set[Node]()
-    while left:
-        node = left.pop()
-        if node not in seen:
-            seen.add(node)
-            left += node.children
-            for table in node.tables_read:
-                readers.setdefault(table, []).append(node)
 
 
 def _check_names(nodes: Sequence[Node]) -> None:

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 from flowlog.streams.windows.kinds import WindowKind
 
-from .compile import all_steps
 from .connectors import DeclaredConnector
 from .names import repartition_topic
 from .nodes import (
@@ -20,6 +19,7 @@ from .nodes import (
 from .rekeying import leads_to_state
 from .segment import Segment
 from .sends import sent_topics
+from .step_order import in_order
 
 if TYPE_CHECKING:
     from .topology import SubTopology, Topology
@@ -66,7 +66,7 @@ def describe(topology: Topology) -> dict[str, Any]:
 def describe_views(topology: Topology) -> list[dict[str, Any]]:
     """Each SQL view's plan, and what bounds each of its stores."""
     views: dict[str, dict[str, Any]] = {}
-    for node in all_steps(topology):
+    for node in in_order([x.node for one in topology.sub_topologies for x in one.sources]):
         if (part := node.in_view) is None:
             continue
         view = views.setdefault(part.view, {"name": part.view, "plan": part.plan, "bounds": {}})

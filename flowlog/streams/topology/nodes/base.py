@@ -132,6 +132,8 @@ class Node:
     """Whether it takes them."""
     keeps_records = False
     """Whether it turns records into rows that no table has; see `record_sides`."""
+    is_total = False
+    """Whether it folds all rows into one group, and so has nothing under a key to erase."""
     emits_results = False
     """Whether it emits what a function may return, with headers, and not a table's updates."""
     keeps_versions = False

@@ -281,10 +281,7 @@ class RowTableNode(RowStoreNode):
 
 @dataclass(eq=False, kw_only=True)
 class GroupFoldNode(KeyedFoldNode, RowStoreNode):
-    """A fold of changing rows. With `drops_empty`, a group is deleted with its last row.
-
-    is_total: all rows are in one group, so it has nothing under a key that could be erased.
-    """
+    """A fold of changing rows. With `drops_empty`, a group is deleted with its last row."""
 
     drops_empty: bool = False
     is_total: bool = False

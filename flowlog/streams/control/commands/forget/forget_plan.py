@@ -15,7 +15,6 @@ from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology import key_lineage as lineage
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.nodes import Node, StoreNode
-from flowlog.streams.topology.nodes.row_stores import GroupFoldNode
 from flowlog.streams.topology.nodes.sources import source_topics
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
@@ -54,8 +53,7 @@ def plan_forget(
         raise ConfigError("the key is empty", hint="give the key to forget")
     stores = lineage.keyed_stores(topology)
     for node in (one for one in stores if not tables or one.public_name in tables):
-        is_total = isinstance(node, GroupFoldNode) and node.is_total
-        if not is_total and (holder := lineage.unerasable_records(node)):
+        if not node.is_total and (holder := lineage.unerasable_records(node)):
             raise StateError(
                 f"{node.public_name} has the records of {_topics_of(holder)} as rows that nothing retracts",
                 code="CANNOT_FORGET",
