@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import date, datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
@@ -13,7 +13,7 @@ from . import numbers, texts, times
 from .casts import implicit, is_text_literal, widens
 from .errors import USE_PYTHON, UnsupportedSqlError
 from .operators import RULES, fixed, infix
-from .sql_types import VARCHAR, SqlType
+from .sql_types import SqlType
 from .tree import Expr, Function, constant
 
 
@@ -31,15 +31,15 @@ class Form:
     constants: tuple[int, ...]
 
 
-def _bucket(width: timedelta | int) -> Callable[..., Any]:
+def _bucket(width: timedelta | int, origin: datetime | None = None) -> Callable[..., Any]:
     if width <= type(width)(0):  # type: ignore[operator]  # both have one type
         raise UnsupportedSqlError("a bucket's width must be positive", hint="interval 5 minutes")
-    return partial(times.bucket, width)
+    return partial(times.bucket, width, origin)
 
 
-def _day_bucket(width: timedelta | int) -> Callable[..., Any]:
-    bucket = _bucket(width)
-    return lambda *days: bucket(*map(times.midnight, days)).date()
+def _day_bucket(width: timedelta | int, origin: date | None = None) -> Callable[..., Any]:
+    bucket = _bucket(width, times.midnight(origin) if origin else None)
+    return lambda day: bucket(times.midnight(day)).date()
 
 
 def _unit(unit: str) -> str:
@@ -95,7 +95,6 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("contains", "varchar varchar -> boolean", "{1} in {0}"),
     ("strpos", "varchar varchar -> bigint", "{0}.find({1}) + 1"),
     ("split_part", "varchar varchar bigint -> varchar", texts.split_part),
-    ("string_split", "varchar varchar -> varchar[]", texts.split),
     ("md5", "varchar -> varchar", texts.md5_of),
     ("regexp_matches", "varchar varchar! varchar!? -> boolean", _matcher("search")),
     ("regexp_full_match", "varchar varchar! varchar!? -> boolean", _matcher("fullmatch")),
@@ -120,7 +119,7 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("*", "bigint months -> months", "{0} * {1}"),
     *((part, f"{kind} -> bigint", code) for part, code in times.PARTS.items() for kind in ("date", "T")),
     *((part, f"{kind} -> bigint", code) for part, code in times.CLOCK_PARTS.items() for kind in ("T", "time")),
-    ("epoch", "T -> double", "times.since_epoch({0}).total_seconds()"),
+    ("epoch", "T -> double", times.epoch),
     ("epoch", "interval -> double", "{0}.total_seconds()"),
     ("epoch_ms", "T -> bigint", times.epoch_ms),
     ("epoch_ms", "bigint -> timestamp", "times.EPOCH + times.MILLISECOND * {0}"),
@@ -132,9 +131,9 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("monthname", "T -> varchar", times.formatter("%B")),
     ("date_trunc", "varchar! T -> T", _truncate),
     ("date_diff", "varchar! T T -> bigint", lambda unit: partial(times.difference, _unit(unit))),
-    ("time_bucket", "interval! date date? -> date", _day_bucket),
+    ("time_bucket", "interval! date date!? -> date", _day_bucket),
     ("time_bucket", "months! date -> date", _day_bucket),
-    ("time_bucket", "interval! T T? -> T", _bucket),
+    ("time_bucket", "interval! T T!? -> T", _bucket),
     ("time_bucket", "months! T -> T", _bucket),
     ("strftime", "T varchar! -> varchar", times.formatter),
     ("timezone", "varchar! timestamp -> timestamptz", times.from_local),
@@ -142,8 +141,12 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
 ]  # fmt: skip
 
 _ALIASES: Final = {
-    "prefix": "starts_with", "suffix": "ends_with", "array_extract": "list_extract",
-    "datepart": "date_part", "weekday": "dayofweek", "array_length": "length",
+    "prefix": "starts_with",
+    "suffix": "ends_with",
+    "array_extract": "list_extract",
+    "datepart": "date_part",
+    "weekday": "dayofweek",
+    "array_length": "length",
 }
 
 
@@ -153,10 +156,11 @@ def _forms() -> dict[str, list[Form]]:
         for moment in ("timestamp", "timestamptz") if "T" in signature else ("",):
             *words, _, result = signature.replace("T", moment).split()
             takes = tuple(SqlType(word.rstrip("!?")) for word in words)
-            gives = SqlType("list", item=VARCHAR) if result == "varchar[]" else SqlType(result)
             for size in range(sum("?" not in word for word in words), len(words) + 1):
                 constants = tuple(at for at in range(size) if "!" in words[at])
-                forms.setdefault(name, []).append(Form(takes[:size], gives, code, constants))
+                forms.setdefault(name, []).append(
+                    Form(takes[:size], SqlType(result), code, constants)
+                )
     return forms
 
 
