@@ -10,6 +10,8 @@ from flowlog.base.extras import require
 from flowlog.base.platforms import naming_platform
 from flowlog.config.sections import DEFAULT_HTTP, NO_HTTP, WorkerSettings
 from flowlog.streams.api.app import DeclaredApp
+from flowlog.streams.api.stream import Topic
+from flowlog.streams.durations import Duration
 from flowlog.streams.on_error import OnError
 from flowlog.streams.topology.resources import Fakes
 
@@ -58,6 +60,10 @@ class App(DeclaredApp):
         keep_streams: bool = False,
         on_error: OnError | None = None,
         backfill: bool = False,
+        grace: Duration | None = None,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        history: Duration | None = None,
     ) -> Any:
         """A query in DuckDB's SQL whose result stays up to date. It needs flowlog's extra `duckdb`.
 
@@ -75,12 +81,18 @@ class App(DeclaredApp):
             keep_streams: allow a store to keep every record of a stream forever, as a join has to.
             on_error: for a row whose expression fails; the app's policy unless given.
             backfill: if the view is added to an app that has run, it begins with the existing input.
+            grace: how late a record may come. With it, groups by buckets of event time are windows that
+                close, and joins with bounds on event time forget old records. OVER and ASOF JOIN need it.
+            late: the topic for late records. Without it they are dropped, counted and logged.
+            idle_close: emit what waits for time after so long without records.
+            history: how late a left record of an ASOF JOIN may be; the grace unless this is longer.
 
         Raises:
             TopologyError: SQL that views cannot run, with its position.
         """
         require("sqlglot", extra="duckdb", needed_by="app.view")
         from flowlog.views.declaring import add_view
+        from flowlog.views.time_plan import Timing
 
         return add_view(
             self,
@@ -91,6 +103,7 @@ class App(DeclaredApp):
             keep_streams=keep_streams,
             on_error=on_error,
             backfill=backfill,
+            timing=Timing(grace, late, idle_close, history),
         )
 
     @naming_platform()

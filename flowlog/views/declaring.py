@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -18,6 +19,7 @@ from flowlog.streams.topology.names import checked_name
 from flowlog.streams.topology.nodes import Node, StoreNode
 from flowlog.streams.topology.nodes.base import ViewPart
 
+from .building import over, time_joins, windows  # noqa: F401  # They register their steps.
 from .building.builder import Builder
 from .building.results import add_result
 from .building.values import RowType
@@ -29,6 +31,8 @@ from .reading.scopes import Scope
 from .reading.syntax import parse
 from .rewrites import rewritten
 from .sources import find_source, named_steps, steps_of
+from .terms import ref
+from .time_plan import Timing
 
 GivenFunctions = Iterable[Callable[..., Any]] | Mapping[str, Callable[..., Any]]
 
@@ -43,6 +47,7 @@ def add_view(
     keep_streams: bool,
     on_error: OnError | None,
     backfill: bool,
+    timing: Timing,
 ) -> Table[Any, Any] | Stream[Any, Any]:
     """See `App.view`. A view that is refused leaves the app as it was."""
     if checked_name(name, "view") in named_steps(app) or name in app._roots:
@@ -54,12 +59,13 @@ def add_view(
     policy = None if on_error is None else policies.checked(on_error)
     by_name, builder = _by_name(functions), Builder(app, name, keep_streams=keep_streams)
     with _naming(name), _new_steps(app) as added:
-        query = plan_of(app, sql, by_name)
+        query = plan_of(app, sql, by_name, timing)
         result = add_result(builder, query, RowType.of(query, value))
         steps, text, called = added(), plan_text(query), _called(query, by_name)
         for step in steps:
             step.on_error = policy
             step.in_view = ViewPart(name, text, called, builder.bounds.get(step, ""), value)
+        result.in_view = replace(result.in_view, time_column=_time_name(query)) if result.in_view else None
         if backfill:
             _set_backfill(name, steps)
     return (
@@ -69,10 +75,10 @@ def add_view(
     )
 
 
-def plan_of(app: AppCore, sql: str, functions: Functions) -> Query:
+def plan_of(app: AppCore, sql: str, functions: Functions, timing: Timing) -> Query:
     """The plan that the steps are built from."""
     reader = Reader(partial(find_source, app), functions, app.name)
-    return rewritten(reader.query(parse(sql), Scope()), reader.namer)
+    return rewritten(reader.query(parse(sql), Scope()), reader.namer, timing)
 
 
 def _by_name(functions: GivenFunctions) -> Functions:
@@ -86,6 +92,12 @@ def _by_name(functions: GivenFunctions) -> Functions:
             "functions= takes functions with names", hint='as in [domain], or {"domain": domain_of}'
         )
     return {name.lower(): one for name, one in named.items()}
+
+
+def _time_name(query: Query) -> str:
+    named = zip(query.names, query.columns, strict=True)
+    time = query.plan.time_column if query.plan.only_grows else None
+    return next((name for name, column in named if ref(column) == time), "")
 
 
 def _called(query: Query, functions: Functions) -> tuple[Callable[..., Any], ...]:

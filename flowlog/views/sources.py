@@ -125,7 +125,8 @@ def _of_step(node: Node) -> Source:
         declared = _declared(node.name, node.result_serde)
         return Source(node.name, True, declared, keys, lambda: node, key_names=names)
     declared = _declared(node.name, node.value_serde)
-    return Source(node.name, False, declared, node.key_serde or STR, lambda: node)
+    time = node.in_view.time_column if node.in_view else ""
+    return Source(node.name, False, declared, node.key_serde or STR, lambda: node, time)
 
 
 def _declared(name: str, serde: Serde[Any] | None) -> DataType:

@@ -57,7 +57,7 @@ def add_groups(
 ) -> FoldNode:
     """Add the fold of these rows. By default, its own rows are tuples of the plan's columns."""
     shown = shown or Shown(plan.columns, serde_of(plan.columns))
-    group = _group_records if plan.input.only_grows else _group_changes
+    group = group_records if plan.input.only_grows else _group_changes
     grouped = group(builder, plan, rows, name, shown.key_names)
     calls = grouped.rows.read(call for _, call in plan.aggregates)
     [source] = grouped.rows.inputs
@@ -85,7 +85,7 @@ def add_groups(
     return fold
 
 
-def _group_records(
+def group_records(
     builder: Builder, plan: Aggregate, rows: Rows, name: str, key_names: Sequence[str]
 ) -> _Grouped:
     groups, calls = ([expr for _, expr in part] for part in (plan.groups, plan.aggregates))

@@ -13,6 +13,7 @@ from flowlog.views.expressions.sql_types import BIGINT
 from flowlog.views.plan import Plan, Top, filtered
 
 from .syntax import Node, check_parts, refusal
+from .timed import read_over
 
 if TYPE_CHECKING:
     from .select import Lift, Select
@@ -26,7 +27,7 @@ def read_window(select: Select, node: Node) -> Column:
             "ties would make the result any size: use row_number(), or join with the max() of each group",
         )
     if not isinstance(node.this, exp.RowNumber):
-        raise refusal(node, "join with a subquery that has GROUP BY")
+        return read_over(select, node)
     check_parts(node, "this partition_by order over")
     check_parts(node.this, "")
 

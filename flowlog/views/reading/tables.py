@@ -14,6 +14,7 @@ from flowlog.views.sources import KEY
 
 from .scopes import Entry, Relation, Scope, renamed, seen_through
 from .syntax import Node, check_parts, refusal
+from .timed import as_of, is_range, repeated
 
 if TYPE_CHECKING:
     from .queries import Reader
@@ -40,6 +41,9 @@ def _joined(reader: Reader, first: Relation, joins: Sequence[Node], scope: Scope
     parts: list[tuple[Relation, Node]] = [(first, None)]
     for node in joins:
         check_parts(node, "this on side kind using method")
+        if is_range(node):
+            parts[-1] = repeated(reader, parts[-1][0], node.this), parts[-1][1]
+            continue
         right = _item(reader, node.this, scope)
         if any(map(node.args.get, ("on", "side", "kind", "using", "method"))):
             parts[-1] = _join(reader, parts[-1][0], right, node, scope), parts[-1][1]
@@ -97,7 +101,7 @@ def _of_query(query: Query, table: str) -> Relation:
 
 def _join(reader: Reader, left: Relation, right: Relation, node: Node, scope: Scope) -> Relation:
     how = _HOWS.get((node.side, node.kind))
-    if how is None or node.method not in ("", "NATURAL"):
+    if how is None or node.method not in ("", "NATURAL", "ASOF"):
         raise refusal(node, "write an inner, left, right, full, semi or anti join")
     pairs = _using(left, right, node)
     try:
@@ -108,6 +112,8 @@ def _join(reader: Reader, left: Relation, right: Relation, node: Node, scope: Sc
         conditions.append(_condition(reader, on, scope.within((*left.entries, *right.entries))))
     sides = (right.plan, left.plan) if node.side == "RIGHT" else (left.plan, right.plan)
     plan = Join(*sides, how, tuple(conditions), origin=node)
+    if node.method == "ASOF":
+        return Relation(as_of(plan, node), seen_through(plan, (*left.entries, *right.entries)))
     if not plan.has_pairs:
         return Relation(plan, left.entries)
     entries = [*left.entries, *right.entries]
@@ -125,7 +131,7 @@ def _join(reader: Reader, left: Relation, right: Relation, node: Node, scope: Sc
 def _using(left: Relation, right: Relation, node: Node) -> list[tuple[Entry, Entry]]:
     """The columns that USING or NATURAL merges."""
     names = [one.name for one in node.args.get("using") or ()]
-    if node.method:
+    if node.method == "NATURAL":
         shared = {one.name.lower() for one in right.entries if one.in_star}
         names = [one.name for one in left.entries if one.in_star and one.name.lower() in shared]
     try:

@@ -6,16 +6,19 @@ from dataclasses import replace
 
 from flowlog.views.plan import Query
 from flowlog.views.terms import Namer
+from flowlog.views.time_plan import Timing
 
 from .decorrelation import decorrelated
 from .filters import with_filters_pushed
 from .pruning import pruned
+from .timed import with_running_numbers, with_times
 from .totals import with_lasting_totals
 
 
-def rewritten(query: Query, namer: Namer) -> Query:
+def rewritten(query: Query, namer: Namer, timing: Timing) -> Query:
     """Raises UnsupportedSqlError for a plan that cannot be made to run."""
     plan = decorrelated(query.plan, namer)
-    plan = with_filters_pushed(plan)
+    plan = with_filters_pushed(with_running_numbers(plan, timing))
+    plan = with_times(plan, timing)
     plan = with_lasting_totals(plan, namer)
     return pruned(replace(query, plan=plan))

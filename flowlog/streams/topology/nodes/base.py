@@ -59,6 +59,7 @@ class ViewPart:
     functions: the user's functions that the view calls.
     bound: for a step with a store, what limits its size, in words.
     value_type: the class of the view's rows, if it has one.
+    time_column: for the last step of a stream, the column that is its event time; "" if there is none.
     """
 
     view: str
@@ -66,6 +67,7 @@ class ViewPart:
     functions: tuple[Callable[..., Any], ...] = ()
     bound: str = ""
     value_type: Any = None
+    time_column: str = ""
 
     @property
     def fact(self) -> str:

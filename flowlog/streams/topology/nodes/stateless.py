@@ -30,6 +30,7 @@ class MapNode(FunctionNode):
     global_table: like `table`, for a global table; `global_key` returns the encoded key.
     is_as_of: it gets the global table's row as of the record's time; without `global_key`, all rows.
     is_inner: records without such a value are left out.
+    keeps_order: its function is known to set no key and no time.
     """
 
     input_key_serde: Serde[Any] | None
@@ -40,8 +41,13 @@ class MapNode(FunctionNode):
     global_key: Callable[[Any], bytes | None] | None = None
     is_as_of: bool = False
     is_inner: bool = False
+    keeps_order: bool = False
 
     takes_replays = True
+
+    @property
+    def sorted_by(self) -> Node | None:
+        return self.parents[0].sorted_by if self.keeps_order else None
 
     @property
     def kind(self) -> str:
