@@ -25,6 +25,7 @@ from benchmarks.streams.frameworks import FRAMEWORKS, Flowlog, Framework, Peer, 
 from benchmarks.streams.inputs import Input, Inputs
 from benchmarks.streams.jobs import JOBS, QUERIES, RESTORE
 from benchmarks.streams.program import ProgramFailedError
+from benchmarks.streams.programs.flowlog_views import VIEWS
 from benchmarks.streams.restore import restore
 from benchmarks.streams.results import Row, label, table
 from benchmarks.streams.warm_up import has_settled, warm_up
@@ -60,7 +61,12 @@ class Benchmark:
 
     def _frameworks(self, job: str) -> Iterator[Framework]:
         for name in self._options.frameworks.split(","):
-            if job != RESTORE or name not in ("flink", "flowlog-2"):
+            if name == "flowlog-views":
+                if job in VIEWS:
+                    framework = FRAMEWORKS[name]
+                    assert isinstance(framework, Flowlog), name
+                    yield replace(framework, updates_windows=VIEWS[job].updates_windows)
+            elif job != RESTORE or name not in ("flink", "flowlog-2"):
                 yield FRAMEWORKS[name]
         if self._options.baseline:
             yield Flowlog("baseline", checkout=self._options.baseline)

@@ -170,6 +170,7 @@ FRAMEWORKS: Final[dict[str, Framework]] = {
     "flowlog": Flowlog("flowlog"),
     # A new classic group waits for both workers, so no task moves while the clock runs.
     "flowlog-2": Flowlog("flowlog, 2 processes", ("--classic",), process_count=2),
+    "flowlog-views": Flowlog("flowlog, views", ("--views",)),
     "flowlog-librdkafka": Flowlog("flowlog, librdkafka", ("--librdkafka",)),
     "flowlog-at-least-once": Flowlog("flowlog, at least once", ("--processing=at_least_once",)),
     "kafka-streams": Peer(

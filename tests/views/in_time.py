@@ -34,8 +34,10 @@ def _database() -> duckdb.DuckDBPyConnection:
 def batch_answer(sql: str, records: list[Sent]) -> Counter:
     for topic in {one.topic for one in records}:
         rows = [asdict(one.value) | {"_key": one.key} for one in records if one.topic == topic]
-        _database().register(topic, pa.Table.from_pylist(rows))
-    return _counted(_database().sql(sql).to_arrow_table().to_pylist())
+        table = pa.Table.from_pylist(rows)
+        _database().register(topic, table if "_key" in sql else table.drop_columns("_key"))
+    columns = _database().sql(sql).to_arrow_table().columns
+    return _counted(zip(*(one.to_pylist() for one in columns), strict=True))
 
 
 def streamed_answer(app, view, records: list[Sent], way: str, seed: int) -> Counter:
@@ -57,15 +59,15 @@ def streamed_answer(app, view, records: list[Sent], way: str, seed: int) -> Coun
                     t.restart(wipe_state=random.random() < 0.5)
         t.finish()
         if is_table:
-            return _counted(row for _, row in t.table(view).items())
-        return _counted(one.value for one in t.read("results"))
+            return _counted(row.values() for _, row in t.table(view).items())
+        return _counted(one.value.values() for one in t.read("results"))
 
 
 def _counted(rows) -> Counter:
     def plain(value):
         return round(float(value), 6) if isinstance(value, float | Decimal) else value
 
-    return Counter(tuple(map(plain, row.values())) for row in rows)
+    return Counter(tuple(map(plain, row)) for row in rows)
 
 
 def assert_same(found: Counter, wanted: Counter) -> None:

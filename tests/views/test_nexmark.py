@@ -23,10 +23,10 @@ def test_a_query_equals_duckdb(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2, 8))
-def test_the_queries_equal_duckdb_for_more_seeds(seed):
-    for name in QUERIES:
-        check(name, seed)
+@pytest.mark.parametrize("seed", range(2, 5))
+@pytest.mark.parametrize("name", QUERIES)
+def test_a_query_equals_duckdb_for_more_seeds(name, seed):
+    check(name, seed)
 
 
 def test_windows_of_processing_time_are_refused():

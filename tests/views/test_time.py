@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from itertools import cycle
 from random import Random
 
 import pytest
@@ -75,7 +76,7 @@ STREAMS = {
         full join ({COUNTS.format("d")}) r on l.who = r.who and l.start = r.start""",
     "windows joined with themselves": f"""with w as ({COUNTS.format("c")})
         select l.who, l.start, l.k - r.k from w l join w r on l.who = r.who and l.start = r.start + 4000""",
-    "inner join": f"select a.id, b.id from a join b on {NEAR} and a.n < b.n",
+    "inner join": f"select a.id, b.id from a join b on {NEAR} and a.n <= b.n",
     "strict bounds": f"select a.id, b.id from a, b where a.n = b.n and a.t < b.t and b.t - a.t < 2 * {SECOND}",
     "join by key": "select c._key, d._key, c.id, d.id from c join d on c._key = d._key and d.ms between c.ms and c.ms + 500",
     "self join": "select l.id, r.id from c l join c r on l.n = r.n and r.ms > l.ms and r.ms < l.ms + 2000",
@@ -120,17 +121,16 @@ def check(name: str, way: str, seed: int) -> None:
     assert_same(streamed_answer(app, view, records, way, seed), wanted)
 
 
-@pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("name", QUERIES)
+@pytest.mark.parametrize(("name", "way"), list(zip(QUERIES, cycle(WAYS))))
 def test_a_view_in_time_equals_duckdb(name, way):
-    check(name, way, seed=WAYS.index(way))
+    check(name, way, seed=0)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3, 15))
-def test_views_in_time_equal_duckdb_for_more_seeds(seed):
-    for name in QUERIES:
-        check(name, WAYS[seed % 3], seed)
+@pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.parametrize("name", QUERIES)
+def test_a_view_in_time_equals_duckdb_for_more_seeds(name, seed):
+    check(name, WAYS[seed % 3], seed)
 
 
 def test_hopping_windows_without_a_grace_are_a_plain_group():

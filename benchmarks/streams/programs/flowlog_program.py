@@ -1,4 +1,4 @@
-"""Run one of `flowlog_jobs` in a worker; see the package's docstring for the arguments."""
+"""Run one of `flowlog_jobs` or `flowlog_views` in a worker; the package's docstring has the arguments."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import time
 from typing import Any
 
 import flowlog as fl
-from benchmarks.streams.programs.flowlog_jobs import build
+from benchmarks.streams.programs import flowlog_jobs, flowlog_views
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.code_writer import CodeWriter
 
@@ -41,6 +41,7 @@ def main() -> None:
     parser.add_argument("--metrics", action="store_true", help="sample the steps and serve HTTP")
     parser.add_argument("--no-counts", action="store_true", help="do not even count records")
     parser.add_argument("--classic", action="store_true", help="use the classic group protocol")
+    parser.add_argument("--views", action="store_true", help="run the job as an SQL view")
     parser.add_argument("arguments", nargs=6)
     options = parser.parse_args()
     job, bootstrap, source, target, name, folder = options.arguments
@@ -53,6 +54,7 @@ def main() -> None:
     restore_log.setLevel(logging.INFO)
     restore_log.addHandler(RestoreTime())
     _report_first_records()
+    build = flowlog_views.build if options.views else flowlog_jobs.build
     build(job, source, target, fl.App(name, processing=options.processing)).run(
         bootstrap,
         state_dir=folder,

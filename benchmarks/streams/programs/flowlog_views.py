@@ -1,0 +1,80 @@
+"""The jobs of `flowlog_jobs` as SQL views. Like those, they make use of the auction's id being the key."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+import flowlog as fl
+from benchmarks.streams.programs.flowlog_jobs import GRACE
+from benchmarks.streams.programs.model import Auction, Bid
+
+
+class View(NamedTuple):
+    """`updates_windows`: its result is a table of windows, which it writes whenever they change."""
+
+    sql: str
+    grace: str | None = None
+    updates_windows: bool = False
+
+
+VIEWS: Final = {
+    "q1": View("select auction, bidder, price * 908 // 1000 as price, date_time, extra from {bids}"),
+    "q2": View("select auction, price from {bids} where auction % 123 = 0"),
+    "q5": View(
+        """select start, max(bids) as bids from (
+            select _key, (date_time // 2000 - hop) * 2000 as start, count(*) as bids
+            from {bids}, range(5) as hops(hop) group by all
+        ) group by all""",
+        GRACE,
+    ),
+    "q7": View(
+        "select date_time // 10000 * 10000 as start, max(price) as price from {bids} group by all",
+        GRACE,
+    ),
+    "q11": View(
+        """select bidder as id, min(date_time) as start, count(*) as bids from (
+            select *, count(*) filter (gap > 10000) over (partition by bidder order by date_time) as visit
+            from (
+                select bidder, date_time,
+                    date_time - lag(date_time) over (partition by bidder order by date_time) as gap
+                from {bids}
+            )
+        ) group by bidder, visit""",
+        GRACE,
+        updates_windows=True,
+    ),
+    "q17": View(
+        """select _key as id, date_time // 86400000 * 86400000 as start, count(*) as bids,
+            min(price) as lowest, max(price) as highest, sum(price) as total, avg(price) as mean
+        from {bids} group by all"""
+    ),
+    "q4": View(
+        """select category as id, avg(price) as mean from (
+            select max(category) as category, max(price) as price
+            from {auctions} a join {bids} b on a._key = b._key
+            where b.date_time between a.date_time and a.date_time + 2000 and b.date_time <= expires
+            group by a._key
+        ) group by category""",
+        GRACE,
+    ),
+    "fold": View(
+        """select _key as id, count(*) filter (price < 10000) as low,
+            count(*) filter (price >= 10000 and price < 1000000) as medium,
+            count(*) filter (price >= 1000000) as high
+        from {bids} group by all"""
+    ),
+    "frames": View(
+        "select channel as id, sum(price) as total from {bids} where price >= 1000 group by all"
+    ),
+}
+
+
+def build(job: str, source: str, target: str, app: fl.App) -> fl.App:
+    """Add a job to an app, and return the app."""
+    view = VIEWS[job]
+    app.topic(source, value=Bid, ts="date_time")
+    if "{auctions}" in view.sql:
+        app.topic(f"{source}-auctions", value=Auction, ts="date_time")
+    sql = view.sql.format(bids=f'"{source}"', auctions=f'"{source}-auctions"')
+    app.view(job, sql, grace=view.grace).to(target)
+    return app
