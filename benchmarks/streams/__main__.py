@@ -61,12 +61,9 @@ class Benchmark:
 
     def _frameworks(self, job: str) -> Iterator[Framework]:
         for name in self._options.frameworks.split(","):
-            if name == "flowlog-views":
-                if job in VIEWS:
-                    framework = FRAMEWORKS[name]
-                    assert isinstance(framework, Flowlog), name
-                    yield replace(framework, updates_windows=VIEWS[job].updates_windows)
-            elif job != RESTORE or name not in ("flink", "flowlog-2"):
+            if name.startswith("flowlog-views") and job not in VIEWS:
+                continue
+            if job != RESTORE or name not in ("flink", "flowlog-2"):
                 yield FRAMEWORKS[name]
         if self._options.baseline:
             yield Flowlog("baseline", checkout=self._options.baseline)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from flowlog.base.extras import require
 from flowlog.base.platforms import naming_platform
@@ -64,6 +64,8 @@ class App(DeclaredApp):
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
         history: Duration | None = None,
+        emit: Literal["close", "update"] = "close",
+        retention: Duration | None = None,
     ) -> Any:
         """A query in DuckDB's SQL whose result stays up to date. It needs flowlog's extra `duckdb`.
 
@@ -86,6 +88,8 @@ class App(DeclaredApp):
             late: the topic for late records. Without it they are dropped, counted and logged.
             idle_close: emit what waits for time after so long without records.
             history: how late a left record of an ASOF JOIN may be; the grace unless this is longer.
+            emit: with "update", a view that ends with windows is a table that has the open ones too.
+            retention: how long that table keeps a window, from its start; a day unless it is open longer.
 
         Raises:
             TopologyError: SQL that views cannot run, with its position.
@@ -103,7 +107,7 @@ class App(DeclaredApp):
             keep_streams=keep_streams,
             on_error=on_error,
             backfill=backfill,
-            timing=Timing(grace, late, idle_close, history),
+            timing=Timing(grace, late, idle_close, history, emit, retention),
         )
 
     @naming_platform()

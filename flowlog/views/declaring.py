@@ -19,10 +19,11 @@ from flowlog.streams.topology.names import checked_name
 from flowlog.streams.topology.nodes import Node, StoreNode
 from flowlog.streams.topology.nodes.base import ViewPart
 
-from .building import over, time_joins, windows  # noqa: F401  # They register their steps.
+from .building import over, time_joins  # noqa: F401  # They register their steps.
 from .building.builder import Builder
 from .building.results import add_result
 from .building.values import RowType
+from .building.windows import add_open_windows
 from .expressions import Call, Functions, UnsupportedSqlError
 from .plan import Query
 from .plan_text import plan_text
@@ -60,7 +61,8 @@ def add_view(
     by_name, builder = _by_name(functions), Builder(app, name, keep_streams=keep_streams)
     with _naming(name), _new_steps(app) as added:
         query = plan_of(app, sql, by_name, timing)
-        result = add_result(builder, query, RowType.of(query, value))
+        add = add_open_windows if timing.emit == "update" else add_result
+        result = add(builder, query, RowType.of(query, value))
         steps, text, called = added(), plan_text(query), _called(query, by_name)
         for step in steps:
             step.on_error = policy

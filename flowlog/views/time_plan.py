@@ -24,6 +24,8 @@ class Timing:
     late: str | Topic[Any, Any] | None = None
     idle_close: Duration | None = None
     history: Duration | None = None
+    emit: str = "close"
+    retention: Duration | None = None
 
     @property
     def grace_ms(self) -> int:
@@ -55,22 +57,48 @@ class Repeated(Unary):
         return *self.input.columns, self.number
 
 
+@dataclass(frozen=True, slots=True)
+class Hops:
+    """Windows that begin with each bucket, and are `count` buckets long."""
+
+    bucket: Bucket
+    count: int = 1
+
+    def text(self, show: Show) -> str:
+        one = self.bucket
+        width = f"{one.months} months" if one.months else f"{one.size_ms} ms from {one.offset_ms}"
+        return f"windows of {self.count} times {width}"
+
+
+@dataclass(frozen=True, slots=True)
+class Sessions:
+    """A session ends before a pause of more than `gap_ms`."""
+
+    time: Expr
+    gap_ms: int
+
+    def text(self, show: Show) -> str:
+        return f"sessions of {show(self.time)} with a gap of {self.gap_ms} ms"
+
+
 @dataclass(frozen=True, eq=False)
 class Windows(Unary):
-    """A row for each group and window, when that closes. The row's time is the window's start.
+    """A row for each group and window, when that closes. Unless it is a session, its time is the start.
 
-    hops: a window is so many buckets long.
     edges: the columns that are the window's start plus so many milliseconds.
     time: the column that is the start.
+    kept: the columns that it passes on; None for all.
+    is_open: it also shows the windows that have not closed. Only filters and select lists follow it.
     """
 
     groups: tuple[Output, ...]
     aggregates: tuple[Output, ...]
-    bucket: Bucket
-    hops: int
-    edges: tuple[tuple[Column, int], ...]
-    time: Ref | None
+    shape: Hops | Sessions
     timing: Timing
+    edges: tuple[tuple[Column, int], ...] = ()
+    time: Ref | None = None
+    kept: frozenset[Ref] | None = None
+    is_open: bool = False
 
     key = None
     has_copies = False
@@ -81,23 +109,27 @@ class Windows(Unary):
         return Aggregate(self.input, self.groups, self.aggregates, origin=self.origin)
 
     def line(self, show: Show) -> str:
-        one = self.bucket
-        width = f"{one.months} months" if one.months else f"{one.size_ms} ms from {one.offset_ms}"
         edges = ", ".join(f"start + {ms} as {show(column)}" for column, ms in self.edges)
-        windows = f"windows of {self.hops} times {width} ({edges})"
+        windows = f"{'open ' * self.is_open}{self.shape.text(show)} ({edges})"
         return f"{windows}, grace {self.timing.grace_ms} ms: {self.by_groups.line(show)}"
 
     @property
     def expressions(self) -> Sequence[Expr]:
-        return self.by_groups.expressions
+        times = [self.shape.time] if isinstance(self.shape, Sessions) else []
+        return [*self.by_groups.expressions, *times]
 
     @property
     def columns(self) -> tuple[Column, ...]:
-        return *self.by_groups.columns, *(column for column, _ in self.edges)
+        columns = *self.by_groups.columns, *(column for column, _ in self.edges)
+        return tuple(one for one in columns if self.kept is None or ref(one) in self.kept)
+
+    @property
+    def only_grows(self) -> bool:
+        return not self.is_open
 
     @property
     def time_column(self) -> Ref | None:
-        return self.time
+        return self.time if self.time in self.refs else None
 
 
 @dataclass(frozen=True, eq=False)

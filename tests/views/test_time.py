@@ -59,7 +59,14 @@ COUNTS = "select who, ms // 4000 * 4000 as start, count(*) as k from {} group by
 NEAR = f"a.who = b.who and b.t between a.t - {SECOND} and a.t + 2 * {SECOND}"
 IN_MS = "date_trunc('millisecond', {}.t)"
 
+SESSIONS = """select who, {shown}, min(ms), max(ms), count(*) from (
+    select *, count(*) filter (gap {test} 1000) over (partition by who order by ms) as visit
+    from (select who, ms, ms - lag(ms) over (partition by who order by ms) as gap from c)
+) group by who, visit"""
+
 STREAMS = {
+    "sessions": SESSIONS.format(shown="sum(ms)", test=">"),
+    "sessions that end at the gap": SESSIONS.format(shown="sum(ms)", test=">="),
     "tumbling": """select who, time_bucket(interval 5 second, t) as start, start + interval 5 second as stop,
         count(*), sum(n), avg(n), max(n), count(distinct n) from a where id > 2 group by all""",
     "without a key": "select date_trunc('second', t) s, min(n) from a group by 1 having count(*) > 1",
@@ -87,6 +94,8 @@ STREAMS = {
     "full join in milliseconds": f"""select a.id, b.id from a full join b on a.n = b.n
         and {IN_MS.format("b")} between {IN_MS.format("a")} and {IN_MS.format("a")} + {SECOND}""",
     "windows of a join": f"select date_trunc('second', a.t) s, count(b.id) from a left join b on {NEAR} group by s",
+    "join of a join": """select c.id, d.id, e.id from c join d on c.who = d.who and d.ms - c.ms between 0 and 3000
+        join c e on e.n = d.n and e.ms between c.ms - 1500 and c.ms""",
     "as of": "select a.id, b.id from a asof join b on a.who = b.who and a.t >= b.t where b.n > 1",
     "as of, left": """select c.id, r.id from c asof left join (select * from d where n > 1) r
         on r.ms <= c.ms and c.who = r.who""",
@@ -104,10 +113,8 @@ STREAMS = {
 TABLES = {
     "top of windows": f"select * from ({COUNTS.format('c')}) qualify row_number() over (partition by start order by k desc, who) <= 2",
     "totals of windows": f"select who, max(k) from ({COUNTS.format('c')}) group by who",
-    "sessions": """select who, min(ms), max(ms), count(*) from (
-        select *, count(*) filter (gap > 1000) over (partition by who order by ms) as visit
-        from (select who, ms, ms - lag(ms) over (partition by who order by ms) as gap from c)
-    ) group by who, visit""",
+    "numbered sessions": SESSIONS.format(shown="visit", test=">"),
+    "open windows": f"select who, {HOP} as start, sum(n) k from a, range(3) hops(hop) group by all having k > 2",
 }  # fmt: skip
 WHOLE_TIMES = {"left join", "full join", "windows of a join", "as of", "range"}
 QUERIES = STREAMS | TABLES
@@ -115,7 +122,8 @@ QUERIES = STREAMS | TABLES
 
 def check(name: str, way: str, seed: int) -> None:
     app, records = new_app(), events(seed, has_micros=name not in WHOLE_TIMES)
-    view = app.view("v", QUERIES[name], grace=GRACE_MS)
+    emit = "update" if name == "open windows" else "close"
+    view = app.view("v", QUERIES[name], grace=GRACE_MS, emit=emit)
     assert isinstance(view, Table) == (name in TABLES)
     wanted = batch_answer(QUERIES[name], records)
     assert_same(streamed_answer(app, view, records, way, seed), wanted)

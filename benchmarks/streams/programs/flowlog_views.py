@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import flowlog as fl
 from benchmarks.streams.programs.flowlog_jobs import GRACE
@@ -10,11 +10,11 @@ from benchmarks.streams.programs.model import Auction, Bid
 
 
 class View(NamedTuple):
-    """`updates_windows`: its result is a table of windows, which it writes whenever they change."""
+    """A query, and the arguments of its view."""
 
     sql: str
     grace: str | None = None
-    updates_windows: bool = False
+    emit: Literal["close", "update"] = "close"
 
 
 VIEWS: Final = {
@@ -41,12 +41,13 @@ VIEWS: Final = {
             )
         ) group by bidder, visit""",
         GRACE,
-        updates_windows=True,
     ),
     "q17": View(
         """select _key as id, date_time // 86400000 * 86400000 as start, count(*) as bids,
             min(price) as lowest, max(price) as highest, sum(price) as total, avg(price) as mean
-        from {bids} group by all"""
+        from {bids} group by all""",
+        GRACE,
+        "update",
     ),
     "q4": View(
         """select category as id, avg(price) as mean from (
@@ -76,5 +77,5 @@ def build(job: str, source: str, target: str, app: fl.App) -> fl.App:
     if "{auctions}" in view.sql:
         app.topic(f"{source}-auctions", value=Auction, ts="date_time")
     sql = view.sql.format(bids=f'"{source}"', auctions=f'"{source}-auctions"')
-    app.view(job, sql, grace=view.grace).to(target)
+    app.view(job, sql, grace=view.grace, emit=view.emit).to(target)
     return app

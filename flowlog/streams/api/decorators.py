@@ -465,10 +465,10 @@ def _latest(_state: Any, value: Any) -> Any:
 
 
 def add_window_rows(
-    app: AppCore, windows: FoldNode, name: str, row: Callable[[Any, Any], Any] | None
+    app: AppCore, windows: FoldNode, name: str, row: Callable[[Any, Any], Any] | None, serde: Serde[Any] | None = None
 ) -> FoldNode:
     """Add a table with a row for each key and window; see `WindowedTable.to_table`."""
-    serde = windows.result_serde if row is None else _row_serde(windows, row)
+    serde = serde or (windows.result_serde if row is None else _row_serde(windows, row))
     node = _fold_node(app, windows, checked_name(name, "table"), TableOptions(), WindowRowsNode)
     node.state_serde = node.value_serde = serde
     node.function, node.init, node.takes_deletes = _latest, type(None), True

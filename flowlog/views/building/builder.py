@@ -120,7 +120,7 @@ class Builder:
             raise UnsupportedSqlError(
                 f"this would keep every record of {names} forever",
                 hint="aggregate the stream first, or declare it with app.table if its records replace"
-                " each other. To accept the growing state, pass keep_streams=True",
+                " each other. To accept the growing state, pass keep_streams=True. A join with bounds on event time needs only grace=",
                 node=plan.origin,
             )
         self.bounds[store] = bound + f"; it grows with every record of {names}" * bool(names)

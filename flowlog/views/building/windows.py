@@ -1,19 +1,28 @@
-"""The steps of windows: those of `app.table(..., window=, emit="close", agg=)`."""
+"""The steps of windows: those of `app.table(..., window=, agg=)`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from flowlog.streams.api.decorators import TableOptions, add_aggregation
+from flowlog.streams.api.decorators import TableOptions, add_aggregation, add_window_rows
 from flowlog.streams.api.stream import Stream
 from flowlog.streams.context import Ctx
 from flowlog.streams.functions import Form, Function
-from flowlog.streams.records import UNSET, Rec
-from flowlog.streams.topology.nodes import MapNode
-from flowlog.streams.windows.emit import ON_CLOSE
-from flowlog.streams.windows.kinds import DAY_MS, WindowKind, custom_windows, hopping, tumbling
+from flowlog.streams.records import UNSET, Rec, Windowed
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.nodes import FoldNode, MapNode, Node
+from flowlog.streams.windows.emit import ON_CLOSE, ON_UPDATE
+from flowlog.streams.windows.kinds import (
+    DAY_MS,
+    WindowKind,
+    custom_windows,
+    hopping,
+    session,
+    tumbling,
+)
 from flowlog.views.expressions import (
     Column,
     Expr,
@@ -27,63 +36,113 @@ from flowlog.views.expressions import (
 )
 from flowlog.views.expressions.sql_types import BIGINT
 from flowlog.views.expressions.tree import Function as SqlFunction
-from flowlog.views.time_plan import Repeated, Windows, duration_text
+from flowlog.views.plan import Plan, Project, Query
+from flowlog.views.terms import ref, refs
+from flowlog.views.time_plan import Hops, Repeated, Sessions, Windows, duration_text
 from flowlog.views.time_terms import Bucket
 
 from .builder import Builder, Rows, serde_of, tuples
 from .groups import group_records
 from .steps import build, rows_of
+from .values import RowType
+from .whole_times import with_whole_times
 
 _START = Column("start", BIGINT, "the window")
 
 
+@dataclass(frozen=True, slots=True)
+class _Folded:
+    """A fold, whose rows are expressions over three inputs: `keys` of its key, its result and its start."""
+
+    rows: Rows
+    key_serde: Serde[Any]
+    keys: Callable[[Any], tuple[Any, ...]]
+
+
 @build.register
 def _(plan: Windows, builder: Builder) -> Rows:
-    name, timing, window = builder.name("windows"), plan.timing, _window_of(plan)
-    grouped = group_records(builder, plan.by_groups, rows_of(plan.input, builder), name, ())
-    calls, [source] = grouped.rows.read(call for _, call in plan.aggregates), grouped.rows.inputs
-    aggregates = plan_aggregates(calls, source, table="aggregated values")
-    options = TableOptions(
-        name=name,
-        window=window,
-        emit=ON_CLOSE,
-        late=timing.late,
-        idle_close=timing.idle_close,
-    )
-    fold = add_aggregation(builder.app, Stream(builder.app, grouped.node), aggregates.agg, options)
-    grace = duration_text(timing.grace_ms)
-    builder.keeps(fold, f"a row for each group and window, until {grace} after its end", plan)
-
-    keys = [column for column, _ in plan.groups]
-    values = [*keys, *(aggregates.results[x] for x in calls), *(_edge(*x) for x in plan.edges)]
-    row = compile_row(values, (TupleInput(keys), aggregates.output, TupleInput([_START], is_bare=True)))
-    read_key, encode = grouped.read_key, grouped.key_serde.encode
+    folded, has_starts = _fold(plan, builder), isinstance(plan.shape, Hops)
+    fold, keys, key_serde = folded.rows.node, folded.keys, folded.key_serde
+    row = compile_row(folded.rows.read(plan.columns), folded.rows.inputs)
 
     def closed(results: Any, ctx: Ctx) -> Rec[Any, Any]:
-        key, start_ms = ctx.key.key, ctx.key.start
-        return Rec(row(read_key(encode(key)), results, start_ms), key, start_ms, None)
+        window = ctx.key
+        key, start_ms = window.key, window.start
+        return Rec(row(keys(key), results, start_ms), key, start_ms if has_starts else None, None)
 
     node = MapNode(
         name=builder.name("closed"),
-        key_serde=grouped.key_serde,
+        key_serde=key_serde,
         value_serde=serde_of(plan.columns),
-        function=Function(closed, Form.PLAIN, None, UNSET, grouped.key_serde.type, False, True),
+        function=Function(closed, Form.PLAIN, None, UNSET, key_serde.type, False, True),
         input_key_serde=fold.key_serde,
     )
     fold.add(node)
     return tuples(node, plan.columns)
 
 
+def add_open_windows(builder: Builder, query: Query, row: RowType) -> Node:
+    """All steps of a view with `emit="update"`. The last is like `windows.to_table(row=...)`."""
+    *above, plan = _down_to_windows(query.plan)
+    assert isinstance(plan, Windows), plan
+    folded = _fold(plan, builder)
+    rows, keys, fold = folded.rows, folded.keys, folded.rows.node
+    for one in reversed(above):
+        rows = rows.select(one.outputs) if isinstance(one, Project) else rows.where(one.expressions)
+    make = rows.function(row.values, row.make)
+    assert isinstance(fold, FoldNode), fold.name
+
+    def shown(window: Windowed[Any], results: Any) -> Any:
+        return make((keys(window.key), results, window.start))
+
+    table = add_window_rows(builder.app, fold, builder.view, shown, row.serde)
+    builder.keeps(table, builder.bounds[fold], plan)
+    return table
+
+
+def _down_to_windows(plan: Plan) -> list[Plan]:
+    return [plan] if isinstance(plan, Windows) else [plan, *_down_to_windows(plan.inputs[0])]
+
+
+def _fold(plan: Windows, builder: Builder) -> _Folded:
+    name, timing, window = builder.name("windows"), plan.timing, _window_of(plan)
+    rows = rows_of(plan.input, builder)
+    if isinstance(plan.shape, Sessions):
+        rows = with_whole_times(rows, [plan.shape.time])
+    grouped = group_records(builder, plan.by_groups, rows, name, ())
+    calls, [source] = grouped.rows.read(call for _, call in plan.aggregates), grouped.rows.inputs
+    aggregates = plan_aggregates(calls, source, table="aggregated values")
+    emit = ON_UPDATE if plan.is_open else ON_CLOSE
+    options = TableOptions(
+        name=name, window=window, emit=emit, late=timing.late, idle_close=timing.idle_close
+    )
+    fold = add_aggregation(builder.app, Stream(builder.app, grouped.node), aggregates.agg, options)
+    until = f"for {duration_text(window.retention_ms)} from its start"
+    until = until if plan.is_open else "until it closes"
+    builder.keeps(fold, f"a row for each group and window, {until}", plan)
+
+    keys = [column for column, _ in plan.groups]
+    values = {ref(x): aggregates.results[of] for (x, _), of in zip(plan.aggregates, calls, strict=True)}
+    values |= {ref(column): _edge(column, ms) for column, ms in plan.edges}
+    inputs = TupleInput(keys), aggregates.output, TupleInput([_START], is_bare=True)
+    read, encode, shows_keys = grouped.read_key, grouped.key_serde.encode, refs(keys) & plan.refs
+    keys_of = (lambda key: read(encode(key))) if shows_keys else (lambda _: ())
+    return _Folded(Rows(fold, "records", inputs, values), grouped.key_serde, keys_of)
+
+
 def _window_of(plan: Windows) -> WindowKind:
-    """A closed window is passed on, and no query reads it here, so it is not retained."""
-    bucket, grace_ms = plan.bucket, plan.timing.grace_ms
-    size_ms = plan.hops * bucket.size_ms or bucket.months * 31 * DAY_MS
-    kept_ms = size_ms + grace_ms
+    """A closed window that is passed on is not retained, as no query reads it here."""
+    shape, grace_ms = plan.shape, plan.timing.grace_ms
+    if isinstance(shape, Sessions):
+        return session(shape.gap_ms, grace=grace_ms, retention=shape.gap_ms + grace_ms)
+    bucket = shape.bucket
+    size_ms = shape.count * bucket.size_ms or bucket.months * 31 * DAY_MS
+    kept = plan.timing.retention if plan.is_open else size_ms + grace_ms
     if bucket.months or bucket.offset_ms:
-        return custom_windows(_bounds(bucket), longest=size_ms, grace=grace_ms, retention=kept_ms)
-    if plan.hops > 1:
-        return hopping(size_ms, every=bucket.size_ms, grace=grace_ms, retention=kept_ms)
-    return tumbling(size_ms, grace=grace_ms, retention=kept_ms)
+        return custom_windows(_bounds(bucket), longest=size_ms, grace=grace_ms, retention=kept)
+    if shape.count > 1:
+        return hopping(size_ms, every=bucket.size_ms, grace=grace_ms, retention=kept)
+    return tumbling(size_ms, grace=grace_ms, retention=kept)
 
 
 def _bounds(bucket: Bucket) -> Callable[[int], tuple[int, int]]:

@@ -19,6 +19,6 @@ def rewritten(query: Query, namer: Namer, timing: Timing) -> Query:
     """Raises UnsupportedSqlError for a plan that cannot be made to run."""
     plan = decorrelated(query.plan, namer)
     plan = with_filters_pushed(with_running_numbers(plan, timing))
-    plan = with_times(plan, timing)
+    plan = with_times(plan, timing, query.columns)
     plan = with_lasting_totals(plan, namer)
     return pruned(replace(query, plan=plan))

@@ -75,7 +75,8 @@ def _(plan: Top, conditions: Sequence[Expr]) -> Plan:
     if size is None:
         raise UnsupportedSqlError(
             "row_number() needs a limit, as one new row could change the number of all others",
-            hint="add QUALIFY row_number() OVER (...) <= 10, or filter by it in the enclosing query",
+            hint="add QUALIFY row_number() OVER (...) <= 10, or filter by it in the enclosing"
+            " query. In the order of a stream's event time, it needs only grace=",
             node=plan.origin,
         )
     below = push(plan.input, [] if size > 0 else [constant(False)])

@@ -1,0 +1,22 @@
+"""The benchmarks of views still compile and run. No time can fail."""
+
+from contextlib import ExitStack
+
+import pytest
+
+import flowlog as fl
+from benchmarks.streams.programs.flowlog_views import VIEWS, build
+from benchmarks.streams.view_growth import Run
+
+
+@pytest.mark.parametrize("job", VIEWS)
+def test_a_job_as_a_view_writes_its_answers(job: str) -> None:
+    topics = build(job, "bids-1", "answers", fl.App("app")).topology().external_topics
+    assert "answers" in {topic.name for topic in topics}
+
+
+def test_the_growing_view_keeps_its_orders() -> None:
+    with ExitStack() as stack:
+        run = Run(stack, 50)
+        run.measure()
+        assert run.order_count == 50
