@@ -171,7 +171,9 @@ FRAMEWORKS: Final[dict[str, Framework]] = {
     # A new classic group waits for both workers, so no task moves while the clock runs.
     "flowlog-2": Flowlog("flowlog, 2 processes", ("--classic",), process_count=2),
     "flowlog-views": Flowlog("flowlog, views", ("--views",)),
-    "flowlog-views-2": Flowlog("flowlog, views, 2 processes", ("--views", "--classic"), process_count=2),
+    "flowlog-views-2": Flowlog(
+        "flowlog, views, 2 processes", ("--views", "--classic"), process_count=2
+    ),
     "flowlog-librdkafka": Flowlog("flowlog, librdkafka", ("--librdkafka",)),
     "flowlog-at-least-once": Flowlog("flowlog, at least once", ("--processing=at_least_once",)),
     "kafka-streams": Peer(

@@ -90,7 +90,9 @@ def main() -> None:
             raise AssertionError("the view has lost or doubled orders")
     count = options.commits * COMMIT_CHANGES
     one, ten = (sum(column) / count * 1e6 for column in zip(*rounds, strict=True))
-    print(f"| CPU time for a change | {sizes[0]:,} rows | {sizes[1]:,} rows | ratio |\n|---|---|---|---|")
+    print(
+        f"| CPU time for a change | {sizes[0]:,} rows | {sizes[1]:,} rows | ratio |\n|---|---|---|---|"
+    )
     print(f"| a view that joins and groups | {one:.0f} µs | {ten:.0f} µs | {ten / one:.2f} |")
 
 

@@ -67,7 +67,9 @@ def add_view(
         for step in steps:
             step.on_error = policy
             step.in_view = ViewPart(name, text, called, builder.bounds.get(step, ""), value)
-        result.in_view = replace(result.in_view, time_column=_time_name(query)) if result.in_view else None
+        result.in_view = (
+            replace(result.in_view, time_column=_time_name(query)) if result.in_view else None
+        )
         if backfill:
             _set_backfill(name, steps)
     return (

@@ -44,7 +44,9 @@ def sum_of(expr: Expr) -> Sum | None:
     if isinstance(expr, Column):
         return {Value(ref(expr), not expr.type.is_integer): Fraction(1)}
     if is_constant(expr):
-        return None if (number := constant_ms(expr)) is None else added({}, {None: Fraction(number)})
+        return (
+            None if (number := constant_ms(expr)) is None else added({}, {None: Fraction(number)})
+        )
     if is_call(expr, "time_bucket", "date_trunc"):
         return _bucket(expr)
     if not is_call(expr, "+", "-", "*", "//", "%", "epoch_ms", IMPLICIT_CAST):

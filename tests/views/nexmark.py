@@ -66,7 +66,9 @@ def events(seed: int) -> list[Sent]:
     random, sent = Random(seed), []
     for number in range(12):
         ms, state = START_MS + 2_000 * number, random.choice(("OR", "ID", "CA", "WA"))
-        sent.append(Sent("person", str(number), Person(number, f"p{number}", "Bend", state, moment(ms)), ms))
+        sent.append(
+            Sent("person", str(number), Person(number, f"p{number}", "Bend", state, moment(ms)), ms)
+        )
         sent.append(Sent("side_input", str(number), Note(number, f"note {number}"), ms))
     for number in range(20):
         ms = START_MS + 1_200 * number + 500
@@ -204,5 +206,7 @@ QUERIES = {
     ),
 }  # fmt: skip
 
-BY_PROCESSING_TIME = "select bidder, time_bucket(interval 10 second, now()), count(*) from bid group by all"
+BY_PROCESSING_TIME = (
+    "select bidder, time_bucket(interval 10 second, now()), count(*) from bid group by all"
+)
 """q12."""

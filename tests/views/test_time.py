@@ -150,7 +150,10 @@ def test_hopping_windows_without_a_grace_are_a_plain_group():
 
 def test_a_view_keeps_the_event_time_of_the_view_that_it_reads():
     app, records = new_app(), events(0, has_micros=True)
-    first, second = "select t as seen from a where n > 1", "select date_trunc('second', seen) s, count(*) from u group by s"
+    first, second = (
+        "select t as seen from a where n > 1",
+        "select date_trunc('second', seen) s, count(*) from u group by s",
+    )
     app.view("u", first)
     found = streamed_answer(app, app.view("v", second, grace=GRACE_MS), records, "shuffled", 0)
     assert_same(found, batch_answer(f"with u as ({first}) {second}", records))

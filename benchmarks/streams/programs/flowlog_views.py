@@ -18,7 +18,9 @@ class View(NamedTuple):
 
 
 VIEWS: Final = {
-    "q1": View("select auction, bidder, price * 908 // 1000 as price, date_time, extra from {bids}"),
+    "q1": View(
+        "select auction, bidder, price * 908 // 1000 as price, date_time, extra from {bids}"
+    ),
     "q2": View("select auction, price from {bids} where auction % 123 = 0"),
     "q5": View(
         """select start, max(bids) as bids from (

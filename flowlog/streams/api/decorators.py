@@ -465,7 +465,11 @@ def _latest(_state: Any, value: Any) -> Any:
 
 
 def add_window_rows(
-    app: AppCore, windows: FoldNode, name: str, row: Callable[[Any, Any], Any] | None, serde: Serde[Any] | None = None
+    app: AppCore,
+    windows: FoldNode,
+    name: str,
+    row: Callable[[Any, Any], Any] | None,
+    serde: Serde[Any] | None = None,
 ) -> FoldNode:
     """Add a table with a row for each key and window; see `WindowedTable.to_table`."""
     serde = serde or (windows.result_serde if row is None else _row_serde(windows, row))

@@ -159,7 +159,11 @@ def _sides(plan: TimeJoin, builder: Builder, name: str) -> _Sides:
             node.add(keyed)
             node = keyed
         nodes.append(node)
-        inputs.append(replace(rows.inputs[0], may_be_none=join.how == "outer" or (join.how == "left" and at == 1)))
+        inputs.append(
+            replace(
+                rows.inputs[0], may_be_none=join.how == "outer" or (join.how == "left" and at == 1)
+            )
+        )
         values |= zip(map(ref, columns), rows.read(columns), strict=True)
     return _Sides(nodes, inputs, values, key, in_key)
 

@@ -122,7 +122,9 @@ def _fold(plan: Windows, builder: Builder) -> _Folded:
     builder.keeps(fold, f"a row for each group and window, {until}", plan)
 
     keys = [column for column, _ in plan.groups]
-    values = {ref(x): aggregates.results[of] for (x, _), of in zip(plan.aggregates, calls, strict=True)}
+    values = {
+        ref(x): aggregates.results[of] for (x, _), of in zip(plan.aggregates, calls, strict=True)
+    }
     values |= {ref(column): _edge(column, ms) for column, ms in plan.edges}
     inputs = TupleInput(keys), aggregates.output, TupleInput([_START], is_bare=True)
     read, encode, shows_keys = grouped.read_key, grouped.key_serde.encode, refs(keys) & plan.refs
@@ -171,7 +173,10 @@ def _(plan: Repeated, builder: Builder) -> Rows:
         raise UnsupportedSqlError(
             "only a stream can be joined with range()", hint="write a UNION ALL for each number"
         )
-    parent, numbers = builder.records(rows_of(plan.input, builder), plan.input.columns), plan.numbers
+    parent, numbers = (
+        builder.records(rows_of(plan.input, builder), plan.input.columns),
+        plan.numbers,
+    )
 
     def repeat(row: tuple[Any, ...]) -> Iterator[tuple[Any, ...]]:
         for number in numbers:

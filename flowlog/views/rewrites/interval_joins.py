@@ -60,5 +60,3 @@ def _distance(condition: Expr, join: Join) -> tuple[str, int, set[Ref]] | None:
     if right == 1:
         return name, -int(number), fine
     return name.translate({ord("<"): ">", ord(">"): "<"}), int(number), fine
-
-

@@ -47,7 +47,9 @@ def _as_hops(plan: Aggregate, timing: Timing) -> Windows | None:
     for column, expr in groups:  # As for the closed windows of an earlier group.
         if below.time_column and is_time(expr, below.time_column):
             shape = Hops(Bucket(below.time_column, 1))
-            return Windows(below, groups, aggregates, shape, timing, (), ref(column), origin=plan.origin)
+            return Windows(
+                below, groups, aggregates, shape, timing, (), ref(column), origin=plan.origin
+            )
     return None
 
 
@@ -65,7 +67,6 @@ def _starts(rows: Plan, bucket: Bucket) -> Iterator[tuple[Plan, int, Sum]]:
 
 def _reads_only(rows: Plan, outputs: Sequence[Output]) -> bool:
     return refs(expr for _, expr in outputs) <= rows.refs
-
 
 
 def _as_sessions(plan: Aggregate, timing: Timing, read: Set[Ref]) -> Windows | None:
@@ -90,7 +91,9 @@ def _as_sessions(plan: Aggregate, timing: Timing, read: Set[Ref]) -> Windows | N
         or not (gap_ms := _gap_ms(count, lagged))
     ):
         return None
-    return Windows(lagged.input, keys, aggregates, Sessions(time, gap_ms), timing, origin=plan.origin)
+    return Windows(
+        lagged.input, keys, aggregates, Sessions(time, gap_ms), timing, origin=plan.origin
+    )
 
 
 def _is_column(expr: Expr, column: Column) -> bool:
