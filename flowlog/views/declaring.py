@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -62,14 +61,15 @@ def add_view(
     with _naming(name), _new_steps(app) as added:
         query = plan_of(app, sql, by_name, timing)
         add = add_open_windows if timing.emit == "update" else add_result
-        result = add(builder, query, RowType.of(query, value))
+        try:
+            result = add(builder, query, RowType.of(query, value))
+        except UnsupportedSqlError as error:
+            raise error.at(parse(sql)) from None
         steps, text, called = added(), plan_text(query), _called(query, by_name)
         for step in steps:
+            bound, time = builder.bounds.get(step, ""), _time_name(query) if step is result else ""
             step.on_error = policy
-            step.in_view = ViewPart(name, text, called, builder.bounds.get(step, ""), value)
-        result.in_view = (
-            replace(result.in_view, time_column=_time_name(query)) if result.in_view else None
-        )
+            step.in_view = ViewPart(name, text, called, bound, value, time)
         if backfill:
             _set_backfill(name, steps)
     return (

@@ -101,7 +101,7 @@ class Windows(Unary):
     is_open: bool = False
 
     key = None
-    has_copies = False
+    streams = ()
 
     @property
     def by_groups(self) -> Aggregate:

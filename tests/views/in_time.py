@@ -37,7 +37,7 @@ def batch_answer(sql: str, records: list[Sent]) -> Counter:
         table = pa.Table.from_pylist(rows)
         _database().register(topic, table if "_key" in sql else table.drop_columns("_key"))
     columns = _database().sql(sql).to_arrow_table().columns
-    return _counted(zip(*(one.to_pylist() for one in columns), strict=True))
+    return counted(zip(*(one.to_pylist() for one in columns), strict=True))
 
 
 def streamed_answer(app, view, records: list[Sent], way: str, seed: int) -> Counter:
@@ -59,11 +59,11 @@ def streamed_answer(app, view, records: list[Sent], way: str, seed: int) -> Coun
                     t.restart(wipe_state=random.random() < 0.5)
         t.finish()
         if is_table:
-            return _counted(row.values() for _, row in t.table(view).items())
-        return _counted(one.value.values() for one in t.read("results"))
+            return counted(row.values() for _, row in t.table(view).items())
+        return counted(one.value.values() for one in t.read("results"))
 
 
-def _counted(rows) -> Counter:
+def counted(rows) -> Counter:
     def plain(value):
         return round(float(value), 6) if isinstance(value, float | Decimal) else value
 

@@ -1,5 +1,6 @@
 """Windows, joins by time and OVER give DuckDB's answer, however the records arrive."""
 
+from collections import Counter
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import cycle
@@ -11,9 +12,9 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.api.table import Table
 from flowlog.views.expressions import UnsupportedSqlError
-from tests.streams.arrivals import WAYS, Sent
+from tests.streams.arrivals import WAYS, Sent, arranged, play
 
-from .in_time import GRACE_MS, START_MS, assert_same, batch_answer, moment, streamed_answer
+from .in_time import GRACE_MS, START_MS, assert_same, batch_answer, counted, moment, streamed_answer
 
 
 @dataclass
@@ -112,6 +113,9 @@ STREAMS = {
 }  # fmt: skip
 TABLES = {
     "top of windows": f"select * from ({COUNTS.format('c')}) qualify row_number() over (partition by start order by k desc, who) <= 2",
+    "equal rows of windows": f"""select l.k, r.k from ({COUNTS.format("c")}) l
+        left join ({COUNTS.format("d")}) r on l.k = r.k + 2""",
+    "a total of a join": f"select count(*), sum(b.n) from a join b on {NEAR}",
     "totals of windows": f"select who, max(k) from ({COUNTS.format('c')}) group by who",
     "numbered sessions": SESSIONS.format(shown="visit", test=">"),
     "open windows": f"select who, {HOP} as start, sum(n) k from a, range(3) hops(hop) group by all having k > 2",
@@ -139,6 +143,22 @@ def test_a_view_in_time_equals_duckdb(name, way):
 @pytest.mark.parametrize("name", QUERIES)
 def test_a_view_in_time_equals_duckdb_for_more_seeds(name, seed):
     check(name, WAYS[seed % 3], seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "way"), [x for x in zip(STREAMS, cycle(WAYS)) if x[0] != "months"])
+def test_failing_workers_give_the_same_rows(name, way):
+    """Later records close the windows, and may have results of their own."""
+    app, records = new_app(), events(0, has_micros=False)
+    app.view("v", STREAMS[name], grace=GRACE_MS).to("results")
+    last = [event(600_000 + at, n=2) for at in range(8)]
+    closing = [Sent("abcd"[at % 4], "kl"[at // 4], x, x.ms) for at, x in enumerate(last)]
+    read = {topic.name for topic in app.topology().external_topics}
+    sent = [one for one in (*arranged(records, way, 1, GRACE_MS), *closing) if one.topic in read]
+    results = play(app, sent, is_backlog=way == "backlog", partitions=2, seed=1)
+    found = counted(row.values() for _, row in results["topic results"])
+    assert batch_answer(STREAMS[name], records) - found == Counter()
+    assert found - batch_answer(STREAMS[name], records + closing) == Counter()
 
 
 def test_hopping_windows_without_a_grace_are_a_plain_group():
@@ -208,6 +228,7 @@ def test_microseconds_fail_a_record_where_they_would_change_the_answer(name):
         ("select sum(n) over (order by t rows 2 preceding exclude current row) from a", 0, "cannot run"),
         ("select lead(n) over (order by t) from a", 0, "cannot run"),
         ("select lag(n ignore nulls) over (order by t) from a", 0, "cannot run"),
+        ("select id from a where n in (select lag(b.n) over (order by b.t) from b where b.who = a.who)", 0, "subquery"),
         ("select id, i from people, range(2) r(i)", None, "only a stream"),
     ],
 )  # fmt: skip
