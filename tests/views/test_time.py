@@ -146,7 +146,9 @@ def test_a_view_in_time_equals_duckdb_for_more_seeds(name, seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "way"), [x for x in zip(STREAMS, cycle(WAYS)) if x[0] != "months"])
+@pytest.mark.parametrize(
+    ("name", "way"), [x for x in zip(STREAMS, cycle(WAYS)) if x[0] != "months"]
+)
 def test_failing_workers_give_the_same_rows(name, way):
     """Later records close the windows, and may have results of their own."""
     app, records = new_app(), events(0, has_micros=False)

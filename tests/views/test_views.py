@@ -86,15 +86,27 @@ def steps(app):
         (REVENUE, {"NO": ["NO", 12], "SE": ["SE", 1]}),
         ("select total from orders where total > 5", {"2": [7]}),
         ("select _key, total from orders where total > 5", {"2": ["2", 7]}),
-        ("select city from orders join customers c on customer = c._key where total = 5", {"1": ["Oslo"]}),
-        ("select city, count(*) from customers group by 1", {"Oslo": ["Oslo", 1], "\\N": [None, 1]}),
+        (
+            "select city from orders join customers c on customer = c._key where total = 5",
+            {"1": ["Oslo"]},
+        ),
+        (
+            "select city, count(*) from customers group by 1",
+            {"Oslo": ["Oslo", 1], "\\N": [None, 1]},
+        ),
         ("select rating r, count(*) from orders group by r", {1: [1, 1], "\\N": [None, 2]}),
-        ("select page, ms from clicks group by all having count(*) > 1", {("home", 10): ["home", 10]}),
+        (
+            "select page, ms from clicks group by all having count(*) > 1",
+            {("home", 10): ["home", 10]},
+        ),
         ("select _key, max(ms) from clicks group by _key", {"ann": ["ann", 40]}),
         ("select count(*), sum(ms) from clicks where ms > 99", {"all": [0, None]}),
         ("select distinct on (page) ms from clicks order by ms desc", {"home": [40]}),
         ("select total from orders order by total desc limit 1 offset 1", {"1": [5]}),
-        ("select sum(total) as total from orders group by customer having total > 7", {"ann": [12]}),
+        (
+            "select sum(total) as total from orders group by customer having total > 7",
+            {"ann": [12]},
+        ),
         (
             "select * exclude (rating) replace (n as total) from orders"
             " join (select customer, count(*) n from orders group by all) using (customer) where n = 1",
@@ -112,7 +124,9 @@ def test_a_table_has_the_key_of_its_groups_or_its_source(sql, expected):
 
 
 def test_duplicates_stay_duplicates():
-    found = result("select country from clicks k join customers c on k._key = c._key", keep_streams=True)
+    found = result(
+        "select country from clicks k join customers c on k._key = c._key", keep_streams=True
+    )
     assert list(found.values()) == [{"country": "NO"}] * 3
 
 
@@ -128,7 +142,9 @@ def test_a_total_has_its_row_from_the_first_input_on():
 
 
 def test_columns_are_named_as_in_duckdb_but_never_after_an_alias():
-    [row] = result("select O.Customer, customer, SUM(o.total), count(*), 1 from orders o where total = 1 group by 1").values()
+    [row] = result(
+        "select O.Customer, customer, SUM(o.total), count(*), 1 from orders o where total = 1 group by 1"
+    ).values()
     assert list(row) == ["customer", "customer_1", "sum(total)", "count_star()", "column5"]
 
 
@@ -142,7 +158,8 @@ def test_a_view_of_a_stream_is_one_step_and_keeps_the_keys():
 
 
 @pytest.mark.parametrize(
-    ("key", "kinds"), [("page", ["filter", "group by", "aggregate"]), ("_key", ["filter", "aggregate"])]
+    ("key", "kinds"),
+    [("page", ["filter", "group by", "aggregate"]), ("_key", ["filter", "aggregate"])],
 )
 def test_groups_of_a_stream_have_the_steps_of_decorators_and_take_batches_as_columns(key, kinds):
     app, _ = shop(f"select {key}, sum(ms), avg(ms) / 2 from clicks where ms > 0 group by {key}")
@@ -173,12 +190,20 @@ def test_rows_keep_their_types_through_views_and_restores_and_sinks_see_them():
     app.view("days", "select sold::date as day, price, max(share) as share from sales group by all")
     view = app.view("view", "select * from days where price > 1")
     with app.test() as t:
-        t.send("sales", Sale(Decimal("1.50"), datetime(2026, 1, 2, tzinfo=UTC), float("nan")), key="a")
+        t.send(
+            "sales", Sale(Decimal("1.50"), datetime(2026, 1, 2, tzinfo=UTC), float("nan")), key="a"
+        )
         t.restart(wipe_state=True)
         row = view.local[date(2026, 1, 2), Decimal("1.500")]
-    assert (row["day"], row["price"], isnan(row["share"])) == (date(2026, 1, 2), Decimal("1.5"), True)
+    assert (row["day"], row["price"], isnan(row["share"])) == (
+        date(2026, 1, 2),
+        Decimal("1.5"),
+        True,
+    )
     keys, values = view._node.key_serde, view._node.value_serde
-    run = fl.io.SinkRun("id", "view", [0], keys.type, values.row_type, True, key_names=keys.key_names)
+    run = fl.io.SinkRun(
+        "id", "view", [0], keys.type, values.row_type, True, key_names=keys.key_names
+    )
     columns = [(one.name, one.kind, one.is_key) for one in layout_of(run).columns]
     assert columns == [("day", "date", True), ("price", "decimal", True), ("share", "float", False)]
 
@@ -232,7 +257,9 @@ def test_a_row_whose_function_fails_is_a_dead_letter_and_is_not_taken_back():
 def test_a_view_reads_tables_and_steps_of_python_and_they_read_it():
     app, _ = shop()
     app.table(app.topics["clicks"], agg=fl.agg(ms=fl.sum("ms")), name="time-spent")
-    view = app.view("view", 'select ms, country from shop."time-spent" t join customers using (_key)')
+    view = app.view(
+        "view", 'select ms, country from shop."time-spent" t join customers using (_key)'
+    )
     counts = view.by(lambda row: row["country"], name="by", key=str).count(name="counts")
     with app.test(partitions=2) as t:
         fill(t)
@@ -286,7 +313,11 @@ def test_a_view_that_is_added_later_is_backfilled(sql):
         ("from orders a positional join orders b", "POSITIONAL", "inner"),
         ("from range(3)", "RANGE", "subqueries"),
         ("select (select total from orders) from orders", "SELECT total", "left join"),
-        ("from orders o where exists (from orders where total = o.total order by 1 limit 1)", "outer query", "LIMIT"),
+        (
+            "from orders o where exists (from orders where total = o.total order by 1 limit 1)",
+            "outer query",
+            "LIMIT",
+        ),
         ("from raw", "no declared fields", "TypedDict"),
     ],
 )
@@ -350,7 +381,10 @@ def test_reformatting_changes_nothing():
     ],
 )
 def test_an_edit_is_seen_by_dev_and_refused_by_a_worker(sql, edited, function):
-    app, new = shop(sql, functions={"f": inverse})[0], shop(edited or sql, functions={"f": function})[0]
+    app, new = (
+        shop(sql, functions={"f": inverse})[0],
+        shop(edited or sql, functions={"f": function})[0],
+    )
     assert step_digests(app.topology())["step view"] != step_digests(new.topology())["step view"]
     with app.test() as t:
         fill(t)

@@ -54,7 +54,7 @@ def _distance(condition: Expr, join: Join) -> tuple[str, int, set[Ref]] | None:
     number, name = terms.pop(None, Fraction(0)), condition.name
     factors = {term.column: factor for term, factor in terms.items() if isinstance(term, Value)}
     left, right = (factors.get(side.time_column or ("", "")) for side in join.inputs)
-    if len(terms) != 2 or (left, right) not in ((-1, 1), (1, -1)):
+    if len(terms) != 2 or not (left and right) or abs(left) != 1 or left + right:
         return None
     fine = {term.column for term in terms if term is not None and is_fine(term)}
     if right == 1:

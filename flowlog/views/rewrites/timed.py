@@ -15,6 +15,7 @@ from flowlog.views.terms import Ref, ref, refs
 from flowlog.views.time_plan import (
     AsOf,
     Frame,
+    IntervalJoin,
     Over,
     Repeated,
     Sessions,
@@ -76,6 +77,8 @@ def _opened(plan: Plan) -> Plan:
 def _timed(plan: Plan, timing: Timing, read: Set[Ref]) -> Plan:
     """`read`: the columns that the nodes above it read."""
     plan = plan.map_inputs(lambda one: _timed(one, timing, read | refs(plan.expressions)))
+    if timing.grace is not None:
+        timing = replace(timing, grace=timing.grace_ms + max(map(_lag_ms, plan.inputs), default=0))
     if isinstance(plan, Over | AsOf):
         _check(plan, timing)
         return replace(plan, timing=timing)
@@ -86,6 +89,12 @@ def _timed(plan: Plan, timing: Timing, read: Set[Ref]) -> Plan:
     if isinstance(plan, Join) and plan.has_pairs:
         return as_interval_join(plan, timing) or plan
     return plan
+
+
+def _lag_ms(plan: Plan) -> int:
+    """A pair has its left record's time, which may be so long before the record that has completed it."""
+    own_ms = max(plan.upper_ms, 0) if isinstance(plan, IntervalJoin) else 0
+    return own_ms + max(map(_lag_ms, plan.inputs), default=0)
 
 
 def _check(plan: Over | AsOf, timing: Timing) -> None:
