@@ -1,7 +1,9 @@
 """What the generated queries do not show: keys, types, steps, refusals and edits."""
 
 import enum
+import sqlite3
 import sys
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -200,9 +202,14 @@ def test_rows_keep_their_types_through_views_and_restores_and_sinks_see_them():
         Decimal("1.5"),
         True,
     )
-    keys, values = view._node.key_serde, view._node.value_serde
     run = fl.io.SinkRun(
-        "id", "view", [0], keys.type, values.row_type, True, key_names=keys.key_names
+        id="id",
+        topic="view",
+        partitions=[0],
+        key_type=view._node.key_serde.type,
+        value_type=view._node.value_serde.row_type,
+        is_table=True,
+        key_names=view._node.key_serde.key_names,
     )
     columns = [(one.name, one.kind, one.is_key) for one in layout_of(run).columns]
     assert columns == [("day", "date", True), ("price", "decimal", True), ("share", "float", False)]
@@ -399,3 +406,17 @@ def test_an_app_with_views_can_be_sent_to_worker_processes():
     with copy.test() as t:
         fill(t)
         assert t.read("out")[-1].value == {"page": "home", "count_star()": 3}
+
+
+@pytest.mark.thorough
+def test_a_sink_has_the_columns_of_group_by_as_its_primary_key(tmp_path):
+    (tmp_path / "in.jsonl").write_text('{"page": "home", "ms": 3}\n{"page": "home", "ms": 4}\n')
+    app = fl.App("shop")
+    app.source("clicks", fl.io.jsonl(str(tmp_path / "in.jsonl"), value=Click))
+    view = app.view("view", "select page, sum(ms) as ms from clicks group by page")
+    view.to(fl.io.sql(f"sqlite:///{tmp_path}/out.db", table="pages"))
+    app.run_once()
+    with closing(sqlite3.connect(tmp_path / "out.db")) as database:
+        assert database.execute("select * from pages").fetchall() == [("home", 7)]
+        keys = database.execute("select name from pragma_table_info('pages') where pk").fetchall()
+    assert keys == [("page",)]
