@@ -25,6 +25,7 @@ from benchmarks.streams.frameworks import FRAMEWORKS, Flowlog, Framework, Peer, 
 from benchmarks.streams.inputs import Input, Inputs
 from benchmarks.streams.jobs import JOBS, QUERIES, RESTORE
 from benchmarks.streams.program import ProgramFailedError
+from benchmarks.streams.programs.flowlog_views import VIEWS
 from benchmarks.streams.restore import restore
 from benchmarks.streams.results import Row, label, table
 from benchmarks.streams.warm_up import has_settled, warm_up
@@ -60,6 +61,8 @@ class Benchmark:
 
     def _frameworks(self, job: str) -> Iterator[Framework]:
         for name in self._options.frameworks.split(","):
+            if name.startswith("flowlog-views") and job not in VIEWS:
+                continue
             if job != RESTORE or name not in ("flink", "flowlog-2"):
                 yield FRAMEWORKS[name]
         if self._options.baseline:

@@ -4,7 +4,8 @@
     rewrites      subqueries -> joins; conditions go down; joins get keys and an order; columns are pruned
     building      the plan -> steps, each marked with a `ViewPart`: the `plan_text`, and its store's bound
 
-`expressions` has the types, and generates the functions that the steps call.
+`expressions` has the types, and generates the functions that the steps call. What goes by event time has its
+nodes in `time_plan`: `reading.timed` and `rewrites.timed` make them, with the sums of `time_terms`.
 
 To add a kind of relation, write a file with:
 

@@ -18,9 +18,11 @@ from flowlog.streams.topology.names import checked_name
 from flowlog.streams.topology.nodes import Node, StoreNode
 from flowlog.streams.topology.nodes.base import ViewPart
 
+from .building import over, time_joins  # noqa: F401  # They register their steps.
 from .building.builder import Builder
 from .building.results import add_result
 from .building.values import RowType
+from .building.windows import add_open_windows
 from .expressions import Call, Functions, UnsupportedSqlError
 from .plan import Query
 from .plan_text import plan_text
@@ -29,6 +31,8 @@ from .reading.scopes import Scope
 from .reading.syntax import parse
 from .rewrites import rewritten
 from .sources import find_source, named_steps, steps_of
+from .terms import ref
+from .time_plan import Timing
 
 GivenFunctions = Iterable[Callable[..., Any]] | Mapping[str, Callable[..., Any]]
 
@@ -43,6 +47,7 @@ def add_view(
     keep_streams: bool,
     on_error: OnError | None,
     backfill: bool,
+    timing: Timing,
 ) -> Table[Any, Any] | Stream[Any, Any]:
     """See `App.view`. A view that is refused leaves the app as it was."""
     if checked_name(name, "view") in named_steps(app) or name in app._roots:
@@ -54,15 +59,17 @@ def add_view(
     policy = None if on_error is None else policies.checked(on_error)
     by_name, builder = _by_name(functions), Builder(app, name, keep_streams=keep_streams)
     with _naming(name), _new_steps(app) as added:
-        query = plan_of(app, sql, by_name)
+        query = plan_of(app, sql, by_name, timing)
+        add = add_open_windows if timing.emit == "update" else add_result
         try:
-            result = add_result(builder, query, RowType.of(query, value))
+            result = add(builder, query, RowType.of(query, value))
         except UnsupportedSqlError as error:
             raise error.at(parse(sql)) from None
         steps, text, called = added(), plan_text(query), _called(query, by_name)
         for step in steps:
+            bound, time = builder.bounds.get(step, ""), _time_name(query) if step is result else ""
             step.on_error = policy
-            step.in_view = ViewPart(name, text, called, builder.bounds.get(step, ""), value)
+            step.in_view = ViewPart(name, text, called, bound, value, time)
         if backfill:
             _set_backfill(name, steps)
     return (
@@ -72,10 +79,10 @@ def add_view(
     )
 
 
-def plan_of(app: AppCore, sql: str, functions: Functions) -> Query:
+def plan_of(app: AppCore, sql: str, functions: Functions, timing: Timing) -> Query:
     """The plan that the steps are built from."""
     reader = Reader(partial(find_source, app), functions, app.name)
-    return rewritten(reader.query(parse(sql), Scope()), reader.namer)
+    return rewritten(reader.query(parse(sql), Scope()), reader.namer, timing)
 
 
 def _by_name(functions: GivenFunctions) -> Functions:
@@ -89,6 +96,12 @@ def _by_name(functions: GivenFunctions) -> Functions:
             "functions= takes functions with names", hint='as in [domain], or {"domain": domain_of}'
         )
     return {name.lower(): one for name, one in named.items()}
+
+
+def _time_name(query: Query) -> str:
+    named = zip(query.names, query.columns, strict=True)
+    time = query.plan.time_column if query.plan.only_grows else None
+    return next((name for name, column in named if ref(column) == time), "")
 
 
 def _called(query: Query, functions: Functions) -> tuple[Callable[..., Any], ...]:

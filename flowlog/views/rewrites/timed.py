@@ -1,0 +1,143 @@
+"""With `grace=`, turns groups and joins that go by event time into nodes whose state is bounded."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence, Set
+from dataclasses import replace
+from typing import Final
+
+from flowlog.errors import ConfigError
+from flowlog.views.expressions import Column, Expr, UnsupportedSqlError
+from flowlog.views.expressions.sql_types import BIGINT
+from flowlog.views.expressions.tree import Function
+from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, Top, filtered
+from flowlog.views.terms import Ref, ref, refs
+from flowlog.views.time_plan import (
+    AsOf,
+    Frame,
+    IntervalJoin,
+    Over,
+    Repeated,
+    Sessions,
+    TimeJoin,
+    Timing,
+    Windows,
+)
+from flowlog.views.time_terms import is_time
+
+from .filters import push
+from .interval_joins import as_interval_join
+from .pruning import SharedNeeds, prune
+from .windows import as_windows
+
+_COUNT: Final = Function("count", "", "count(*)", nulls="never", is_aggregate=True).of([], BIGINT)
+_DECLARE_TIME: Final = 'a stream has one if its topic is declared with ts="field"'
+_GIVE_GRACE: Final = 'say how late a record may come, as in app.view(..., grace="10s")'
+
+
+def with_running_numbers(plan: Plan, timing: Timing) -> Plan:
+    """A `row_number()` by event time never changes, so it needs no limit. Run it before the filters move."""
+    plan = plan.map_inputs(lambda one: with_running_numbers(one, timing))
+    if timing.grace is None or not isinstance(plan, Top) or plan.size or plan.rank is None:
+        return plan
+    parts = plan.input, plan.partition, plan.order, Frame("rows", None), ((plan.rank, _COUNT),)
+    over = Over(*parts, timing, origin=plan.origin)
+    return over if over.is_by_time else plan
+
+
+def with_times(plan: Plan, timing: Timing, shown: Sequence[Column]) -> Plan:
+    """Raises UnsupportedSqlError for what needs event time and lacks it, and ConfigError for an idle option."""
+    if timing.emit not in ("close", "update") or (timing.retention and timing.emit == "close"):
+        raise ConfigError('emit= is "close" or "update", and only "update" has a retention=')
+    plan = _timed(plan, timing, refs(shown))
+    nodes = list(plan.walk())
+    if timing.history is not None and not any(isinstance(one, AsOf) for one in nodes):
+        raise ConfigError("history= is for a view with ASOF JOIN", hint="leave it out")
+    if timing != Timing() and not any(isinstance(x, Windows | TimeJoin | Over) for x in nodes):
+        raise UnsupportedSqlError(
+            "nothing in it goes by event time, so grace=, late= and idle_close= have no effect",
+            hint="with grace=, group by time_bucket() of the event time, or bound both ends of a join"
+            f" by the two event times; {_DECLARE_TIME}",
+        )
+    return _opened(plan) if timing.emit == "update" else plan
+
+
+def _opened(plan: Plan) -> Plan:
+    if isinstance(plan, Project | Filter):
+        return plan.map_inputs(_opened)
+    if isinstance(plan, Windows) and not isinstance(plan.shape, Sessions):
+        return replace(plan, is_open=True)
+    raise UnsupportedSqlError(
+        'emit="update" is for a view that ends with a GROUP BY of tumbling or hopping windows',
+        hint="leave it out, so that windows go on when they close",
+        node=plan.origin,
+    )
+
+
+def _timed(plan: Plan, timing: Timing, read: Set[Ref]) -> Plan:
+    """`read`: the columns that the nodes above it read."""
+    plan = plan.map_inputs(lambda one: _timed(one, timing, read | refs(plan.expressions)))
+    if timing.grace is not None:
+        timing = replace(timing, grace=timing.grace_ms + max(map(_lag_ms, plan.inputs), default=0))
+    if isinstance(plan, Over | AsOf):
+        _check(plan, timing)
+        return replace(plan, timing=timing)
+    if timing.grace is None or not all(one.only_grows for one in plan.inputs):
+        return plan
+    if isinstance(plan, Aggregate):
+        return as_windows(plan, timing, read) or plan
+    if isinstance(plan, Join) and plan.has_pairs:
+        return as_interval_join(plan, timing) or plan
+    return plan
+
+
+def _lag_ms(plan: Plan) -> int:
+    """A pair has its left record's time, which may be so long before the record that has completed it."""
+    own_ms = max(plan.upper_ms, 0) if isinstance(plan, IntervalJoin) else 0
+    return own_ms + max(map(_lag_ms, plan.inputs), default=0)
+
+
+def _check(plan: Over | AsOf, timing: Timing) -> None:
+    if isinstance(plan, Over):
+        what, is_by_time = "OVER", plan.is_by_time
+        reason = "OVER with a frame needs a stream, in the ascending order of its event time"
+        hint = f"{_DECLARE_TIME}. For a table, join with a subquery that has GROUP BY"
+    else:
+        sides = zip(plan.inputs, plan.times, strict=True)
+        what = "ASOF JOIN"
+        is_by_time = all(x.only_grows and is_time(time, x.time_column) for x, time in sides)
+        reason = "ASOF JOIN needs two streams, and must compare their event times"
+        hint = f"{_DECLARE_TIME}. A table has only its latest rows: declare it with app.topic"
+    if not is_by_time:
+        raise UnsupportedSqlError(reason, hint=hint, node=plan.origin)
+    if timing.grace is None:
+        raise UnsupportedSqlError(f"{what} needs a grace", hint=_GIVE_GRACE, node=plan.origin)
+
+
+# The other rewrites
+
+
+@push.register
+def _(plan: Repeated, conditions: Sequence[Expr]) -> Plan:
+    below = [one for one in conditions if refs([one]) <= plan.input.refs]
+    rows = plan.with_inputs(push(plan.input, below))
+    return filtered(rows, [one for one in conditions if one not in below])
+
+
+@prune.register
+def _(plan: Windows, needed: Set[Ref], shared: SharedNeeds) -> Plan:
+    aggregates = tuple(one for one in plan.aggregates if ref(one[0]) in needed)
+    plan = replace(plan, aggregates=aggregates, kept=frozenset(needed))
+    return plan.with_inputs(prune(plan.input, refs(plan.expressions) | _times(plan), shared))
+
+
+@prune.register
+def _(plan: TimeJoin, needed: Set[Ref], shared: SharedNeeds) -> Plan:
+    read = needed | refs(plan.expressions) | _times(plan)
+    plan = replace(plan, kept=frozenset(needed))
+    return plan.map_inputs(lambda one: prune(one, read & one.refs, shared))
+
+
+def _times(plan: Plan) -> set[Ref]:
+    """The event times of its inputs. A join gives its records that time only if it keeps the column."""
+    return {one.time_column for one in plan.inputs if one.time_column}
