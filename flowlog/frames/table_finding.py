@@ -23,7 +23,7 @@ def find_tables(cluster: Cluster) -> tuple[dict[tuple[str, str], tuple[str, str]
         for name, app in named.items()
         for worker in app.workers
         if worker.report
-        for table in worker.report.graph.tables
+        for table in worker.report.graph.listed_tables
     }
     silent = [name for name, app in named.items() if not any(one.report for one in app.workers)]
     return addresses, {name: named[name].workers[0].problem for name in silent}

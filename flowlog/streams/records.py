@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Final, Generic, TypeVar
 
@@ -105,6 +105,23 @@ def event_time_ms_of(value: int | datetime) -> int:
     if isinstance(value, datetime) and value.tzinfo is None:
         _warn_of_local_time()
     return timestamp_ms_of(value)
+
+
+def utc_time_ms_of(value: int | datetime) -> int:
+    """Like `event_time_ms_of`, for a time that SQL reads too. There a time without a zone is in UTC.
+
+    Raises:
+        ValueError: it has no zone, and this machine's local time is another.
+    """
+    time_ms = event_time_ms_of(value)
+    if isinstance(value, int) or value.tzinfo is not None:
+        return time_ms
+    if time_ms != timestamp_ms_of(value.replace(tzinfo=UTC)):
+        raise ValueError(
+            f"the event time {value} has no zone, so ts= takes it for local time, and a view with"
+            " grace= for UTC: send times with a zone, or run the workers with TZ=UTC"
+        )
+    return time_ms
 
 
 @cache

@@ -14,9 +14,14 @@ from flowlog.streams.api.stream import Stream
 from flowlog.streams.api.table import Table
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
+from flowlog.streams.serdes.resolve import serde_for
+from flowlog.streams.serdes.serde import BYTES
+from flowlog.streams.topology.failed_rows import is_packed_row
 from flowlog.streams.topology.names import checked_name
-from flowlog.streams.topology.nodes import Node, StoreNode
+from flowlog.streams.topology.nodes import Node, OperatorNode, StoreNode
 from flowlog.streams.topology.nodes.base import ViewPart
+from flowlog.streams.topology.nodes.sources import source_topics
+from flowlog.streams.topology.topics import without_local_times
 
 from .building import over, time_joins  # noqa: F401  # They register their steps.
 from .building.builder import Builder
@@ -24,7 +29,7 @@ from .building.results import add_result
 from .building.values import RowType
 from .building.windows import add_open_windows
 from .expressions import Call, Functions, UnsupportedSqlError
-from .plan import Query
+from .plan import Query, Scan
 from .plan_text import plan_text
 from .reading.queries import Reader
 from .reading.scopes import Scope
@@ -58,6 +63,7 @@ def add_view(
         )
     policy = None if on_error is None else policies.checked(on_error)
     by_name, builder = _by_name(functions), Builder(app, name, keep_streams=keep_streams)
+    known_topics = set(app._topics)
     with _naming(name), _new_steps(app) as added:
         query = plan_of(app, sql, by_name, timing)
         add = add_open_windows if timing.emit == "update" else add_result
@@ -69,9 +75,14 @@ def add_view(
         for step in steps:
             bound, time = builder.bounds.get(step, ""), _time_name(query) if step is result else ""
             step.on_error = policy
-            step.in_view = ViewPart(name, text, called, bound, value, time)
+            needs = builder.needs.get(step)
+            step.in_view = ViewPart(name, text, called, bound, value, time, needs)
         if backfill:
             _set_backfill(name, steps)
+    if timing.grace is not None:
+        _refuse_local_times(app, query)
+    if isinstance(timing.late, str) and timing.late not in known_topics:
+        _fit_late_topic(steps)
     return (
         Table(app, result)
         if isinstance(result, StoreNode) and result.emits_updates
@@ -108,6 +119,26 @@ def _called(query: Query, functions: Functions) -> tuple[Callable[..., Any], ...
     exprs = (part for node in query.plan.walk() for one in node.expressions for part in one.walk())
     names = {one.name for one in exprs if isinstance(one, Call) and one.function.is_python}
     return tuple(functions[name] for name in sorted(names))
+
+
+def _refuse_local_times(app: AppCore, query: Query) -> None:
+    """The steps go by the records' timestamps, which must be the times that the expressions read."""
+    sources = (x.source for x in query.plan.walk() if isinstance(x, Scan) and x.source.time_column)
+    for name in {name for source in sources for name in source_topics(source.node())}:
+        if (topic := app._topics.get(name)) and topic.timestamp_of is not None:
+            topic.timestamp_of = without_local_times(topic.timestamp_of)
+
+
+def _fit_late_topic(steps: list[Node]) -> None:
+    """It has the types of its first step's input. They stay if all its records have that declared type."""
+    writers = [one for one in steps if isinstance(one, OperatorNode) and one.late_topic]
+    values = [serde for one in writers for serde in one.input_serdes if serde]
+    topic = writers[0].late_topic
+    assert topic is not None, "a view with late= has a step that goes by time"
+    if any(one.name != values[0].name or is_packed_row(one) for one in values):
+        topic.value_serde = serde_for(dict[str, Any])
+    if any(one.parents[0].key_serde != topic.key_serde for one in writers):
+        topic.key_serde = BYTES
 
 
 def _set_backfill(name: str, steps: list[Node]) -> None:

@@ -143,8 +143,7 @@ def test_a_view_in_time_equals_duckdb(name, way):
 @pytest.mark.parametrize("seed", range(1, 7))
 @pytest.mark.parametrize("name", QUERIES)
 def test_a_view_in_time_equals_duckdb_for_more_seeds(name, seed):
-    # Within `one_commit`, a stream can overtake the pairs of an earlier join, which are then late.
-    check(name, "backlog" if name == "join of a join" else WAYS[seed % 3], seed)
+    check(name, WAYS[seed % 3], seed)
 
 
 @pytest.mark.slow

@@ -43,7 +43,7 @@ def list_tables(context: Context) -> dict[str, Any]:
         "tables": [
             {"app": one.app, **structs.asdict(table)}
             for one in activities
-            for table in one.graph.tables
+            for table in one.graph.listed_tables
             if context.actor.has(table_right(one.app, table.name))
         ],
         "silent": [one.app for one in activities if not _addresses(one)],

@@ -83,6 +83,12 @@ class Graph(Struct, frozen=True):
     edges: tuple[Edge, ...] = ()
     views: tuple[GraphView, ...] = ()
 
+    @property
+    def listed_tables(self) -> list[GraphTable]:
+        """Its tables, without those that are only parts of views."""
+        parts = {name for view in self.views for name in view.bounds if name != view.name}
+        return [one for one in self.tables if one.name not in parts]
+
 
 class StepReport(Struct, frozen=True):
     """One step, over all tasks. Reading a topic is a step with that topic's name.

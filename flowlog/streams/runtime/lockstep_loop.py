@@ -1,15 +1,20 @@
 """The loop of a worker that is alone, and whose input is written only between its steps.
 
-No record is ever in flight then, so no task waits for one; see docs/decisions/0050-ports.md.
+No record is ever in flight then, so no task waits for one; see docs/decisions/0050-ports.md. But a record
+needs a step for each repartition topic, so one with a shorter way could overtake it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from functools import cached_property
 from math import inf
 from typing import Final
 
 from flowlog.errors import FlowlogError
+from flowlog.streams.ports import Polled
 from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.topology.progress import longer_ways
 
 from .task_loop import TaskLoop
 
@@ -24,6 +29,10 @@ class LockstepLoop(TaskLoop):
     """Whether steps leave their work for a later commit."""
     turns_left = inf
     """How many more records each task may take."""
+    has_several_records = False
+    """Whether the caller has written more than one since all work was last done."""
+    _overtaking: Collection[Task] = ()
+    """The tasks that sit this step out."""
     _paused_at = -inf, 0
     """The monotonic and the wall clock at the end of the last pause."""
 
@@ -69,6 +78,25 @@ class LockstepLoop(TaskLoop):
         self._paused_at = self._clock.monotonic_s() + PAUSE_S, self._clock.now_ms()
         return PAUSE_S
 
+    def _take(self, polled: Polled) -> None:
+        super()._take(polled)
+        self._overtaking = self._overtaking_tasks(polled) if self.has_several_records else ()
+
+    def _overtaking_tasks(self, polled: Polled) -> set[Task]:
+        """The tasks that go by time, while records for them may still be on a longer way.
+
+        The task on that way has said that it is idle. Elsewhere it has `Timing.settle_s` to wake up.
+        """
+        tasks = self._tasks.running.values()
+        busy = {topic for topic, _ in polled.batches}
+        busy.update(topic for task in tasks if task.is_dirty for topic in task.topics)
+        return {task for task in tasks if busy & self._longer_ways[task.id.sub_topology]}
+
+    @cached_property
+    def _longer_ways(self) -> list[set[str]]:
+        topology = self._links.topics.topology
+        return [longer_ways(topology, one) for one in topology.sub_topologies]
+
     def _gather_s(self) -> None:
         return None
 
@@ -82,7 +110,7 @@ class LockstepLoop(TaskLoop):
         if self.turns_left <= 0:
             return []
         self.turns_left -= 1
-        return super()._tasks_to_run()
+        return [task for task in super()._tasks_to_run() if task not in self._overtaking]
 
     def _free_tasks(self) -> list[Task]:
         """No writer waits for its readers: they run on this thread too."""
@@ -101,6 +129,7 @@ class LockstepLoop(TaskLoop):
     def _maybe_commit(self, *, is_behind: bool) -> None:
         if self.holds_commits:
             return
+        self._has_more_work |= bool(self._overtaking)
         for task in self._tasks.running.values():
             if not (task.calls.is_waiting or task.shares.holds_time):
                 task.progress.note_idle()

@@ -6,15 +6,27 @@ Such rows travel packed, and under keys that the app has not chosen.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
+from typing import Any, get_origin
 
 from flowlog.streams.operators.row_changes import CHANGES, NO_KEY, row_json
-from flowlog.streams.serdes.serde import BYTES
+from flowlog.streams.serdes.serde import BYTES, Serde
 
 from .nodes import Node, TableJoinNode
 from .nodes.changes import ChangesNode, RowKeyNode
 from .nodes.row_stores import RowJoinNode
 from .segment import Given
+from .topology import SubTopology
+
+
+def is_packed_row(serde: Serde[Any]) -> bool:
+    """Whether its values are the tuples that a view's steps compute."""
+    return serde.to_json is not None and get_origin(serde.type) is tuple
+
+
+def packed_topics(sub_topology: SubTopology) -> dict[str, Serde[Any]]:
+    """The serdes of its repartition topics whose values are such tuples."""
+    topics = (source.topic for source in sub_topology.sources if source.is_repartition)
+    return {one.name: one.value_serde for one in topics if is_packed_row(one.value_serde)}
 
 
 def readable_row(step: Node, given: Given, message: Any) -> tuple[bytes | None, bytes, int] | None:

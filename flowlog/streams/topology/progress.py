@@ -64,6 +64,25 @@ def plan_progress(
     )
 
 
+def longer_ways(topology: Topology, sub_topology: SubTopology) -> set[str]:
+    """The repartition topics before its own, if it goes by time and some records pass more than others."""
+    own = _forward_topics(topology, sub_topology)
+    is_uneven = len({count for topic in own for count in topology.hop_counts(topic)}) > 1
+    if not (is_uneven and any(is_awaited(source.node) for source in sub_topology.sources)):
+        return set()
+    found, last = set[str](), own
+    while last:
+        writers = [writer for topic in last for writer in topology.writers_of(topic)]
+        last = {topic for one in writers for topic in _forward_topics(topology, one)} - found
+        found |= last
+    return found
+
+
+def _forward_topics(topology: Topology, sub_topology: SubTopology) -> set[str]:
+    read = (source.topic.name for source in sub_topology.sources if source.is_repartition)
+    return {topic for topic in read if not topology.is_in_loop(topic)}
+
+
 def _read(
     topology: Topology,
     source: Source,

@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from flowlog.errors import ConfigError
 from flowlog.streams.functions import signature_of
-from flowlog.streams.records import event_time_ms_of
+from flowlog.streams.records import event_time_ms_of, utc_time_ms_of
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.serdes.typed_json import is_dict, type_name
 
@@ -157,8 +157,27 @@ def ts_as_written(reader: TimestampOf) -> Any:
     return declared_ts(reader)
 
 
-def _time_of_entry(name: str, value: Any) -> int:
-    return event_time_ms_of(value[name])
+def without_local_times(reader: TimestampOf) -> TimestampOf:
+    """A reader of the same field that goes by `utc_time_ms_of`. Any other reader is returned as it is."""
+    field = ts_as_written(reader)
+    if isinstance(reader, attrgetter) or not isinstance(field, str):
+        return reader
+    checked: TimestampOf
+    if isinstance(reader, partial):
+        checked = partial(_time_of_entry, field, to_ms=utc_time_ms_of)
+    else:
+        checked = _made_from(field, lambda value: utc_time_ms_of(getattr(value, field)))
+    vars(checked)["to_ms"] = utc_time_ms_of
+    return checked
+
+
+def time_conversion(reader: TimestampOf | None) -> TimestampOf:
+    """What a reader does with its `declared_ts`, for those who read that themselves."""
+    return getattr(reader, "to_ms", event_time_ms_of)
+
+
+def _time_of_entry(name: str, value: Any, to_ms: TimestampOf = event_time_ms_of) -> int:
+    return to_ms(value[name])
 
 
 def _field_reader(field: str, value_type: Any) -> TimestampOf:

@@ -16,6 +16,7 @@ from flowlog.streams.functions import Form, Function
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.nodes import MapNode, Node, StoreNode
+from flowlog.streams.topology.nodes.base import RecordNeeds
 from flowlog.streams.topology.nodes.changes import ChangesNode
 from flowlog.views.expressions import (
     Column,
@@ -109,6 +110,7 @@ class Builder:
         self.app, self.view = app, view
         self.bounds: dict[Node, str] = {}
         """For each store, what it keeps. The text follows the word "keeps"."""
+        self.needs: dict[Node, RecordNeeds] = {}
         self.shared: dict[str, Rows] = {}
         self._keep_streams = keep_streams
         self._counts = Counter[str]()

@@ -19,6 +19,7 @@ from flowlog.streams.topology.nodes import (
     Node,
     StoreNode,
 )
+from flowlog.streams.topology.nodes.base import RecordNeeds
 from flowlog.streams.topology.nodes.changes import ChangesNode
 from flowlog.streams.topology.nodes.row_stores import GroupFoldNode
 from flowlog.views.expressions import (
@@ -53,12 +54,21 @@ class Shown:
 
 @dataclass(frozen=True, slots=True)
 class _Grouped:
-    """A step whose keys are the groups, and the function from such a key to the groups' values."""
+    """A step whose keys are the groups, and the function from such a key to the groups' values.
+
+    may_lack_keys: they are the records' own keys.
+    """
 
     node: Node
     rows: Rows
     key_serde: Serde[Any]
     read_key: Callable[[bytes], tuple[Any, ...]]
+    may_lack_keys: bool = False
+
+    def guard(self, builder: Builder, store: Node, earliest_ms: int = 0) -> None:
+        """Have the store of the groups fail the records that it would leave out."""
+        if self.may_lack_keys or earliest_ms:
+            builder.needs[store] = RecordNeeds(self.may_lack_keys, earliest_ms)
 
 
 def add_groups(
@@ -89,6 +99,7 @@ def add_groups(
         fold.drops_empty = bool(plan.groups)
         fold.is_total = not refs(expr for _, expr in plan.groups)
     parent.add(fold)
+    grouped.guard(builder, fold)
     keeps_values = ready.sorted_columns or any(is_call(one, "count distinct") for one in calls)
     bound = "a row for each group" if plan.groups else "one row"
     builder.keeps(fold, bound + ", with its distinct values" * bool(keeps_values), plan)
@@ -118,7 +129,7 @@ def group_records(
     if by_key:
         serde, read = parent.key_serde or STR, by_key.read
         serde = replace(serde, key_names=tuple(key_names) or None)
-        return _Grouped(parent, rows, serde, lambda data: (read(serde.decode(data)),))
+        return _Grouped(parent, rows, serde, lambda data: (read(serde.decode(data)),), True)
     table_key = TableKey([column.type for column, _ in plan.groups])
     keyed = KeyNode(
         name=name,

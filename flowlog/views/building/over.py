@@ -80,6 +80,7 @@ def _sorted(plan: Over, builder: Builder) -> Rows:
     ties = None if is_settled else compile_order(order, rows.inputs)
     options = timing.grace_ms, timing.late, timing.idle_close, ties, None
     sorter = Ordered(builder.app, grouped.node, name, *options).in_order()
+    grouped.guard(builder, sorter)
     builder.keeps(sorter, f"each record for {duration_text(timing.grace_ms)}", plan)
     return replace(rows, node=sorter, conditions=())
 

@@ -30,12 +30,13 @@ from flowlog.views.expressions import (
     compile_key,
     compile_row,
 )
-from flowlog.views.plan import Shared
+from flowlog.views.plan import Join, Shared
 from flowlog.views.sources import has_exact_values
 from flowlog.views.terms import Ref, all_of, inlined, ref, refs
 from flowlog.views.time_plan import AsOf, IntervalJoin, TimeJoin, duration_text
 
 from .builder import Builder, RecordKey, Rows, serde_of, tuples
+from .keys import TableKey, key_fields
 from .steps import build, rows_of
 from .whole_times import with_whole_times
 
@@ -135,6 +136,7 @@ def _sides(plan: TimeJoin, builder: Builder, name: str) -> _Sides:
     key = _shared_key(plan, both)
     in_key = refs(join.equal[0]) if key else set()
     nodes, inputs, values = [], [], dict[Ref, Expr]()
+    plain_key = _plain_key(join)
     for at, (side, rows) in enumerate(zip(plan.inputs, both, strict=True)):
         keys = [pair[at] for pair in join.equal]
         shows_alone = join.how == "outer" or (join.how == "left" and at == 0)
@@ -152,9 +154,12 @@ def _sides(plan: TimeJoin, builder: Builder, name: str) -> _Sides:
             own = [x for x in join.conditions if join.how != "inner" and refs([x]) <= side.refs]
             keyed = KeyNode(
                 name=f"{name}-{('left', 'right')[at]}",
-                key_serde=BYTES,
+                key_serde=plain_key.serde() if plain_key else BYTES,
                 value_serde=node.value_serde,
-                key_of=_key_function(rows, keys, own, alone=b"%d" % at),
+                key_of=plain_key.function(rows.read(keys), rows.inputs[0])
+                if plain_key
+                else _key_function(rows, keys, own, alone=b"%d" % at),
+                key_fields=key_fields(rows.read(keys)) if plain_key else "",
             )
             node.add(keyed)
             node = keyed
@@ -178,6 +183,20 @@ def _shared_key(plan: TimeJoin, both: Sequence[Rows]) -> RecordKey | None:
             return None
     is_same = (left.node.key_serde or STR) == (right.node.key_serde or STR)
     return left.key if is_same and left.key and has_exact_values(left.key.column.type) else None
+
+
+def _plain_key(join: Join) -> TableKey | None:
+    """One text, integer or the like is the key as a table has it, so that an erasure finds it.
+
+    None unless equal keys are all that decides a match: NULL must not meet NULL.
+    """
+    if len(join.equal) != 1 or (join.conditions and join.how != "inner"):
+        return None
+    left, right = (one.type for one in join.equal[0])
+    nulls = left.nullable and join.how != "inner", right.nullable and join.how == "outer"
+    if all(nulls) or not (has_exact_values(left) or left.is_integer):
+        return None
+    return TableKey([left.or_null(any(nulls))])
 
 
 def _filtered(builder: Builder, rows: Rows) -> Node:

@@ -117,6 +117,7 @@ def _fold(plan: Windows, builder: Builder) -> _Folded:
         name=name, window=window, emit=emit, late=timing.late, idle_close=timing.idle_close
     )
     fold = add_aggregation(builder.app, Stream(builder.app, grouped.node), aggregates.agg, options)
+    grouped.guard(builder, fold, _earliest_ms(plan.shape))
     until = f"for {duration_text(window.retention_ms)} from its start"
     until = until if plan.is_open else "until it closes"
     builder.keeps(fold, f"a row for each group and window, {until}", plan)
@@ -145,6 +146,14 @@ def _window_of(plan: Windows) -> WindowKind:
     if shape.count > 1:
         return hopping(size_ms, every=bucket.size_ms, grace=grace_ms, retention=kept)
     return tumbling(size_ms, grace=grace_ms, retention=kept)
+
+
+def _earliest_ms(shape: Hops | Sessions) -> int:
+    """The end of the last window that starts before 1970. Stores have no negative times."""
+    if isinstance(shape, Sessions):
+        return 0
+    start_ms, end_ms = _bounds(shape.bucket)(0)
+    return end_ms if start_ms < 0 else (shape.count - 1) * shape.bucket.size_ms
 
 
 def _bounds(bucket: Bucket) -> Callable[[int], tuple[int, int]]:

@@ -109,6 +109,8 @@ class LockstepWorker:
         self.counters = Counters()
         """Those of the last session."""
         self._app = _App(topology.app, topology, partitions)
+        self._written_count = 0
+        """The records since all work was last done."""
         self._stores: dict[tuple[str, int], MemoryStore] = defaultdict(MemoryStore)
         self._transport = _Transport(self.cluster)
         self._transport.machine.fetch_limit = lambda limit: ALL
@@ -141,6 +143,7 @@ class LockstepWorker:
     def write(self, topic: str, row: OutRow, partition: int = BY_KEY) -> Message:
         """Append a record. Raises as `logs`."""
         self.logs(topic)
+        self._written_count += 1
         return self.cluster.write(topic, row, partition)
 
     def maybe_add_topic(self, name: str) -> None:
@@ -211,6 +214,8 @@ class LockstepWorker:
             if commit and self._has_unread_input(self.session):
                 continue
             if (pause_s := loop.next_pause_s()) == inf:
+                if commit:
+                    self._written_count = 0
                 return
             self._clock.advance(pause_s)
 
@@ -327,6 +332,7 @@ class LockstepWorker:
     def _step(self, session: Session, *, holds_commits: bool, turns: float = inf) -> LockstepLoop:
         loop = _loop_of(session)
         loop.holds_commits, loop.turns_left = holds_commits, turns
+        loop.has_several_records = self._written_count > 1
         self._transport.machine.run_background()
         loop.step()
         return loop

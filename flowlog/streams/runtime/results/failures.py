@@ -133,6 +133,8 @@ class Failures:
             letter = dead_letter(
                 error, "" if step is None else step.public_name, message, row or (), serde, kept
             )
+            if shown := self._inputs.readable_value(message):
+                letter = letter[0], shown, *letter[2:]
             self._outputs.append_to(policy.topic or dlq_topic(self._app))(letter)
         else:
             raise ProcessingError(text, place=line_of_user(error)) from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final
 
 from msgspec import UNSET, UnsetType
@@ -9,10 +10,12 @@ from msgspec.structs import replace
 
 from flowlog.streams.dead_letters import LetterMessage, StepInput
 from flowlog.streams.operators.command_records import is_event, is_replayed
+from flowlog.streams.operators.row_changes import row_json
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import whole_value
+from flowlog.streams.topology.failed_rows import packed_topics
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.rekeying import skips_old_events
 from flowlog.streams.topology.replay import gets_source_value
@@ -47,8 +50,16 @@ class StepInputs:
         self._may_execute: dict[Node, bool] = {}
         self._sub_topology = sub_topology
         self._partition = partition
+        self._packed = packed_topics(sub_topology)
         self.ids: dict[Node, RecordIds] = {}
         """Of the steps that take an `fl.Ctx`; the pipeline fills it."""
+
+    def readable_value(self, message: Any) -> bytes | None:
+        """The message's value as JSON, if it is a packed row of a view."""
+        if message is not None and (serde := self._packed.get(message.topic())):
+            with suppress(Exception):  # It may have failed because it cannot be read.
+                return row_json(serde, serde.decode(message.value()))
+        return None
 
     def describe(self, step: Node | None, message: Any, given: Given | str) -> StepInput:
         """`given`: the step's record, or why the letter cannot be replayed."""
@@ -84,7 +95,8 @@ class StepInputs:
         if step is None or is_own_row or not step.takes_replays:
             return replace(kept, obstacle=NOT_A_RECORD)
         value: bytes | UnsetType | None = UNSET
-        if message is None or not gets_source_value(self._sub_topology, topic, step):
+        is_in_letter = message is not None and topic not in self._packed
+        if not (is_in_letter and gets_source_value(self._sub_topology, topic, step)):
             try:
                 value = _encoded(step, given)
             except Exception as error:

@@ -98,7 +98,7 @@ class TableRoutes:
 
     def _list_tables(self, request: Request) -> Response:
         topology = self._worker.topology
-        names = (node.name for _, node in topology.tables())
+        names = (node.name for _, node in topology.tables() if node.name == node.public_name)
         shown = readable_tables(caller_of(request.scope).actor, topology.app, names)
         has_types = request.query_params.get("types") == "true"
         rows = [

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -79,6 +80,7 @@ class OperatorStages:
                 old_records=self._pipeline.old_records,
                 is_off=node in self._off,
                 order=self._order_watch(node),
+                on_failure=self._pipeline.writer.on_failure(node),
             )
         return self._built[node]
 
@@ -106,6 +108,11 @@ class OperatorStages:
             return LateWarning(node.name, self._pipeline.id.partition)
         writer = self._pipeline.writer
         append, failures = writer.append_to(node.late_topic), writer.failures
+        if (
+            node.in_view and serde and serde.to_json
+        ):  # Such as the packed rows that a view computes.
+            is_declared = serde.name == node.late_topic.value_serde.name
+            serde = serde if is_declared else replace(serde, encode=serde.to_json)
 
         def write(rows: Sequence[Row]) -> None:
             for key, value, timestamp_ms, message, _ in rows:

@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice, repeat
+from math import inf
+from operator import itemgetter
 from typing import Any, Protocol
 
 from flowlog.streams.operators.column_batch import ColumnBatch
@@ -13,7 +15,7 @@ from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.late_warning import PARTLY_LATE, LateWarning
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.order_watch import OrderWatch
-from flowlog.streams.operators.rows import Row
+from flowlog.streams.operators.rows import OnFailure, Row
 from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS, NotStorableError
@@ -23,6 +25,7 @@ from flowlog.streams.state.hidden_rows import WithoutRows
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import OperatorNode, StepContext, UserStateNode
+from flowlog.streams.topology.nodes.base import RecordNeeds
 
 from .old_records import OldRecords
 
@@ -63,6 +66,7 @@ class OperatorStage:
         old_records: OldRecords,
         is_off: bool,
         order: OrderWatch | None,
+        on_failure: OnFailure,
     ) -> None:
         """`late` has one function for each side. A step that `is_off` leaves its store alone."""
         self.node, self.is_off = node, is_off
@@ -82,6 +86,7 @@ class OperatorStage:
         """How many results of the latter are emitted."""
         self._then = node.emitter(then)
         self._late, self._order = late, order
+        self._needs, self._on_failure = node.in_view and node.in_view.needs, on_failure
         self._partly_late = LateWarning(node.name, context.partition, PARTLY_LATE)
         self._counts = counts
         self._drops = drops
@@ -113,6 +118,8 @@ class OperatorStage:
                 if len(kept := self._old_records.without_old(self.node, rows, side)) < len(rows):
                     self._counts["dropped"] += len(rows) - len(kept)
                     rows[:] = kept
+                if self._needs is not None:
+                    self._fail_unfit(rows, self._needs)
                 if self._order is not None:
                     self._order.see(rows, len(rows))
                 given: Iterable[Row] = rows
@@ -133,6 +140,16 @@ class OperatorStage:
             operator.unmatched_count = 0
         for rows in self.inputs:
             rows.clear()
+
+    def _fail_unfit(self, rows: list[Any], needs: RecordNeeds) -> None:
+        """Take out the rows that do not meet the needs."""
+        lacks_keys = needs.has_key and not all(map(itemgetter(0), rows))
+        if lacks_keys or min(map(itemgetter(2), rows), default=inf) < needs.earliest_ms:
+            judged = [(row, needs.error_of(row[0], row[2])) for row in rows]
+            rows[:] = [row for row, error in judged if error is None]
+            for row, error in judged:
+                if error is not None:
+                    self._on_failure(error, row)
 
     def _advance(self) -> None:
         results = self.operator.advance(self.now_ms)
@@ -181,6 +198,8 @@ class OperatorStage:
 
         Records that are late, fail, or have no key or an erased one wait for `process`, as rows.
         """
+        if self._needs is not None and min(batch.times) < self._needs.earliest_ms:
+            raise ValueError("a record is too early")
         node, seen = self.node, batch.without_keys(self._old_records.erased_keys(self.node))
         if self.delay_ms is not None:
             seen = replace(seen, clocks=[self.now_ms] * len(batch))

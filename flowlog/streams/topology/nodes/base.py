@@ -52,6 +52,31 @@ SORT_FIRST: Final = 'put .in_order(grace="1m", name="...") before it, after any 
 
 
 @dataclass(frozen=True, slots=True)
+class RecordNeeds:
+    """A view's step would count other records differently than SQL does, so they fail.
+
+    earliest_ms: an earlier record belongs to a window that starts before 1970.
+    """
+
+    has_key: bool = False
+    earliest_ms: int = 0
+
+    def error_of(self, key: bytes | None, time_ms: int) -> ValueError | None:
+        """None if such a record is fine."""
+        if key is None and self.has_key:
+            return ValueError(
+                "the record has no key, and _key alone cannot be a NULL group: write"
+                " WHERE _key IS NOT NULL, or group by coalesce(_key, ...)"
+            )
+        if time_ms < self.earliest_ms:
+            return ValueError(
+                f"the event time {time_ms} ms is in a window that starts before 1970, which a view"
+                f" cannot have: use times from {self.earliest_ms} ms on"
+            )
+        return None
+
+
+@dataclass(frozen=True, slots=True)
 class ViewPart:
     """What a step is in an SQL view. Its functions are generated, so changes are judged by this instead.
 
@@ -60,6 +85,7 @@ class ViewPart:
     bound: for a step with a store, what limits its size, in words.
     value_type: the class of the view's rows, if it has one.
     time_column: for the last step of a stream, the column that is its event time; "" if there is none.
+    needs: what the step asks of each record, if anything.
     """
 
     view: str
@@ -68,6 +94,7 @@ class ViewPart:
     bound: str = ""
     value_type: Any = None
     time_column: str = ""
+    needs: RecordNeeds | None = None
 
     @property
     def fact(self) -> str:

@@ -14,7 +14,7 @@ from flowlog.streams.stored.erased_keys import key_in_sink
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology import key_lineage as lineage
 from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.nodes import Node, StoreNode
+from flowlog.streams.topology.nodes import Node, StoreNode, StreamJoinNode
 from flowlog.streams.topology.nodes.sources import source_topics
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
@@ -111,7 +111,9 @@ def _has_own_keys(node: StoreNode) -> bool:
 
 
 def _has_packed_keys(node: StoreNode) -> bool:
-    return bool(node.record_sides) and node.state_key_serde == BYTES
+    joins_by_time = any(isinstance(one, StreamJoinNode) for one in (node, *node.children))
+    is_packed = node.record_sides or (node.in_view and joins_by_time)
+    return bool(is_packed) and node.state_key_serde == BYTES
 
 
 def _topics_of(node: Node) -> str:
