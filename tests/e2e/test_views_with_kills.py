@@ -63,7 +63,8 @@ def last_records(start_ms):
 
 
 @pytest.mark.slow
-def test_a_view_in_time_through_kills(bootstrap, tmp_path):  # noqa: F811
+def test_a_view_in_time_through_kills(bootstrap, tmp_path, monkeypatch):  # noqa: F811
+    monkeypatch.chdir(tmp_path)
     start_ms = (int(time.time()) - 3_600) * 1_000
     records, cluster = some_records(start_ms), Cluster(ClientSettings(bootstrap=bootstrap))
     wanted = batch_answer(WINDOWS, records)
@@ -86,7 +87,7 @@ def test_a_view_in_time_through_kills(bootstrap, tmp_path):  # noqa: F811
         send(records[:half])
         for worker in workers:
             stack.enter_context(closing(worker)).start()
-        wait_until(rows, what="the first windows", deadline_s=90)
+        wait_until(rows, what="the first windows", deadline_s=60)
         workers[0].kill()
         send(records[half:] + last_records(start_ms))
         workers[0].lose_disk()

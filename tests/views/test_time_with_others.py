@@ -159,9 +159,10 @@ def test_idle_close_gives_the_rows_that_wait(sql):
 def test_open_windows_go_after_their_retention():
     app, view = made(WINDOWS, emit="update", retention="1m")
     with app.test() as t:
-        for ms, who in (0, "ada"), (50_000, "bob"), (70_000, "cy"):
+        for ms, who in (0, "ada"), (50_000, "bob"), (90_000, "cy"), (91_000, "cy"):
             t.send("a", event(ms, who))
-        assert sorted(row["who"] for _, row in t.table(view).items()) == ["bob", "cy"]
+        assert sorted(row["who"] for _, row in t.table(view).items()) == ["bob", "cy", "cy"]
+        assert not holders(t)
 
 
 @pytest.mark.parametrize("sql", QUERIES.values(), ids=QUERIES)

@@ -92,10 +92,10 @@ def tuples(node: Node, columns: Sequence[Column]) -> Rows:
     return Rows(node, form, (TupleInput(columns),))
 
 
-def serde_of(exprs: Iterable[Expr]) -> Serde[Any]:
-    """Its `to_json` names the values, for dead letters."""
+def serde_of(exprs: Iterable[Expr], origins: Sequence[Expr] = ()) -> Serde[Any]:
+    """Its `to_json` names the values for dead letters and late rows, by their `origins` if given."""
     exprs = list(exprs)
-    names = [one.name if isinstance(one, Column) else one.text() for one in exprs]
+    names = [one.name if isinstance(one, Column) else one.text() for one in origins or exprs]
     names = [name if name not in names[:at] else f"{name}_{at}" for at, name in enumerate(names)]
     return replace(
         row_serde([one.type for one in exprs]),
@@ -153,7 +153,7 @@ class Builder:
         node = MapNode(
             name=name or self.name("select"),
             key_serde=parent.key_serde,
-            value_serde=serde or serde_of(exprs),
+            value_serde=serde or serde_of(exprs, rows.read(exprs)),
             function=Function(
                 _with_key(call) if takes_key else call,
                 Form.PLAIN,
