@@ -86,7 +86,8 @@ class OperatorStage:
         """How many results of the latter are emitted."""
         self._then = node.emitter(then)
         self._late, self._order = late, order
-        self._needs, self._on_failure = node.in_view and node.in_view.needs, on_failure
+        self._needs = node.in_view.needs if node.in_view else None
+        self._on_failure = on_failure
         self._partly_late = LateWarning(node.name, context.partition, PARTLY_LATE)
         self._counts = counts
         self._drops = drops
