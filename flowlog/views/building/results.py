@@ -64,7 +64,7 @@ def _as_fold(builder: Builder, query: Query, row: RowType) -> Node | None:
     if not (isinstance(plan, Project) and isinstance(groups := plan.input, Aggregate)):
         return None
     values = [inlined(one, by_ref(plan.outputs)) for one in row.values]
-    if row.convert is not None or any(_may_fail(part) for one in values for part in one.walk()):
+    if _row_may_fail(row, values):
         return None
     shown = Shown(values, row.serde, row.make, _key_names(query, row))
     try:
@@ -73,6 +73,10 @@ def _as_fold(builder: Builder, query: Query, row: RowType) -> Node | None:
         )
     except UnsupportedSqlError as error:
         raise error.at(groups.origin) from None
+
+
+def _row_may_fail(row: RowType, exprs: Sequence[Expr]) -> bool:
+    return row.convert is not None or any(_may_fail(part) for one in exprs for part in one.walk())
 
 
 def _may_fail(expr: Expr) -> bool:
@@ -88,11 +92,14 @@ def _may_fail(expr: Expr) -> bool:
 def _under_same_keys(
     builder: Builder, rows: Rows, row: RowType, key_names: Sequence[str]
 ) -> StoreNode:
-    """Like `table.map`, in the task of the table."""
+    """Like `table.map`, in the task of the table.
+
+    A `map` keeps the old row if the new one fails, so it takes only safe expressions.
+    """
     table = rows.node
     assert isinstance(table, StoreNode), table.name
     keys = replace(table.state_key_serde, key_names=tuple(key_names) or None)
-    if rows.needs_key(row.values):
+    if rows.needs_key(row.values) or _row_may_fail(row, [*rows.read(row.values), *rows.conditions]):
         changes = builder.changes(rows, row.values, make=row.make, serde=row.serde, stays=True)
         return row_steps.rows_table(changes, name=builder.view, key_serde=keys)
     function = rows.function(row.values, row.make)
