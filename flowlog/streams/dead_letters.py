@@ -57,6 +57,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     filled: the targets of backfills from before a reset or a switch, which a replay leaves out.
     sink: the step is a sink, which replays the letter itself. The obstacle holds only for tasks.
     part: the step's own name, if the letter names the view or the join that it is a part of.
+    row_keys: for an erasure; see `failed_rows.row_keys`.
     """
 
     app: str
@@ -79,6 +80,7 @@ class StepInput(msgspec.Struct, frozen=True, omit_defaults=True):
     sink: SinkRecord | None = None
     uncertain: tuple[str, ...] = ()
     part: str = ""
+    row_keys: tuple[tuple[str, bytes], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

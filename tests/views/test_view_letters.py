@@ -41,6 +41,48 @@ def test_the_letter_shows_the_row_and_a_corrected_row_comes_back(sql):
         assert rows(view) == before
 
 
+STALE = {
+    "a filter": f"select total from orders o where {NUMBER} >= 0",
+    "a group's result": "select max(code)::int as n from orders group by customer",
+    "a having": "select count(*) as n from orders group by customer having max(code)::int >= 0",
+    **FAILING,
+}
+
+
+@pytest.mark.parametrize("sql", STALE.values(), ids=STALE)
+def test_a_failed_row_does_not_keep_its_old_result(sql):
+    app = shop(on_error=fl.dlq())
+    view = app.view("report", sql)
+    with app.test() as t:
+        t.send("customers", Customer("uk"), key="ada")
+        t.send("orders", Order("ada", 30, code="1"), key="o1")
+        assert rows(view)
+        t.send("orders", Order("ada", 30, code="x7"), key="o1")
+        assert t.dead_letters()
+        assert not rows(view)
+
+
+ERASED = {
+    **{name: sql for name, sql in FAILING.items() if name != "a group's row"},
+    "a union": f"select sum({NUMBER}) as n from (select '1' as code from customers"
+    " union all select code from orders) o",
+}
+
+
+@pytest.mark.parametrize("sql", ERASED.values(), ids=ERASED)
+def test_an_erasure_drops_the_letter_of_a_row_under_any_key(sql):
+    app = shop(on_error=fl.dlq())
+    app.view("report", sql)
+    with app.test() as t:
+        fill(t)
+        t.send("orders", Order("ada", 30, code="x7"), key="o1")
+        t.forget("o2")
+        t.forget("o1", tables=["customers"])
+        assert t.dead_letters()
+        t.forget("o1", tables=["orders"])
+        assert t.dead_letters() == []
+
+
 @pytest.mark.parametrize(
     "sql",
     [

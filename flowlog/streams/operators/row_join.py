@@ -229,8 +229,8 @@ class RowJoin(SortedRows):
     ) -> None:
         """Emit what a change means for one entry of the other side."""
         side, time_ms = work.side, max(work.time_ms, entry.time_ms)
-        matched = self._matches(work, old[0], entry.row, is_new=False)
-        matches = self._matches(work, new[0], entry.row, is_new=True)
+        matched = self._matches(work, old[0], name, entry.row, is_new=False)
+        matches = self._matches(work, new[0], name, entry.row, is_new=True)
         work.match_count += matches
         if self._has_pairs and (matched or matches):
             was = (_pair(side, old[0], entry.row), old[1] * entry.count) if matched else NO_ROW
@@ -248,7 +248,9 @@ class RowJoin(SortedRows):
             was, now = (self._if_alone(1 - side, copies, one) for one in (matched, matches))
             self._note(work, None, name, was, now, time_ms)
 
-    def _matches(self, work: _Work, own: bytes | None, other: bytes, *, is_new: bool) -> bool:
+    def _matches(
+        self, work: _Work, own: bytes | None, name: bytes, other: bytes, *, is_new: bool
+    ) -> bool:
         """A pair for which the condition raises is no match, and is reported when it is new."""
         if own is None or (condition := self._rules.condition) is None:
             return own is not None
@@ -256,7 +258,7 @@ class RowJoin(SortedRows):
             return bool(condition(own, other) if work.side == LEFT else condition(other, own))
         except Exception as error:
             if is_new:
-                change = None, _pair(work.side, own, other), work.identity, 1
+                change = None, _pair(work.side, own, other), _identity(work, work.identity, name), 1
                 self._on_failure(error, (work.key, change, work.time_ms, None, work.time_ms))
             return False
 
@@ -278,8 +280,11 @@ class RowJoin(SortedRows):
     ) -> None:
         """Emit the change of the result that has these two identities."""
         if old != new and not (self._rules.only_grows and new[1] < old[1]):
-            identity = pack((work.key, own, other) if work.side == LEFT else (work.key, other, own))
-            self._results.note(work.key, identity, old, new, time_ms)
+            self._results.note(work.key, _identity(work, own, other), old, new, time_ms)
+
+
+def _identity(work: _Work, own: bytes | None, other: bytes | None) -> bytes:
+    return pack((work.key, own, other) if work.side == LEFT else (work.key, other, own))
 
 
 def _pair(side: int, own: bytes | None, other: bytes | None) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
@@ -121,11 +121,21 @@ class ErasedKeys:
         at = bisect_left(self.cuts, erased.number, key=lambda cut: cut.number)
         return erased.by_time and at < len(self.cuts) and time_ms <= self.cuts[at].at_ms
 
-    def erasure_of_letter(self, step: Node | None, key: bytes | None, message: Any) -> int:
-        """The number of the last erasure that covers a failed record, or 0. `key`: as the step got it."""
+    def erasure_of_letter(
+        self,
+        step: Node | None,
+        key: bytes | None,
+        message: Any,
+        row_keys: Iterable[tuple[str, bytes]] = (),
+    ) -> int:
+        """The number of the last erasure that covers a failed record, or 0.
+
+        `key`: as the step got it. `row_keys`: see `StepInput`.
+        """
         if step is not None and key is not None:
             key = key[: -step.window_bytes or None]
         known = [(key, lineage.origins_of(step) if step else set())]
+        known += [(row_key, {origin}) for origin, row_key in row_keys]
         if message is not None:
             known.append((message.key(), {message.topic()}))
         numbers = [0]

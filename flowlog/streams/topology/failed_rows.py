@@ -5,15 +5,25 @@ Such rows travel packed, and under keys that the app has not chosen.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, get_origin
 
-from flowlog.streams.operators.row_changes import CHANGES, NO_KEY, row_json
+from flowlog.streams.operators.row_changes import (
+    CHANGES,
+    NO_KEY,
+    RowChange,
+    joined_identities,
+    pack,
+    ranked_identity,
+    row_json,
+)
 from flowlog.streams.serdes.serde import BYTES, Serde
 
+from .key_lineage import origins_of
 from .nodes import Node, TableJoinNode
-from .nodes.changes import ChangesNode, RowKeyNode
-from .nodes.row_stores import RowJoinNode
+from .nodes.changes import ChangesNode, RowKeyNode, RowMapNode, TableRowsNode
+from .nodes.row_stores import RowJoinNode, TopRowsNode
 from .segment import Given
 from .topology import SubTopology
 
@@ -43,8 +53,41 @@ def readable_row(step: Node, given: Given, message: Any) -> tuple[bytes | None, 
     return None
 
 
+def row_keys(step: Node, given: Given, message: Any) -> tuple[tuple[str, bytes], ...]:
+    """The keys of the table rows that a failed changing row is made of, each with an `origins_of` its table."""
+    if isinstance(step, TableRowsNode):
+        return tuple(_keys_in(given.key, step))
+    with suppress(Exception):  # The row may have failed because it cannot be read.
+        if step.takes_changes:
+            rows = step if isinstance(step, RowJoinNode) else step.parents[0]
+            return tuple(_keys_in(_change(given, message)[2], rows))
+    return ()
+
+
+def _keys_in(identity: bytes | None, rows: Node) -> Iterator[tuple[str, bytes]]:
+    if identity is None or not rows.emits_changes:
+        return
+    if isinstance(rows, TableRowsNode):
+        yield from ((origin, identity) for origin in sorted(origins_of(rows.parents[0])))
+        return
+    parts: tuple[bytes | None, ...] = (identity,) * len(rows.parents)
+    if isinstance(rows, RowJoinNode):
+        parts = joined_identities(identity)
+    elif isinstance(rows, TopRowsNode):
+        parts = (ranked_identity(identity),)
+    elif isinstance(rows, RowMapNode) and rows.tag is not None:
+        tag = pack(rows.tag)
+        parts = (identity[len(tag) :] if identity.startswith(tag) else None,)
+    for part, parent in zip(parts, rows.parents, strict=True):
+        yield from _keys_in(part, parent)
+
+
+def _change(given: Given, message: Any) -> RowChange:
+    return given.value or CHANGES.decode(given.raw or message.value())
+
+
 def _of_change(step: Node, given: Given, message: Any) -> tuple[bytes | None, bytes, int]:
-    _, row, identity, _ = given.value or CHANGES.decode(given.raw or message.value())
+    _, row, identity, _ = _change(given, message)
     parent = step.parents[0]
     assert isinstance(parent, ChangesNode), parent.name
     assert row is not None, "only new rows are reported"

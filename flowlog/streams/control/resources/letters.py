@@ -153,7 +153,7 @@ def drop_erased_letters(admin: Admin, topology: Topology, request: Erasure, *, w
         given, message = letter.input, letter.origin and LetterMessage(letter, letter.origin)
         key = letter.key if given is None or given.key is UNSET else given.key
         step = steps.get((letter.exact_step, given.role)) if given else None
-        return erased.erasure_of_letter(step, key, message) > 0
+        return erased.erasure_of_letter(step, key, message, given.row_keys if given else ()) > 0
 
     letters = [one for one in store.read(waits=waits) if not one.is_settled and is_erased(one)]
     store.ask(letters, "dropped", ERASED)

@@ -15,7 +15,7 @@ from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import whole_value
-from flowlog.streams.topology.failed_rows import packed_topics
+from flowlog.streams.topology.failed_rows import packed_topics, row_keys
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.rekeying import skips_old_events
 from flowlog.streams.topology.replay import gets_source_value
@@ -91,7 +91,8 @@ class StepInputs:
             return replace(kept, time_ms=given.time_ms)
         is_own_row = message is None and step and step.buffers and not step.record_function
         if step is not None and _has_changing_rows(step):
-            return replace(kept, obstacle=CHANGING_ROW, key=given.key)
+            keys = row_keys(step, given, message)
+            return replace(kept, obstacle=CHANGING_ROW, key=given.key, row_keys=keys)
         if step is None or is_own_row or not step.takes_replays:
             return replace(kept, obstacle=NOT_A_RECORD)
         value: bytes | UnsetType | None = UNSET
