@@ -35,6 +35,7 @@ from .reading.queries import Reader
 from .reading.scopes import Scope
 from .reading.syntax import parse
 from .rewrites import rewritten
+from .rewrites.totals import causes_of
 from .sources import find_source, named_steps, steps_of
 from .terms import ref
 from .time_plan import Timing
@@ -72,11 +73,12 @@ def add_view(
         except UnsupportedSqlError as error:
             raise error.at(parse(sql)) from None
         steps, text, called = added(), plan_text(query), _called(query, by_name)
+        causes = causes_of(query.plan)
         for step in steps:
             bound, time = builder.bounds.get(step, ""), _time_name(query) if step is result else ""
             step.on_error = policy
             needs = builder.needs.get(step)
-            step.in_view = ViewPart(name, text, called, bound, value, time, needs)
+            step.in_view = ViewPart(name, text, called, bound, value, time, needs, causes)
         if backfill:
             _set_backfill(name, steps)
     if timing.grace is not None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -32,6 +32,7 @@ class Source:
     node: gives its step. For a topic, that call makes the app read it.
     time_column: the column that is the event time of a stream; "" if there is none.
     key_names: for the table of a view, the columns that its key consists of.
+    causes: for a view that may stay empty although its sources have rows, those sources.
     """
 
     name: str
@@ -41,6 +42,7 @@ class Source:
     node: Callable[[], Node]
     time_column: str = ""
     key_names: tuple[str, ...] = ()
+    causes: tuple[Source, ...] = ()
 
     @property
     def record_key(self) -> DeclaredColumn:
@@ -92,7 +94,10 @@ def find_source(app: AppCore, name: str) -> Source:
             if close
             else "declare it before the view, with app.topic or app.table",
         )
-    return _of_step(steps[found[0]]) if found[0] in steps else _of_topic(app, found[0])
+    if (step := steps.get(found[0])) is None:
+        return _of_topic(app, found[0])
+    causes = step.in_view.causes if step.in_view else ()
+    return replace(_of_step(step), causes=tuple(find_source(app, one) for one in causes))
 
 
 def _of_topic(app: AppCore, name: str) -> Source:

@@ -143,6 +143,17 @@ def test_a_total_has_its_row_from_the_first_input_on():
         assert rows(view) == {"all": {"n": 0}}
 
 
+def test_a_total_of_a_view_that_stays_empty_has_its_row():
+    app, _ = shop("select * from customers where country = 'SE'")
+    app.view("same", "select * from view")
+    total = app.view("total", "select count(*) as n from same")
+    with app.test(partitions=2) as t:
+        t.send("customers", Customer("NO"), key="ann")
+        assert rows(total) == {"all": {"n": 0}}
+        t.send("customers", Customer("SE"), key="ann")
+        assert rows(total) == {"all": {"n": 1}}
+
+
 def test_columns_are_named_as_in_duckdb_but_never_after_an_alias():
     [row] = result(
         "select O.Customer, customer, SUM(o.total), count(*), 1 from orders o where total = 1 group by 1"

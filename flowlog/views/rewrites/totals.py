@@ -2,6 +2,7 @@
 
 A fold has a state only once it got a row. So every row of the aggregate's sources must cause one to reach
 it, which then counts for nothing. Until a source has had a row, the aggregate has none.
+The sources of a view that it reads count as its own.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from dataclasses import replace
 
 from flowlog.views.expressions import Call, Column, Expr, call, cast, constant
 from flowlog.views.plan import Aggregate, Filter, Plan, Project, Scan, Shared, Top, Union
+from flowlog.views.sources import Source
 from flowlog.views.terms import Namer, by_ref, inlined, joined, or_null, ref, refs
 
 
@@ -33,16 +35,28 @@ def with_lasting_totals(plan: Plan, namer: Namer) -> Plan:
     return _counting_only(plan, rows, is_row, by_ref(zip(read, columns, strict=True)))
 
 
+def causes_of(plan: Plan) -> tuple[str, ...]:
+    """The names of `Source.causes`, for a view with this plan."""
+    return () if _passes_any_row(plan) else tuple(_sources(plan))
+
+
+def _sources(plan: Plan) -> dict[str, Source]:
+    read = (one.source for one in plan.walk() if isinstance(one, Scan))
+    return {one.name: one for source in read for one in source.causes or (source,)}
+
+
 def _passes_any_row(plan: Plan) -> bool:
     """Whether it has a row whenever one of its sources has one."""
-    is_plain = isinstance(plan, Scan | Project | Shared | Aggregate | Top | Union)
+    if isinstance(plan, Scan):
+        return not plan.source.causes
+    is_plain = isinstance(plan, Project | Shared | Aggregate | Top | Union)
     return is_plain and all(map(_passes_any_row, plan.inputs))
 
 
 def _any_row(plan: Plan, namer: Namer) -> Plan:
     """One row, as long as a source of the plan has any."""
-    scans = {one.source.name: one for one in plan.walk() if isinstance(one, Scan)}
-    rows = Union(tuple(scans.values()), (), ((),) * len(scans))
+    scans = [Scan(source, namer.label(name), ()) for name, source in _sources(plan).items()]
+    rows = Union(tuple(scans), (), ((),) * len(scans))
     below = rows if len(scans) > 1 else rows.branches[0]
     return Aggregate(below, (namer.output(constant(True)),))
 

@@ -86,6 +86,7 @@ class ViewPart:
     value_type: the class of the view's rows, if it has one.
     time_column: for the last step of a stream, the column that is its event time; "" if there is none.
     needs: what the step asks of each record, if anything.
+    causes: see `Source.causes` in `flowlog.views`.
     """
 
     view: str
@@ -95,6 +96,7 @@ class ViewPart:
     value_type: Any = None
     time_column: str = ""
     needs: RecordNeeds | None = None
+    causes: tuple[str, ...] = ()
 
     @property
     def fact(self) -> str:
