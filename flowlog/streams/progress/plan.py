@@ -18,6 +18,18 @@ class TaskName(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
+class Backdating:
+    """How far a repartition topic is behind the app's input, if windows are dated by their starts.
+
+    records_ms: its records are at most so much earlier than the input that causes them.
+    marks_ms: its marks are at least so far behind that input.
+    """
+
+    records_ms: int
+    marks_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class ReadTopic:
     """A repartition topic that the task reads.
 
@@ -38,6 +50,7 @@ class ReadTopic:
     extra_hops: int | None
     has_equal_writers: bool
     is_in_loop: bool
+    backdating: Backdating | None = None
 
 
 @dataclass(frozen=True, slots=True)

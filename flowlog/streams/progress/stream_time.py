@@ -4,12 +4,14 @@ A task that reads external topics uses the greatest timestamp it has seen, and s
 reads a repartition topic written directly by a single task. With many writers, one may be hours
 ahead on a backlog. So the reader's time is the least of the times in their marks. A writer that is
 idle is not waited for, unless it still holds results back, such as those of open windows.
+If its next results may be dated earlier than its next input, time leaves room for them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
+from .plan import Backdating
 from .writers import Writers
 
 
@@ -24,6 +26,7 @@ class StreamTime:
         self,
         now_ms: int,
         writers: Mapping[str, Writers],
+        backdated: Mapping[str, Backdating],
         tables: Collection[str] = (),
         seen_ms: int = -1,
     ) -> None:
@@ -31,11 +34,13 @@ class StreamTime:
 
         Args:
             writers: by repartition topic.
+            backdated: the topics whose records may be earlier than the input that causes them.
             tables: the topics whose writers are waited for, but do not advance stream time.
             seen_ms: the `unreached_ms` of the last commit.
         """
         self.now_ms = now_ms
         self._writers = writers
+        self._backdated = {topic: one for topic, one in backdated.items() if topic in writers}
         self._tables = tables
         self._streams = [one for topic, one in writers.items() if topic not in tables]
         self._parts: list[StreamTime] = []
@@ -46,8 +51,9 @@ class StreamTime:
     def without(self, topics: Collection[str], now_ms: int) -> StreamTime:
         """A stream time that ignores these topics; it advances along with this one."""
         writers = {name: one for name, one in self._writers.items() if name not in topics}
-        self._parts.append(StreamTime(now_ms, writers, self._tables, self.unreached_ms))
-        return self._parts[-1]
+        part = StreamTime(now_ms, writers, self._backdated, self._tables, self.unreached_ms)
+        self._parts.append(part)
+        return part
 
     def follow_marks(self) -> int:
         """A writer has changed; return the stream time."""
@@ -108,9 +114,22 @@ class StreamTime:
         return self.now_ms
 
     def _reached(self) -> int:
-        """The time reached by the writers that are not idle."""
+        """The time reached by the writers that are not idle, less the room for those that are."""
         busy = [one.time_ms for one in self._writers.values() if one.time_ms is not None]
-        return min([*busy, max(self._latest_ms, self._seen_ms)])
+        reached_ms = min([*busy, max(self._latest_ms, self._seen_ms)])
+        for topic, backdating in self._backdated.items():
+            if self._writers[topic].has_idle:
+                reached_ms = min(reached_ms, self._input_ms - backdating.records_ms)
+        return reached_ms
+
+    @property
+    def _input_ms(self) -> int:
+        """The time that the app's input has reached, from which an idle writer would go on."""
+        times = [self._latest_ms, self._seen_ms]
+        for topic, backdating in self._backdated.items():
+            if (latest_ms := self._writers[topic].latest_ms) >= 0:
+                times.append(latest_ms + backdating.marks_ms)
+        return max(times)
 
     @property
     def _latest_ms(self) -> int:

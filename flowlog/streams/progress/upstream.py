@@ -51,7 +51,10 @@ class Upstream:
         for name, writers in self._timed.items():
             writers.restore_times(b64decode(saved.writers.get(name, "")), saved.stream_time_ms)
         if plan.follows_marks:
-            self.time = StreamTime(saved.stream_time_ms, self.writers, plan.tables, saved.seen_ms)
+            backdated = {n: read.backdating for n, read in plan.reads.items() if read.backdating}
+            self.time = StreamTime(
+                saved.stream_time_ms, self.writers, backdated, plan.tables, saved.seen_ms
+            )
         self.orders = {name: self._order(name) for name, r in plan.reads.items() if r.is_sorted}
         self._stalled_at_ms: int | None = None
         self._stalled_since_s = inf

@@ -7,7 +7,7 @@ on time must lag by as much: in the same task see `Stage.delay_ms`, in others `R
 from __future__ import annotations
 
 import warnings
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import Any
 
 from flowlog.streams.errors import TopologyError
@@ -15,6 +15,7 @@ from flowlog.streams.windows.kinds import TumblingWindow
 
 from .nodes import (
     FoldNode,
+    MapNode,
     Node,
     StoreNode,
     StreamJoinNode,
@@ -114,6 +115,15 @@ def output_delay_ms(node: Node, repartitions: Container[Node]) -> int | None:
     """Like `input_delay_ms`, for the step's results."""
     before_ms, own_ms = input_delay_ms(node, repartitions), node.own_delay_ms
     return before_ms if own_ms is None else (before_ms or 0) + own_ms
+
+
+def backdated_ms(node: Node, pick: Callable[[list[int]], int]) -> int:
+    """How much earlier than their input a step's results may be dated, by steps in any task.
+
+    `pick` chooses among the ways that lead to the step.
+    """
+    own_ms = node.backdates_ms if isinstance(node, MapNode) else 0
+    return own_ms + pick([backdated_ms(parent, pick) for parent in node.parents] or [0])
 
 
 def _comes_in_batches(node: Node, repartitions: Container[Node]) -> bool:

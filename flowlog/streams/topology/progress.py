@@ -10,11 +10,11 @@ from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.progress.input_plan import InputKind, InputPlan
 from flowlog.streams.progress.marks import EVERYTHING
-from flowlog.streams.progress.plan import IdleClose, Plan, ReadTopic, WrittenTopic
+from flowlog.streams.progress.plan import Backdating, IdleClose, Plan, ReadTopic, WrittenTopic
 from flowlog.streams.progress.writers import SORTED_WRITERS_MAX, WRITERS_MAX
 from flowlog.streams.serdes.stand_ins import partial_decoder
 
-from .delays import holders, is_awaited, reaches
+from .delays import backdated_ms, holders, is_awaited, reaches
 from .loops import inputs_behind, loops_fed, waiting_pairs
 from .nodes import Node, StatefulNode, TableSourceNode
 from .topology import NO_TASK, Repartition, Source, SubTopology, TaskId, Topology
@@ -105,7 +105,16 @@ def _read(
         extra_hops=extra_hops if len(writers) > 1 or extra_hops else None,
         has_equal_writers=len(topology.writers_of(name)) == 1,
         is_in_loop=topology.is_in_loop(name),
+        backdating=_backdating(topology, name),
     )
+
+
+def _backdating(topology: Topology, topic: str) -> Backdating | None:
+    writes = [w for one in topology.writers_of(topic) for w in one.writes if w.topic.name == topic]
+    if not (records_ms := max((backdated_ms(one.node, max) for one in writes), default=0)):
+        return None
+    marks_ms = min(max(backdated_ms(one.node, min), one.delay_ms or 0) for one in writes)
+    return Backdating(records_ms=records_ms, marks_ms=min(marks_ms, records_ms))
 
 
 def _written(

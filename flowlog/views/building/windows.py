@@ -76,6 +76,7 @@ def _(plan: Windows, builder: Builder) -> Rows:
         value_serde=serde_of(plan.columns),
         function=Function(closed, Form.PLAIN, None, UNSET, key_serde.type, False, True),
         input_key_serde=fold.key_serde,
+        backdates_ms=_longest_ms(plan.shape) if isinstance(plan.shape, Hops) else 0,
     )
     fold.add(node)
     return tuples(node, plan.columns)
@@ -138,14 +139,17 @@ def _window_of(plan: Windows) -> WindowKind:
     shape, grace_ms = plan.shape, plan.timing.grace_ms
     if isinstance(shape, Sessions):
         return session(shape.gap_ms, grace=grace_ms, retention=shape.gap_ms + grace_ms)
-    bucket = shape.bucket
-    size_ms = shape.count * bucket.size_ms or bucket.months * 31 * DAY_MS
+    bucket, size_ms = shape.bucket, _longest_ms(shape)
     kept = plan.timing.retention if plan.is_open else size_ms + grace_ms
     if bucket.months or bucket.offset_ms:
         return custom_windows(_bounds(bucket), longest=size_ms, grace=grace_ms, retention=kept)
     if shape.count > 1:
         return hopping(size_ms, every=bucket.size_ms, grace=grace_ms, retention=kept)
     return tumbling(size_ms, grace=grace_ms, retention=kept)
+
+
+def _longest_ms(shape: Hops) -> int:
+    return shape.count * shape.bucket.size_ms or shape.bucket.months * 31 * DAY_MS
 
 
 def _earliest_ms(shape: Hops | Sessions) -> int:

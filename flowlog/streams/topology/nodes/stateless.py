@@ -31,6 +31,7 @@ class MapNode(FunctionNode):
     is_as_of: it gets the global table's row as of the record's time; without `global_key`, all rows.
     is_inner: records without such a value are left out.
     keeps_order: its function is known to set no key and no time.
+    backdates_ms: its function is known to date a result up to so much before its input.
     """
 
     input_key_serde: Serde[Any] | None
@@ -42,6 +43,7 @@ class MapNode(FunctionNode):
     is_as_of: bool = False
     is_inner: bool = False
     keeps_order: bool = False
+    backdates_ms: int = 0
 
     takes_replays = True
 
