@@ -207,7 +207,6 @@ def test_substitution_replaces_whole_expressions_and_follows_null() -> None:
         ("sum(distinct l1)", r"no sum\(distinct"),
         ("sum(l1 order by l2)", "cannot run"),
         ("max(l1, 2)", "this form"),
-        ("sum(max(l1))", "within another"),
     ],
 )
 def test_what_views_lack_is_refused_with_a_place_and_a_way_out(sql: str, reason: str) -> None:

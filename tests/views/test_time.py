@@ -109,6 +109,7 @@ STREAMS = {
     "range of peers": "select id, count(*) over (partition by _key order by ms range current row) from c",
     "lag": f"select id, lag(n) over ({BY_TIME}), lag(n + 1, 2, id) over ({BY_TIME}), row_number() over ({BY_TIME}) from a",
     "first of each": "select id from c qualify row_number() over (partition by who, n order by ms, id desc) = 1",
+    "running total of windows": "select ms // 4000 * 4000 as s, sum(count(*)) over (order by s), max(sum(n)) over (order by s rows 1 preceding) from c group by s",
     "lag of windows": f"select who, start, k - lag(k) over (partition by who order by start) from ({COUNTS.format('c')})",
 }  # fmt: skip
 TABLES = {
@@ -244,6 +245,53 @@ def test_what_cannot_be_right_is_refused(sql, grace, reason):
         new_app().view("v", sql, grace=grace)
     assert refusal.value.hint
     assert refusal.value.line or "nothing" in reason
+
+
+UNUSED = f"from a where not exists (from b where {NEAR})"
+LEFT_JOIN = f"select a.id from a left join b on {NEAR} where b.id is null"
+LOCAL_DAYS = "select time_bucket(interval 1 day, t{}), count(*) from a group by 1"
+BERLIN = LOCAL_DAYS.format(" at time zone 'Europe/Berlin'")
+LATEST = "(select who, max(n) as n from d group by who)"
+ENRICHED = (
+    f"select ms // 4000 * 4000 as s, p.n, count(*) from c join {LATEST} p using (who) group by all"
+)
+SUMS = "(select 1 as k, ms // 4000 as s, sum(n) as n from c group by s)"
+SHARES = f"select s, n / total from {SUMS} join (select 1 as k, sum(n) as total from c) using (k)"
+BY_WHO = "over (partition by who order by ms)"
+
+
+@pytest.mark.parametrize(
+    ("sql", "grace", "hint", "followed", "new_grace", "is_equal"),
+    [
+        (f"select id {UNUSED}", None, "LEFT JOIN ... WHERE b.id IS NULL", LEFT_JOIN, GRACE_MS, True),
+        (f"select a.id from a anti join b on {NEAR}", 0, "LEFT JOIN ... WHERE b.id IS NULL", LEFT_JOIN, GRACE_MS, True),
+        (f"select id, t from a where exists (from b where {NEAR})", 0, "JOIN with SELECT DISTINCT",
+         f"select distinct a.id, a.t from a join b on {NEAR}", GRACE_MS, True),
+        (LOCAL_DAYS.format(", 'Europe/Berlin'"), 0, "leave out grace=", BERLIN, None, False),
+        (BERLIN, 0, "leave them out", BERLIN, None, True),
+        (ENRICHED, 0, "group into windows first",
+         f"select start, p.n, sum(k) from ({COUNTS.format('c')}) join {LATEST} p using (who) group by all", GRACE_MS, True),
+        ("select c.id, p.n from c join people p using (who)", None, "ASOF JOIN",
+         "select c.ms // 4000 * 4000, d.n, count(*) from c asof join d on c.who = d.who and c.ms >= d.ms group by all", GRACE_MS, False),
+        ("select ms // 4000 as s, sum(n) / sum(sum(n)) over () from c group by s", None, "1 as k", SHARES, None, True),
+        (f"select s, n / total from {SUMS}, (select sum(n) as total from c)", None, "1 as k", SHARES, None, True),
+        ("select ms // 4000 as s, sum(sum(n)) over (order by s) from c group by s", None, "b.month <= a.month",
+         f"select a.s, sum(b.n) from {SUMS} a join {SUMS} b on a.k = b.k and b.s <= a.s group by a.s", None, True),
+        (f"select id, lag(n ignore nulls) {BY_WHO} from d", 0, "lag() of that",
+         f"select id, lag(x) {BY_WHO} from (select *, arg_max(n, ms) {BY_WHO} as x from d)", GRACE_MS, True),
+        ("select n, any_value(n) from c group by n", None, "min", "select n, min(n) from c group by n", None, True),
+        ("select count(distinct (who, n)) from c", None, "SELECT DISTINCT", "select count(*) from (select distinct who, n from c)", None, True),
+        ("select avg(t - to_timestamp(1760000000)) from a", None, "epoch()", "select avg(epoch(t - to_timestamp(1760000000))) from a", None, False),
+    ],
+)  # fmt: skip
+def test_following_a_hint_gives_the_answer(sql, grace, hint, followed, new_grace, is_equal):
+    """`is_equal`: the answer is also that of the refused query."""
+    app, records = new_app(), events(0, has_micros=False)
+    with pytest.raises(UnsupportedSqlError) as refusal:
+        app.view("v", sql, grace=grace)
+    assert hint in refusal.value.hint
+    found = streamed_answer(app, app.view("v", followed, grace=new_grace), records, "backlog", 0)
+    assert_same(found, batch_answer(sql if is_equal else followed, records))
 
 
 def test_a_history_needs_an_as_of_join():

@@ -2,6 +2,7 @@
 
 import pytest
 
+import flowlog as fl
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.commands.forget.forget_plan import plan_forget
 from flowlog.streams.operators.row_join import JoinRules, RowJoin
@@ -83,6 +84,19 @@ def test_a_view_of_tables_follows_them_and_is_one_line_of_the_plan():
         steps = [(one.action, one.name) for one in t.forget("o1") if one.action != "remains"]
         assert sorted(steps) == [("erase", "customers"), ("erase", "orders"), ("follow", "report")]
         assert (rows(view), holders(t, b"o1")) == ([("uk", 17)], set())
+
+
+def test_a_key_of_another_type_is_told_the_type_of_a_group_that_may_be_null():
+    app = fl.App("shop")
+    app.topic("orders", value=Order)
+    view = app.view("report", "select nullif(total, 0), count(*) from orders group by 1")
+    with app.test() as t:
+        t.send("orders", Order("ada", 5))
+        with pytest.raises(FlowlogError, match="no table has keys") as refused:
+            t.forget("5")
+        assert refused.value.hint == "their keys are bigint or null"
+        t.forget(5)
+        assert rows(view) == []
 
 
 def test_the_name_of_a_view_chooses_its_stores():

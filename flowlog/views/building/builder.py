@@ -27,7 +27,8 @@ from flowlog.views.expressions import (
     compile_row,
     row_serde,
 )
-from flowlog.views.plan import Plan
+from flowlog.views.hints import JOINS_IN_TIME
+from flowlog.views.plan import Join, Plan
 from flowlog.views.terms import Output, Ref, all_of, inlined, ref, refs
 
 Make = Callable[..., Callable[..., Any]]
@@ -131,7 +132,9 @@ class Builder:
             raise UnsupportedSqlError(
                 f"this would keep every record of {names} forever",
                 hint="aggregate the stream first, or declare it with app.table if its records replace"
-                " each other. To accept the growing state, pass keep_streams=True. A join with bounds on event time needs only grace=",
+                " each other. To accept the growing state, pass keep_streams=True"
+                + f". {JOINS_IN_TIME}"
+                * isinstance(plan, Join),
                 node=plan.origin,
             )
         self.bounds[store] = bound + f"; it grows with every record of {names}" * bool(names)

@@ -56,7 +56,7 @@ class TableKey:
             whole: Any = GenericAlias(tuple, tuple(map(python_type, self.types)))
             serde = key_serde_for(Annotated[whole, "one column"] if self.has_nulls else whole)
         elif self.has_nulls and self.types[0].kind != "varchar":
-            serde = _or_null_serde(python_type(self.types[0]))
+            serde = _or_null_serde(self.types[0])
         else:
             serde = key_serde_for(python_type(self.types[0].or_null(False)))
         if any(one.kind in ("decimal", "timestamptz") for one in self.types):
@@ -95,11 +95,11 @@ class TableKey:
         return value_or_null
 
 
-def _or_null_serde(declared: Any) -> Serde[Any]:
+def _or_null_serde(kind: SqlType) -> Serde[Any]:
     """A value as JSON, or the JSON text of `NULL_KEY`."""
-    single, null = key_serde_for(GenericAlias(tuple, (declared,))), b'"\\\\N"'
+    single, null = key_serde_for(GenericAlias(tuple, (python_type(kind),))), b'"\\\\N"'
     return Serde(
-        f"or null:{single.name}",
+        f"{kind.text()} or null",
         Any,
         lambda key: null if key == NULL_KEY else single.encode((key,))[1:-1],
         lambda data: NULL_KEY if data == null else single.decode(b"[%b]" % data)[0],

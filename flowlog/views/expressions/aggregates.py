@@ -56,6 +56,8 @@ _FLOAT_UNIT: Final = 2**1074
 def is_aggregate(node: Node) -> bool:
     """Whether it is the call of an aggregate, also of one that views lack."""
     node = node.this if type(node).__name__ == "Filter" else node
+    if type(node).__name__ == "IgnoreNulls":  # SQLGlot puts that around any_value().
+        return type(node.this).__name__ == "AnyValue"
     return bool(_name_of(node)) or any(one.__name__ == "AggFunc" for one in type(node).__mro__)
 
 
@@ -70,7 +72,7 @@ def bind_aggregate(
     """The call of an aggregate. A FILTER becomes a CASE in its first argument.
 
     Args:
-        resolve: for the arguments.
+        resolve: for the arguments. It refuses the aggregates among them, except under OVER.
         may_be_empty: there is a result for no rows too, as without GROUP BY.
     """
     try:
@@ -103,19 +105,21 @@ def _name_and_arguments(node: Node) -> tuple[str, list[Node]]:
         return name, parts_of(parts[0], "")
     if first != "Distinct":
         return name, parts
-    if name not in ("count", "min", "max", "bool_and", "bool_or"):
+    values = parts_of(parts[0], "expressions")
+    is_row = any(type(one).__name__ == "Tuple" for one in values)
+    if is_row or name not in ("count", "min", "max", "bool_and", "bool_or"):
         raise UnsupportedSqlError(
-            f"views have no {name}(distinct ...)", hint="aggregate a subquery with SELECT DISTINCT"
+            f"views have no {name}(distinct {'(..., ...)' if is_row else '...'})",
+            hint="aggregate a subquery with SELECT DISTINCT",
         )
-    return _DISTINCT if name == "count" else name, parts_of(parts[0], "expressions")
+    return _DISTINCT if name == "count" else name, values
 
 
 def _aggregate(name: str, args: list[Expr], may_be_empty: bool) -> Call:
-    if any(isinstance(x, Call) and x.function.is_aggregate for one in args for x in one.walk()):
-        raise UnsupportedSqlError("an aggregate is within another", hint="use a subquery")
     if (kind := _result_type(name, [one.type for one in args])) is None:
         types = ", ".join(one.type.text() for one in args)
-        raise UnsupportedSqlError(f"views have no {name} for ({types})", hint="cast the argument")
+        hint = "cast the argument, or take epoch() of a time or an interval, which gives seconds"
+        raise UnsupportedSqlError(f"views have no {name} for ({types})", hint=hint)
     nulls: Any = "maybe" if may_be_empty or name.endswith("_samp") else "any"
     spelling = "count(distinct {0})" if name == _DISTINCT else "" if args else "count(*)"
     nulls = "never" if name in ("count", _DISTINCT) else nulls

@@ -187,7 +187,8 @@ def call(name: str, *args: Expr) -> Expr:
             (unit, args[1:]) if name == "date_part" else (name, (constant(unit), *args[1:]))
         )
     if not is_built_in(name):
-        raise UnsupportedSqlError(f"views have no function {name}")
+        hint = f"{USE_PYTHON}. If it is an aggregate, use app.table with fl.agg"
+        raise UnsupportedSqlError(f"views have no function {name}", hint=hint)
     rule, counts = RULES.get(name, (None, ()))
     if rule and len(args) in counts and (found := rule(name, args)):
         return found

@@ -202,7 +202,8 @@ class _Binder:
             case "Var" if _class_of(node.parent) == "DateBin":  # SQLGlot takes it for a unit.
                 raise UnsupportedSqlError(
                     "the third argument of time_bucket must be a time, such as date '2025-01-01'",
-                    hint="for local days, bucket t at time zone 'Europe/Berlin'",
+                    hint="for local days, bucket t at time zone 'Europe/Berlin', and leave out grace=."
+                    ' Local windows that close need Python: fl.calendar("day", tz="Europe/Berlin")',
                 )
             case "Var" if node.arg_key == "unit" or _class_of(node.parent) == "Extract":
                 return constant(node.name)

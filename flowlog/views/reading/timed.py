@@ -18,6 +18,7 @@ from flowlog.views.expressions import (
 )
 from flowlog.views.expressions.sql_types import BIGINT
 from flowlog.views.expressions.tree import Function
+from flowlog.views.hints import OVER_AS_JOIN
 from flowlog.views.plan import Join, Plan
 from flowlog.views.terms import conjuncts, equated, is_call, refs
 from flowlog.views.time_plan import AsOf, Frame, Over, Repeated, Timing
@@ -45,8 +46,16 @@ def read_over(select: Select, node: Node) -> Column:
     is_lag = isinstance(node.this, exp.Lag)
     if isinstance(node.this, exp.Lead):
         raise refusal(node, "use lag(), which gives the same pairs when the later row comes")
+    if isinstance(node.this, exp.RespectNulls):
+        raise refusal(node, "leave out RESPECT NULLS, which is the default")
+    if isinstance(node.this, exp.IgnoreNulls) and node.args.get("order"):
+        raise refusal(
+            node,
+            "arg_max(x, time) OVER (...) is the latest x that is not NULL. For the one before this"
+            " row, take lag() of that in an enclosing query",
+        )
     if not (node.args.get("order") and (is_lag or is_aggregate(node.this))):
-        raise refusal(node, "join with a subquery that has GROUP BY")
+        raise refusal(node, OVER_AS_JOIN)
     partition = tuple(map(bind, node.args.get("partition_by") or ()))
     order = tuple(select.sort_keys(node.args["order"], bind))
     if is_lag:

@@ -14,6 +14,7 @@ from flowlog.views.expressions import (
     is_constant,
     value_of,
 )
+from flowlog.views.hints import JOIN_ALL_ROWS
 from flowlog.views.plan import (
     Aggregate,
     Filter,
@@ -148,7 +149,7 @@ def _on_equal_values(join: Join, conditions: Sequence[Expr]) -> Join:
             "this join or subquery has no equality between its two sides, so each change would meet"
             " all rows",
             hint="add one, such as a.region = b.region. To compare rows with a total, query both"
-            " views with flowlog sql",
+            f" views with flowlog sql; or {JOIN_ALL_ROWS}",
             node=join.origin,
         )
     return replace(join, equal=equal, conditions=tuple(x for x, pair in pairs.items() if not pair))

@@ -10,6 +10,7 @@ from flowlog.errors import ConfigError
 from flowlog.views.expressions import Column, Expr, UnsupportedSqlError
 from flowlog.views.expressions.sql_types import BIGINT
 from flowlog.views.expressions.tree import Function
+from flowlog.views.hints import JOINS_IN_TIME, OVER_AS_JOIN
 from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, Top, filtered
 from flowlog.views.terms import Ref, ref, refs
 from flowlog.views.time_plan import (
@@ -56,8 +57,8 @@ def with_times(plan: Plan, timing: Timing, shown: Sequence[Column]) -> Plan:
     if timing != Timing() and not any(isinstance(x, Windows | TimeJoin | Over) for x in nodes):
         raise UnsupportedSqlError(
             "nothing in it goes by event time, so grace=, late= and idle_close= have no effect",
-            hint="with grace=, group by time_bucket() of the event time, or bound both ends of a join"
-            f" by the two event times; {_DECLARE_TIME}",
+            hint=f"leave them out, or group by time_bucket() of the event time; {_DECLARE_TIME}."
+            f" Windows in a time zone need Python's fl.calendar. {JOINS_IN_TIME}",
         )
     return _opened(plan) if timing.emit == "update" else plan
 
@@ -101,7 +102,7 @@ def _check(plan: Over | AsOf, timing: Timing) -> None:
     if isinstance(plan, Over):
         what, is_by_time = "OVER", plan.is_by_time
         reason = "OVER with a frame needs a stream, in the ascending order of its event time"
-        hint = f"{_DECLARE_TIME}. For a table, join with a subquery that has GROUP BY"
+        hint = f"{_DECLARE_TIME}. For a table, {OVER_AS_JOIN}"
     else:
         sides = zip(plan.inputs, plan.times, strict=True)
         what = "ASOF JOIN"

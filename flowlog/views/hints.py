@@ -1,0 +1,16 @@
+"""The advice that several stages give, so that one refusal never contradicts the next."""
+
+from typing import Final
+
+JOIN_ALL_ROWS: Final = "select 1 as k on both sides and join on k, if the rows are few"
+OVER_AS_JOIN: Final = (
+    "write it with a join and GROUP BY: join on the columns of PARTITION BY, or else"
+    f" {JOIN_ALL_ROWS}. For a running total, also join on b.month <= a.month"
+)
+JOINS_IN_TIME: Final = (
+    "With grace=, an inner or outer join forgets old records if the two event times bound it at both"
+    " ends. EXISTS does not: write JOIN with SELECT DISTINCT a.id, a.time, and for NOT EXISTS or ANTI"
+    " JOIN write LEFT JOIN ... WHERE b.id IS NULL. A join with a table keeps the stream and loses its"
+    " event time: group into windows first, declare the table with app.topic and use ASOF JOIN, or"
+    " join in Python with app.join"
+)
