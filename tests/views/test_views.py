@@ -125,6 +125,11 @@ def test_a_table_has_the_key_of_its_groups_or_its_source(sql, expected):
     assert {key: list(row.values()) for key, row in result(sql).items()} == expected
 
 
+def test_not_in_takes_a_subquery_that_leaves_out_null():
+    sql = "select total from orders where total not in (select rating from orders where rating is not null)"
+    assert result(sql) == {"1": {"total": 5}, "2": {"total": 7}}
+
+
 def test_duplicates_stay_duplicates():
     found = result(
         "select country from clicks k join customers c on k._key = c._key", keep_streams=True
@@ -311,6 +316,15 @@ def test_a_view_that_is_added_later_is_backfilled(sql):
         ("select 1 from orders, customers", "no equality", "a.region"),
         ("from orders where total > (select avg(total) from orders)", "no equality", "flowlog sql"),
         ("from orders where total not in (select rating from orders)", "may be NULL", "NOT EXISTS"),
+        *(
+            (f"from orders where {test}", "may be NULL", "NOT EXISTS")
+            for test in (
+                "rating not in (select rating from orders where rating is not null)",
+                "total not in (select rating from orders where total is not null)",
+                "total not in (select rating from orders where rating is not null or total > 1)",
+                "total not in (select max(rating) from orders where rating is not null)",
+            )
+        ),
         ("from clicks join orders on page = customer", "every record of clicks", "keep_streams"),
         ("select page from clicks union all select city from customers", "forever", "keep_streams"),
         ("from orders limit 3", "LIMIT 3", "ORDER BY"),

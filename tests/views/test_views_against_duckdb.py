@@ -45,6 +45,15 @@ def test_generated_views_equal_duckdb_under_changes_and_crashes(first):
             full join t2 x2 using (n, word) right join t3 x3 using (n)""",
             id="USING in outer joins",
         ),
+        pytest.param(
+            "select id from t1 x1 where id not in (select n from t2 x2 where n is not null)",
+            id="NOT IN without NULL",
+        ),
+        pytest.param(
+            """select id, id not in (select distinct n + 1 from t2 x2
+            where id > 0 and n + 1 is not null) from t1 x1""",
+            id="NOT IN without NULL, as a value",
+        ),
     ],
 )
 def test_shapes_that_are_not_generated_equal_duckdb(sql):

@@ -8,7 +8,18 @@ from typing import TYPE_CHECKING
 from sqlglot import exp
 
 from flowlog.views.expressions import Expr, UnsupportedSqlError, bind_aggregate, call, constant
-from flowlog.views.plan import Aggregate, How, Join, Plan, Project, Query, filtered, projected
+from flowlog.views.plan import (
+    Aggregate,
+    Filter,
+    How,
+    Join,
+    Plan,
+    Project,
+    Query,
+    filtered,
+    projected,
+)
+from flowlog.views.terms import by_ref, inlined
 
 from .syntax import Node, check_parts, refusal
 
@@ -32,8 +43,8 @@ def read_filter(select: Select, node: Node, clause: Clause) -> bool:
         node, is_negated = _bare(node.this), not is_negated
     if not _is_test(node):
         return False
-    rows, match = _test(select, node, clause)
-    if match is not None and is_negated and match.type.nullable:
+    rows, match, may_be_null = _test(select, node, clause)
+    if match is not None and is_negated and may_be_null:
         if not rows.outer_refs:
             raise _null_refusal(node)
         match = call("or", match, call("is null", match))
@@ -51,8 +62,8 @@ def read_value(select: Select, node: Node, clause: Clause) -> Expr | None:
     if isinstance(node, exp.Any | exp.All):
         raise refusal(node, "use IN or EXISTS, or compare with the min() or max() of the subquery")
     if _is_test(node):
-        rows, match = _test(select, node, clause)
-        if match is not None and match.type.nullable:
+        rows, match, may_be_null = _test(select, node, clause)
+        if may_be_null:
             raise _null_refusal(node)
         count = select.reader.namer.output(bind_aggregate(exp.Count(), lambda _: None, {}))
         found = select.reader.namer.output(call(">", count[0], constant(0)))
@@ -89,19 +100,30 @@ def _is_test(node: Node) -> bool:
     )
 
 
-def _test(select: Select, node: Node, clause: Clause) -> tuple[Plan, Expr | None]:
-    """The rows of EXISTS or IN, and for IN the comparison with each of them."""
+def _test(select: Select, node: Node, clause: Clause) -> tuple[Plan, Expr | None, bool]:
+    """The rows of EXISTS or IN; for IN the comparison with each of them, and whether it may be NULL."""
     if isinstance(node, exp.Exists):
         check_parts(node, "this")
-        return projected(select.reader.query(node.this, select.scope).plan, ()), None
+        return projected(select.reader.query(node.this, select.scope).plan, ()), None, False
     check_parts(node, "this query")
     if isinstance(node.this, exp.Tuple):
         raise refusal(node, "use EXISTS, with an equality for each column")
     value, query = select.bind(node.this, clause), _one_column(select, node.args["query"])
     try:
-        return query.plan, call("=", value, query.columns[0])
+        match = call("=", value, query.columns[0])
     except UnsupportedSqlError as error:
         raise error.at(node) from None
+    has_values = not value.type.nullable and _excludes_null(query.plan, query.columns[0])
+    return query.plan, match, match.type.nullable and not has_values
+
+
+def _excludes_null(plan: Plan, value: Expr) -> bool:
+    """Whether its WHERE says that the value IS NOT NULL."""
+    if isinstance(plan, Project):
+        return _excludes_null(plan.input, inlined(value, by_ref(plan.outputs)))
+    if isinstance(plan, Aggregate) and plan.groups:
+        return _excludes_null(plan.input, inlined(value, by_ref(plan.groups)))
+    return isinstance(plan, Filter) and call("not", call("is null", value)) in plan.conditions
 
 
 def _one_column(select: Select, node: Node) -> Query:
