@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterator
 
+from flowlog.streams.serdes.serde import BYTES
+
 from .compile import all_steps
 from .connectors import DeclaredSink
 from .nodes import (
@@ -49,6 +51,13 @@ def unerasable_records(node: Node) -> Node | None:
         if not parent.has_store and (found := unerasable_records(parent)):
             return found
     return None
+
+
+def has_packed_keys(node: StoreNode) -> bool:
+    """Whether a view has made its keys of several values."""
+    joins_by_time = any(isinstance(one, StreamJoinNode) for one in (node, *node.children))
+    is_packed = node.record_sides or (node.in_view and joins_by_time)
+    return bool(is_packed) and node.state_key_serde == BYTES
 
 
 def record_parents(node: Node) -> list[Node]:

@@ -9,12 +9,11 @@ from typing import Final, Literal, NamedTuple
 
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
-from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.stored.erased_keys import key_in_sink
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology import key_lineage as lineage
 from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.nodes import Node, StoreNode, StreamJoinNode
+from flowlog.streams.topology.nodes import Node, StoreNode
 from flowlog.streams.topology.nodes.sources import source_topics
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
@@ -107,13 +106,7 @@ def _is_shown(node: StoreNode) -> bool:
 
 def _has_own_keys(node: StoreNode) -> bool:
     """No user can spell the keys that a view packs from several values."""
-    return not (lineage.follows_tables(node) or node.window_bytes or _has_packed_keys(node))
-
-
-def _has_packed_keys(node: StoreNode) -> bool:
-    joins_by_time = any(isinstance(one, StreamJoinNode) for one in (node, *node.children))
-    is_packed = node.record_sides or (node.in_view and joins_by_time)
-    return bool(is_packed) and node.state_key_serde == BYTES
+    return not (lineage.follows_tables(node) or node.window_bytes or lineage.has_packed_keys(node))
 
 
 def _topics_of(node: Node) -> str:
@@ -177,7 +170,7 @@ def _step(node: StoreNode, request: Erasure, rewritten: Collection[str]) -> Forg
         )
     if node.name not in request.tables:
         reason = f"they are {node.state_key_serde.name}" if request.is_everywhere else "not chosen"
-        reason = "it cannot look for such keys" if _has_packed_keys(node) else reason
+        reason = "it cannot look for such keys" if lineage.has_packed_keys(node) else reason
         return ForgetStep("keep", kind, node.name, f"{detail}; {reason}")
     if node.record_sides:
         detail += "; records under other keys stay, whatever their fields are"
