@@ -356,6 +356,7 @@ COLUMNS = (
 )
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("seed", "has_by"), [(4, False), (5, True)])
 @pytest.mark.parametrize(
     ("options", "frame"),

@@ -191,6 +191,7 @@ def watching(*, is_rekeyed: bool) -> fl.App:
     return app
 
 
+@pytest.mark.thorough
 @given(
     st.booleans(),
     st.lists(st.tuples(st.sampled_from("abc"), st.integers(0, 6)), max_size=8),

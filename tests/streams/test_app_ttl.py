@@ -53,6 +53,7 @@ SOON = [("add", "a", 0)], [("add", "b", 95)], [("add", "c", 8)]
 """The second looks for old keys, and finds one that will be too old before the next look."""
 
 
+@pytest.mark.thorough
 @settings(max_examples=50, deadline=None)
 @example(list(LATE))
 @example(list(SOON))

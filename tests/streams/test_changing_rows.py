@@ -188,6 +188,7 @@ def alone(left: Item) -> Item:
     return left
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("how", [*HOWS, "self"])
 def test_a_join_by_any_field_equals_the_batch_answer(story, how):
     app, names = fl.App("app", on_error=fl.dlq()), ["left"] if how == "self" else ["left", "right"]
@@ -219,6 +220,7 @@ def by_group(table, name):
     return row_steps.table_rows(table._as_node(), name=name, key_of=attrgetter("group"))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("how", HOWS)
 def test_a_join_with_a_condition_equals_the_batch_answer(story, how):
     app = fl.App("app", on_error=fl.dlq())
@@ -231,6 +233,7 @@ def test_a_join_with_a_condition_equals_the_batch_answer(story, how):
         assert rows(counts) == Counter(map(repr, joined(left, right, how, is_known_less).values()))
 
 
+@pytest.mark.thorough
 def test_steps_are_chained_without_a_table_between_them(story):
     """Two joins, with a map, a filter, a merge with a stream and a new key between them."""
     app, item_serde, text = fl.App("app"), serde_for(Item), key_serde_for(str)

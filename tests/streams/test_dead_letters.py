@@ -103,6 +103,7 @@ def test_a_replay_that_fails_is_a_new_letter_that_can_be_replayed(step):
         assert [one.value for one in t.read(shop.mails)] == [5]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(8))
 def test_crashes_and_repeated_requests_give_the_results_of_a_run_without_errors(seed):
     rng, shop = random.Random(seed), Shop()

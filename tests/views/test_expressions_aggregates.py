@@ -70,6 +70,7 @@ def assert_same(ours: tuple[Any, ...], theirs: list[Any], calls: list[Any]) -> N
             assert one == their or str(one) == their, call.text()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("changes", [False, True], ids=["stream", "changing rows"])
 @pytest.mark.parametrize(
     ("seed", "size"),

@@ -17,6 +17,7 @@ def check(name: str, seed: int) -> None:
     assert_same(found, batch_answer(sql, records))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", QUERIES)
 def test_a_query_equals_duckdb(name):
     check(name, seed=1)

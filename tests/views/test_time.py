@@ -135,6 +135,7 @@ def check(name: str, way: str, seed: int) -> None:
     assert_same(streamed_answer(app, view, records, way, seed), wanted)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("name", "way"), list(zip(QUICK, cycle(WAYS))))
 def test_a_view_in_time_equals_duckdb(name, way):
     check(name, way, seed=0)
@@ -260,6 +261,7 @@ SHARES = f"select s, n / total from {SUMS} join (select 1 as k, sum(n) as total 
 BY_WHO = "over (partition by who order by ms)"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("sql", "grace", "hint", "followed", "new_grace", "is_equal"),
     [

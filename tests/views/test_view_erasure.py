@@ -38,6 +38,7 @@ def made(sql, **options):
     return app, app.view("report", sql, keep_streams=True)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("sql", OF_STREAMS.values(), ids=OF_STREAMS)
 def test_the_records_of_a_stream_are_erased_by_the_key_of_their_store(sql):
     app, view = made(sql)

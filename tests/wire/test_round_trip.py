@@ -40,6 +40,7 @@ def _check(name: str, direction: Direction, message: Any) -> None:
         assert kio_read(name, version, direction, data) == kio_message, f"v{version}"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("name", "direction"), MESSAGES)
 @settings(
     max_examples=examples(10),

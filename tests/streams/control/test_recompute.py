@@ -269,6 +269,7 @@ def test_data_without_a_record_is_judged_by_the_plan(dev: Dev) -> None:
     assert (dev.save(SHOP), dev.risks) == ("recompute", "")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("deleted_count", range(4))
 def test_an_interrupted_recompute_goes_on_without_a_second_question(
     dev: Dev, deleted_count: int, monkeypatch: pytest.MonkeyPatch
@@ -337,6 +338,7 @@ def test_expired_input_of_a_step_without_state_needs_a_yes_too(dev: Dev) -> None
     assert len(dev.values("large")) == 3
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("writer", ["", "other-app"])
 @pytest.mark.parametrize("topic", ["totals", "loop"])
 def test_an_output_needs_a_yes_once_another_program_has_written_to_it(

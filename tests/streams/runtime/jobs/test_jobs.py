@@ -249,6 +249,7 @@ def test_each_job_has_a_story():
     assert {job.name for job in JOBS} == {*KINDS.values(), in_the_contract}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("job", KINDS)
 def test_a_job_is_killed_at_every_commit(job, monkeypatch):
     tell({job}, monkeypatch, kills=True)
