@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Hashable
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from .field_index import FieldIndex
+if TYPE_CHECKING:  # An export as text must work without pyarrow.
+    from .field_index import FieldIndex
 
 T = TypeVar("T")
 
