@@ -51,6 +51,7 @@ def undisturbed(case, seed, without_erased=False):
 
 
 def matrix():
+    """CI runs each case through each disturbance, in turns live and as a backlog."""
     for number, case in enumerate(CASES.values()):
         has_states = bool(migratable(Kit(case)))
         disturbances = [one for one in DISTURBANCES if has_states or one is not migration]
@@ -59,7 +60,8 @@ def matrix():
             disturbance, arrival = way
             name = f"{case.name}-{disturbance.__name__}-{arrival}"
             is_default = way == ways[3 * number % len(ways)] or name in ALSO_BY_DEFAULT
-            marks = () if is_default else pytest.mark.thorough
+            is_in_ci = (number + disturbances.index(disturbance)) % 2 == (arrival == "live")
+            marks = () if is_default else pytest.mark.thorough if is_in_ci else pytest.mark.slow
             yield pytest.param(case, disturbance, arrival, seed, id=f"{name}-{seed}", marks=marks)
 
 

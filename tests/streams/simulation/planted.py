@@ -12,7 +12,8 @@ from tests.streams.simulation.runs import problem
 from tests.streams.simulation.stalls import reader_was_away, stall_problem, writer_starts_late
 
 SCHEDULES_MAX = 60
-APP_SEEDS = range(9, 1_000)
+APP_SEEDS = range(155, 1_155)
+"""Begin with a seed that shows the bug, because the search takes half a second for each other one."""
 
 
 @dataclass(frozen=True)
