@@ -37,6 +37,7 @@ from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.serdes.windowed import session_serde, windowed_serde
 from flowlog.streams.topology.checks import (
     STEP_INJECTABLE,
+    Given,
     check_arguments,
     check_returns,
     fits,
@@ -472,7 +473,10 @@ def add_window_rows(
     serde: Serde[Any] | None = None,
 ) -> FoldNode:
     """Add a table with a row for each key and window; see `WindowedTable.to_table`."""
-    serde = serde or (windows.result_serde if row is None else _row_serde(windows, row))
+    if serde is None and row is not None:
+        example = "def row(key: fl.Windowed[str], count: int) -> tuple[str, int]"
+        serde = serde_of_row(row, [("its key", UNSET), given_by(windows)], example)
+    serde = serde or windows.result_serde
     node = _fold_node(app, windows, checked_name(name, "table"), TableOptions(), WindowRowsNode)
     node.state_serde = node.value_serde = serde
     node.function, node.init, node.takes_deletes = _latest, type(None), True
@@ -486,14 +490,15 @@ def add_window_rows(
     return node
 
 
-def _row_serde(windows: FoldNode, row: Callable[[Any, Any], Any]) -> Serde[Any]:
+def serde_of_row(row: Callable[..., Any], given: list[Given], example: str) -> Serde[Any]:
+    """For the results of a `to_table(row=...)`. `example` is the hint if the function does not fit."""
     read = read_function(row)
-    check_arguments(read, [("its key", UNSET), given_by(windows)], injectable=())
+    check_arguments(read, given, injectable=())
     serde = result_serde(read)
     if serde is None or read.form is not Form.PLAIN or read.key_type is not UNSET:
         raise ConfigError(
             f"row={read.name} must be a plain function whose result is annotated",
-            hint="def row(key: fl.Windowed[str], count: int) -> tuple[str, int]",
+            hint=example,
         )
     return serde
 

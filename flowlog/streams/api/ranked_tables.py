@@ -6,14 +6,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from flowlog.errors import ConfigError
-from flowlog.streams.functions import Form, read_function
 from flowlog.streams.operators.row_changes import ranked_identity
 from flowlog.streams.operators.top_rows import TopRules
-from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.index_values import END, NAN, descending, encode_value, encode_values
-from flowlog.streams.topology.checks import check_arguments
+from flowlog.streams.topology.checks import Given
 from flowlog.streams.topology.indexes import TableIndex
 from flowlog.streams.topology.names import checked_name
 from flowlog.streams.topology.nodes import FoldNode, StoreNode
@@ -21,7 +19,7 @@ from flowlog.streams.topology.nodes.changes import ChangesNode
 from flowlog.streams.windows.kinds import SpanWindow
 
 from . import row_steps
-from .decorators import add_window_rows, result_serde
+from .decorators import add_window_rows, serde_of_row
 
 if TYPE_CHECKING:
     from .app_core import AppCore
@@ -92,12 +90,5 @@ def _check_ranked(name: str, table: StoreNode, *, backfill: bool) -> None:
 
 
 def _row_serde(table: StoreNode, row: Callable[[int, Any], Any]) -> Serde[Any]:
-    read = read_function(row)
-    check_arguments(read, [("rank", int), (table.name, table.result_serde.type)], injectable=())
-    serde = result_serde(read)
-    if serde is None or read.form is not Form.PLAIN or read.key_type is not UNSET:
-        raise ConfigError(
-            f"row={read.name} must be a plain function whose result is annotated",
-            hint="def row(rank: int, player: Player) -> Place",
-        )
-    return serde
+    given: list[Given] = [("rank", int), (table.name, table.result_serde.type)]
+    return serde_of_row(row, given, "def row(rank: int, player: Player) -> Place")
