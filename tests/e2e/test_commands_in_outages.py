@@ -111,11 +111,13 @@ DESCRIBING = """
 import sys
 from contextlib import suppress
 from flowlog.client import cluster, errors, groups, settings
+from flowlog.client.fallback import requests
 own = cluster.Cluster(settings.ClientSettings(bootstrap=sys.argv[1], timeout_s=1))
+own.wire._may_route = False  # As with a login that only librdkafka supports.
 with suppress(errors.ClientError):
     own.metadata()
 if sys.argv[3] == "False":
-    groups._NEVER_S = 1
+    requests._NEVER_S = 1
 print(flush=True)
 for _ in sys.stdin:
     with suppress(errors.ClientError):

@@ -97,7 +97,7 @@ def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
     assert "25" in terminal.run(f"{get} --http {http}")
     assert "ada" in terminal.run(f"{scan} --http {http}")
 
-    plan, topology, describe, reset = commands("guide/changing-an-app")
+    plan, topology, describe, _, reset = commands("guide/changing-an-app")
     rebuild = commands("guide/rebuilding")[0]
     assert "run: flowlog worker shop.py" in terminal.run(plan)
     assert "spent" in terminal.run(topology)
