@@ -38,7 +38,7 @@ def flush(sender: Any, offsets: Sequence[Any] = (), member: Any = None) -> None:
             sender._hand_over()
             sender._producer.flush(bool)
             if offsets:
-                rows = [(one.topic, one.partition, one.offset, one.metadata) for one in offsets]
+                rows = [member.entry_for(one) for one in offsets]
                 sender._commit_offsets(rows, member, bool)
     else:
         sender._producer.flush()

@@ -20,6 +20,7 @@ from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.losses import noted_losses
+from flowlog.streams.transports.direct.group_input import DirectInput
 from flowlog.streams.transports.kafka.leader_watch import SILENT_S, LeaderWatch
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
@@ -75,14 +76,16 @@ def test_a_partition_is_cut_off_while_its_leader_is_silent_or_has_unseen_records
 
 
 @pytest.mark.slow
+@on_both_transports()
 @pytest.mark.parametrize("is_watched", [True, False], ids=["watched", "negative control"])
 def test_a_join_finds_the_row_that_a_new_leader_took(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_watched: bool
 ) -> None:
     """Broker 4 leads only the table, so the worker can go on committing while it is silent."""
     if not is_watched:
-        monkeypatch.setattr(LeaderWatch, "find_cut_off", lambda *_: set())
-        monkeypatch.setattr(LeaderWatch, "confirmed_s", lambda *_: time.monotonic())
+        for watch in LeaderWatch, DirectInput:
+            monkeypatch.setattr(watch, "find_cut_off", lambda *_: set())
+            monkeypatch.setattr(watch, "confirmed_s", lambda *_: time.monotonic())
     app = fl.App("app", partitions=1)
 
     @app.join(app.topic("orders", value=int), app.table("prices", value=int), to="out")

@@ -205,7 +205,8 @@ def test_each_record_is_answered_once_and_the_tables_are_the_new_functions(
             return {row["key"]: row["value"] for row in answer["entries"]}
 
         wait(lambda: table() == totals, what="the batch answer")
-        assert not any("changelog" in name and ".v2" not in name for name in shop.topics())
+        kept = [name for name in shop.topics() if "changelog" in name and ".v2" not in name]
+        assert kept == ["shop-flowlog-types-changelog"], "all versions share it"
     finally:
         old.close()
         new.close()

@@ -41,8 +41,9 @@ def test_a_recipe_through_kills(title, bootstrap, tmp_path, monkeypatch):
     records = cookbook.some_records(page, SEED, start_ms)
     records = arranged(records, "shuffled", SEED, cookbook.GRACE_MS)
     [(output, wanted)] = cookbook.batch_answers([recipe], records).items()
+    cluster = Cluster(ClientSettings(bootstrap=bootstrap))
     for topic in page.app.topology().external_topics:
-        create_topic(Cluster(ClientSettings(bootstrap=bootstrap)), NewTopic(topic.name, PARTITIONS))
+        create_topic(cluster, NewTopic(topic.name, PARTITIONS))
 
     def send(some):
         with producing(bootstrap) as producer:
@@ -62,6 +63,7 @@ def test_a_recipe_through_kills(title, bootstrap, tmp_path, monkeypatch):
         workers = [WorkerProcess("app.py:app", bootstrap, tmp_path, name, WORKER) for name in "ab"]
         for worker in workers:
             stack.enter_context(closing(worker)).start()
+        wait_until(lambda: recipe.has_sink or output in cluster.topic_names(), what="the output")
         third = len(records) // 3
         for number, worker in enumerate(workers):
             before, part = rows(), records[number * third : (number + 1) * third]

@@ -38,9 +38,10 @@ OUTDATED_TESTS = {
         "test_deletes_that_a_repartition_topic_would_drop_are_refused": "deletes pass it",
         "test_a_state_that_could_not_be_read_again_is_not_committed": "its infinity can be stored",
         "(test_a_key_that_is_spelled_differently and UUID and key1)": "asserts a warning's words",
+        "test_a_computed_table_has_no_history": "asserts a refusal",
     },
-    "02b56778": {},
-    "2c315a43": {},
+    "02b56778": {"test_a_computed_table_has_no_history": "asserts a refusal"},
+    "2c315a43": {"test_a_computed_table_has_no_history": "asserts a refusal"},
 }
 """Tests of a release that assert something that no program can rely on, with the reason."""
 
