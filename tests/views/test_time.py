@@ -153,7 +153,7 @@ def test_a_view_in_time_equals_duckdb_for_more_seeds(name, seed):
     ("name", "way", "seed"),
     [
         *((name, way, 0) for name, way in zip(STREAMS, cycle(WAYS)) if name != "months"),
-        *(("join of a join", WAYS[seed % 3], seed) for seed in range(1, 7)),
+        *(("join of a join", WAYS[seed % 3], seed) for seed in (*range(1, 7), 12)),
     ],
 )
 def test_failing_workers_give_the_same_rows(name, way, seed):

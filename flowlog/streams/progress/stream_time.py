@@ -20,6 +20,8 @@ class StreamTime:
 
     While a writer is idle, time follows the others with a short delay. Otherwise records written to
     all partitions at once could move it hours ahead before the idle writer has reported its share.
+    Once all writers are idle, time goes to the latest of them without that delay, but only after
+    `note_check`: a writer whose worker has died stays idle, whatever input it gets.
     """
 
     def __init__(
@@ -47,6 +49,7 @@ class StreamTime:
         self._seen_ms = max(now_ms, seen_ms)
         self._reached_ms = self._settled_ms = now_ms
         """What the busy writers had reached at the last call of `settle`, and at the one before."""
+        self._checked_ms = now_ms
 
     def without(self, topics: Collection[str], now_ms: int) -> StreamTime:
         """A stream time that ignores these topics; it advances along with this one."""
@@ -73,6 +76,18 @@ class StreamTime:
         self._settled_ms, self._reached_ms = self._reached_ms, self._reached()
         return self._move()
 
+    def note_check(self) -> int:
+        """The idle writers have no input, so none has records before the times reported so far."""
+        for part in self._parts:
+            part.note_check()
+        self._checked_ms = self._latest_ms
+        return self._move()
+
+    @property
+    def needs_check(self) -> bool:
+        """Whether time is about to pass the idle writers, now or once the others are idle too."""
+        return self.is_settling or self._latest_ms > max(self.now_ms, self._checked_ms)
+
     @property
     def is_settling(self) -> bool:
         """Whether time is about to move on without the idle writers."""
@@ -95,8 +110,9 @@ class StreamTime:
 
     @property
     def unreached_ms(self) -> int:
-        """The greatest timestamp from other topics, if stream time is behind it; else -1."""
-        return self._seen_ms if self._seen_ms > self.now_ms else -1
+        """A later time that the task will reach, and that no further mark will bring; else -1."""
+        time_ms = max(self._seen_ms, self._reached() if self.are_writers_idle else -1)
+        return time_ms if time_ms > self.now_ms else -1
 
     @property
     def lag_ms(self) -> int:
@@ -108,7 +124,7 @@ class StreamTime:
         if any(writers.has_idle for writers in self._writers.values()):
             settled_ms = self._settled_ms
             if self.are_writers_idle:
-                settled_ms = max(settled_ms, self._latest_ms)
+                settled_ms = max(settled_ms, self._checked_ms)
             time_ms = min(time_ms, settled_ms)
         self.now_ms = max(self.now_ms, time_ms)
         return self.now_ms

@@ -324,6 +324,11 @@ class TaskProgress:
             self.needs_commit |= time.settle() > self._steps.stream_time_ms
             self._steps.stream_time_ms = time.now_ms
 
+    def trust_idle_writers(self) -> None:
+        """See `StreamTime.note_check`."""
+        if (time := self.upstream.time) is not None and not self.is_held:
+            self.advance_to(time.note_check())
+
     def note_idle(self) -> None:
         """Tell downstream tasks that this one has been idle for a while."""
         self._skip_markers()

@@ -110,7 +110,7 @@ class Upstream:
 
     def idle_writers_in_the_way(self) -> set[TaskName]:
         """The idle writers that time is about to pass, if a step depends on time or order."""
-        if not (self.time and (self._plan.needs_time or self.orders) and self.time.is_settling):
+        if not (self.time and (self._plan.needs_time or self.orders) and self.time.needs_check):
             return set()
         return {
             task

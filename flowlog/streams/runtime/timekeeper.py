@@ -76,7 +76,10 @@ class Timekeeper:
                 task.progress.note_alive()
         tasks = [t for t in running.values() if not (t.calls.is_waiting or t.shares.holds_time)]
         is_restoring = bool(self._tasks.restoring_jobs()) or len(tasks) < len(running)
-        if not guard.drain_request:  # Then idle tasks leave their input unread.
+        if guard.drain_request:  # Then idle tasks leave their input unread.
+            for task in running.values():
+                task.progress.trust_idle_writers()
+        else:
             self._idle_writers.maybe_check(running, now_s)
         for task in tasks:
             conditions = Conditions(

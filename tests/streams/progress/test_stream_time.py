@@ -32,6 +32,7 @@ class Reader(Upstream):
         plan = Plan(TaskId(1, 0), reads, (), {}, True, True, loops or {}, (), (), no_close)
         super().__init__(plan, TaskPosition(now_ms, writers=times or {}))
         self.seen, self.settle = self.time.seen, self.time.settle
+        self.checked = self.time.note_check
 
     def marked(self, topic, mark, offset=0):
         return self.apply(topic, Message(topic, 0, offset, (None, mark, 0, None, None)), -1)
@@ -59,8 +60,30 @@ def test_an_idle_writer_is_not_waited_for_until_it_has_more() -> None:
     assert time.marked(TOPIC, pack_mark(1, 40, False)) == 100, "time never goes back"
     assert time.marked(TOPIC, pack_mark(0, 200, False)) == 100
     assert time.marked(TOPIC, pack_mark(0, 200, True)) == 100
+    assert time.checked() == 100
     assert time.marked(TOPIC, pack_mark(1, 40, True)) == 200, "all idle: the latest counts"
     assert time.are_writers_idle
+
+
+def test_idle_writers_are_checked_before_time_goes_to_the_latest() -> None:
+    """The task reads a whole burst at once, and the second writer's worker may have died."""
+    time = Reader(2)
+    time.marked(TOPIC, pack_mark(1, -1, True))
+    time.marked(TOPIC, pack_mark(0, 900, False))
+    assert time.marked(TOPIC, pack_mark(0, 900, True)) == -1
+    assert time.idle_writers_in_the_way() == {TaskId(0, 0), TaskId(0, 1)}
+    assert time.time.unreached_ms == 900, "a commit keeps it: no further mark will come"
+    assert time.checked() == 900
+    assert not time.idle_writers_in_the_way()
+
+
+def test_idle_writers_are_checked_once_while_time_waits_for_a_slow_one() -> None:
+    time = Reader(3)
+    time.marked(TOPIC, pack_mark(2, -1, True))
+    time.marked(TOPIC, pack_mark(0, 900, False))
+    assert time.idle_writers_in_the_way() == {TaskId(0, 2)}
+    assert time.checked() == -1
+    assert not time.idle_writers_in_the_way()
 
 
 def test_of_those_that_are_not_idle_the_one_furthest_behind_counts() -> None:
@@ -75,6 +98,7 @@ def test_an_idle_writer_that_gets_records_at_the_same_time_can_say_so_first() ->
     """An hour of records is written to all partitions at once: none of them is late."""
     time = Reader(2)
     time.marked(TOPIC, pack_mark(0, 100, True))
+    time.checked()
     assert time.marked(TOPIC, pack_mark(1, 100, True)) == 100
     assert time.marked(TOPIC, pack_mark(0, 3_600_100, False)) == 100
     assert time.settle() == 100
@@ -111,6 +135,7 @@ def test_other_inputs_move_time_only_when_nothing_is_on_its_way() -> None:
 def test_of_several_topics_that_are_idle_the_latest_counts() -> None:
     time = Reader(1, topics="ab")
     time.marked("a", pack_mark(0, 300, True))
+    time.checked()
     assert time.marked("b", pack_mark(0, 200, True)) == 300
 
 
@@ -135,6 +160,7 @@ def test_a_writer_with_more_to_read_is_waited_for_whatever_it_said_before() -> N
     """Its worker was killed after it had said that there is nothing more."""
     time = Reader(2)
     time.marked(TOPIC, pack_mark(0, 100, True), 1)
+    time.checked()
     assert time.marked(TOPIC, pack_mark(1, 100, True), 2) == 100
     time.doubt([TaskId(0, 1)], {TOPIC: 50})
     assert time.marked(TOPIC, pack_mark(1, 100, True), 49) == 100, "an old mark"
@@ -181,6 +207,7 @@ def test_new_input_makes_a_task_wait_for_its_loop_again(
     outside = time.time.without(["loop"], -1)
     time.marked("loop", pack_mark(0, 5, IDLE))
     time.marked("in", pack_mark(0, time_ms, IDLE))
+    time.checked()
     assert (time.are_writers_idle, outside.now_ms) == (not waits, time_ms)
     time.seen(50)
     assert settled(outside) == 50

@@ -127,11 +127,10 @@ class IdleWriters:
             return
         idle = {task: task.progress.upstream.idle_writers_in_the_way() for task in running.values()}
         remote = {writer for writers in idle.values() for writer in writers} - running.keys()
-        if not remote:
-            return
-        self._next_check_s = now_s + TIMING.idle_writer_check_s
+        if remote:
+            self._next_check_s = now_s + TIMING.idle_writer_check_s
         try:
-            behind = self._with_input(remote)
+            behind = self._with_input(remote) if remote else set()
         except ClientError as error:
             log.warning("cannot check whether idle tasks have input: %s", error, extra=RARELY)
             self._next_check_s = now_s + RETRY_S
@@ -140,6 +139,7 @@ class IdleWriters:
             if writers & behind:
                 ends = {topic: one.received_offset for topic, one in task.progress.inputs.items()}
                 task.progress.doubt(writers & behind, ends)
+            task.progress.trust_idle_writers()
 
     def _with_input(self, task_ids: Collection[TaskName]) -> set[TaskName]:
         """The tasks whose last commit says that they are idle, but that have records to read."""
