@@ -160,3 +160,25 @@ def test_each_pair_is_joined_although_its_sides_stop_at_uneven_offsets(kind, mov
         if "streams" not in kind:
             results = dict(results).items()
         assert sorted(value for _, value in results) == sorted(pairs)
+
+
+def test_a_new_join_may_bring_a_table_into_the_task_of_a_window():
+    """In the live version, the table has a task and a stream time of its own."""
+
+    def shop(version):
+        app = fl.App("shop", version=version, partitions=1)
+        orders, names = app.topic("orders", value=int), app.table("names", value=int)
+        orders.count(name="seen", window=fl.tumbling(1_000), emit="close").to("out")
+        if version == 2:
+            app.join(orders, names, name="named")(lambda order, _: order)
+        return app
+
+    with closing(WorkerSimulation(shop(1), 0, faults=Faults(slows_workers=False))) as simulation:
+        simulation.start_workers(1)
+        for topic, time_ms in ("names", 1_000), ("orders", 5_000), ("orders", 6_000):
+            simulation.write(topic, (b"a", b"1", time_ms, None, None))
+        simulation.settle()
+        simulation.finish(simulation.command(commands.rebuild(simulation, shop(2))))
+        simulation.write("orders", (b"a", b"1", 9_000, None, None))
+        simulation.settle()
+        assert [one.value() for one in simulation.cluster.read("out")] == [b"1", b"1"]

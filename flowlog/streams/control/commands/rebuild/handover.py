@@ -10,7 +10,7 @@ from flowlog.streams.operators.command_records import AggregateTopics
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.stored.versions import Step, Versions
-from flowlog.streams.topology.build_scope import steps_behind
+from flowlog.streams.topology.build_scope import steps_behind, steps_from
 from flowlog.streams.topology.nodes import source_topics
 from flowlog.streams.topology.topology import Topology
 
@@ -162,15 +162,16 @@ def _has_same_input_times(
 
 
 def timed_topics(topology: Topology, live: str) -> dict[str, str]:
-    """Map inputs of tasks that close windows or expire keys to their live version's names.
+    """Map the inputs of steps that close windows or expire keys to their live version's names.
 
     Both versions must have closed the same windows and expired the same keys before handover.
+    A task's other inputs do not count: in the live version, another task may read them.
     """
     return {
         source.topic.name: topology.topic_in(live, source.topic.name)
         for sub_topology in topology.sub_topologies
         for source in sub_topology.sources
-        if any(node.depends_on_time for node in sub_topology.stores)
+        if any(x.depends_on_time for x in steps_from(source.node).intersection(sub_topology.stores))
     }
 
 
