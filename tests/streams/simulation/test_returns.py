@@ -145,3 +145,32 @@ def test_a_target_restored_to_before_the_sinks_absence_is_written_anew(is_blank)
         run(site, commands.resync_sink(app, "copy"))
         start()
     assert dict(target.rows) == {"new": 2}
+
+
+@pytest.mark.parametrize(("value", "backfill"), [(1, False), (0, False), (1, True)])
+def test_a_sink_that_had_written_nothing_is_refused_only_if_it_would_lack_a_row(value, backfill):
+    def shop(target=None):
+        app = fl.App("shop", partitions=1)
+        positive = app.table("rows", key=str, value=int).filter(bool, name="positive")
+        if target:
+            positive.to(target, name="copy", backfill=backfill)
+        return app
+
+    app = shop(target := Database(lambda: None))
+    with closing(WorkerSimulation(app, 0, faults=CALM, runs_connectors=True)) as site:
+        site.exits = []
+        site.start_workers(1)
+        site.write("rows", (b"key", b"0", 1_000, None, None))
+        site.settle(3)
+        deploy(site, shop())
+        for number in 2, value:
+            site.write("rows", (b"key", b"%d" % number, 1_000, None, None))
+        site.settle(6)
+        if value and not backfill:
+            with pytest.raises(FlowlogError, match="has run without sink copy"):
+                deploy(site, app)
+            site.exits.clear()
+            run(site, commands.resync_sink(app, "copy"))
+        deploy(site, app)
+        site.settle(12)
+    assert dict(target.rows) == ({"key": 1} if value else {})

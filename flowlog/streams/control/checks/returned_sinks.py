@@ -38,9 +38,9 @@ def returned_sinks(admin: Admin, topology: Topology, live: Inventory) -> Iterato
         ):
             continue
         ends = {p.number: end for p, end in admin.end_offsets(admin.partitions([topic])).items()}
-        if not any(ends.values()):
-            continue
         is_switch = topology.app != live.app  # A switch writes all rows to a new output.
+        if not any(ends.values()) and (is_switch or not _lacks_rows(admin, topology, live, sink)):
+            continue
         if _was_resynced(admin, sink, table, ends) and (
             is_switch or _is_asked_for_rows(admin, live, table, topic)
         ):
@@ -82,6 +82,15 @@ def _returned_topics(admin: Admin, topology: Topology, live: Inventory) -> Itera
                     ),
                     try_command=f"flowlog topics delete {topic}",
                 )
+
+
+def _lacks_rows(admin: Admin, topology: Topology, live: Inventory, sink: DeclaredSink) -> bool:
+    """For a sink that has written nothing: whether its table got rows while the sink was away."""
+    table, topic = sink.table, sink.topic.name
+    if not table or topic in table.backfilled_outputs or not _was_output(admin, live, table, topic):
+        return False
+    changelog = topology.changelog_of(table)
+    return changelog in live.partition_counts and _count_stale_keys(admin, changelog, "") > 0
 
 
 def _was_output(admin: Admin, live: Inventory, table: StoreNode, topic: str) -> bool:
