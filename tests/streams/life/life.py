@@ -22,6 +22,7 @@ from tests.streams.life.histories import HistoryCheck
 from tests.streams.life.model import BrokenRuleError, Seen, ShopModel
 from tests.streams.life.outside import Outside
 from tests.streams.life.program import DERIVED, FOLDS, SINKS, Program
+from tests.streams.life.views import VIEWS
 
 QUIET_S = 0.75
 PATIENCE_S = 12.0
@@ -196,6 +197,8 @@ class Life:
         program, rows = self.model.program, {}
         for table in program.having((*FOLDS, *DERIVED)):
             rows[table] = [(key, sorted(*row.values())) for key, row in self._query(table)]
+        for view in program.having(VIEWS):
+            rows[view] = [tuple(row.values()) for _, row in self._query(view)]
         if "accounts" in program.parts:
             accounts = [(key, row["state"]) for key, row in self._query("accounts")]
             rows["accounts"] = [(key, row["paid"]) for key, row in accounts]

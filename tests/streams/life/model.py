@@ -5,13 +5,14 @@ processed the record, `LETTER` or `ABSENT`. There are several if the record arri
 A check narrows them to the fate that it finds, so whatever a result has once had must stay.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from copy import deepcopy
 from dataclasses import dataclass
 from itertools import product
 
 from tests.streams.life import records
 from tests.streams.life.program import DERIVED, FOLDS, HISTORIES, STREAM_SINKS, TABLE_SINKS, WINDOWS
+from tests.streams.life.views import VIEWS, batch_answer
 
 LETTER, ABSENT = "a dead letter", "absent"
 PATHS = {
@@ -114,7 +115,7 @@ class ShopModel:
     def recomputed(self, program, named):
         """By a rebuild with `--table`: also new tables, and those that others are computed from."""
         tables = {*(named or FOLDS), *(program.parts ^ self.program.parts)}
-        if tables.intersection(program.having(DERIVED)):
+        if tables.intersection(program.having((*DERIVED, *VIEWS))):
             tables.add("spent")
         return [one for one in FOLDS if one in tables]
 
@@ -267,6 +268,8 @@ class ShopModel:
         }
         for table in self.program.having(DERIVED):
             _compare(2, "a derived table", table, dict(seen.rows[table]), derived[table])
+        for view in self.program.having(VIEWS):
+            _compare(2, "a view", view, Counter(seen.rows[view]), batch_answer(view, spent))
         for sink in self.program.having(TABLE_SINKS):
             table = dict(seen.rows[TABLE_SINKS[sink]])
             _compare(3, "a table's sink", sink, dict(seen.rows[sink]), table)
@@ -322,7 +325,7 @@ class ShopModel:
 
 
 def _compare(rule, what, name, found, expected):
-    for key in sorted(found.keys() | expected.keys()):
+    for key in sorted(found.keys() | expected.keys(), key=str):
         has, wanted = found.get(key) or None, expected.get(key) or None
         if has != wanted:
             fault = "has a stale row" if wanted else "keeps a row that is gone"

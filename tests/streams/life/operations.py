@@ -9,6 +9,7 @@ from tests.streams.life.advice import enter, follow
 from tests.streams.life.model import BrokenRuleError
 from tests.streams.life.program import DERIVED, FOLDS, HISTORIES, NEEDS, SINKS, TABLE_SINKS, WINDOWS
 from tests.streams.life.records import FAILING, USERS
+from tests.streams.life.views import VIEWS
 
 OPERATIONS = {}
 
@@ -102,13 +103,14 @@ def add_table(life):
 
 @operation()
 def add_derived_table(life):
-    add(life, DERIVED, backfill=False)
+    add(life, (*DERIVED, *VIEWS), backfill=False)
 
 
 @operation("counted", "totals", "odd", "overall")
 def remove_table(life):
     program = life.program
-    table = one_of(life, [one for one in program.having((*FOLDS, *DERIVED)) if one != "spent"])
+    tables = program.having((*FOLDS, *DERIVED, *VIEWS))
+    table = one_of(life, [one for one in tables if one != "spent"])
     life.edit(replace(program, parts=program.parts - {table, f"{table}-copy"}))
     life.deploy()
 
@@ -148,7 +150,7 @@ def backfill_window(life):
 
 @operation()
 def backfill_derived_table(life):
-    add(life, DERIVED, backfill=True)
+    add(life, (*DERIVED, *VIEWS), backfill=True)
 
 
 @operation()

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 import flowlog as fl
 from flowlog.streams.topology.names import application_id
 from tests.streams.life import records
+from tests.streams.life.views import VIEWS, step_of
 
 HEAD = """
 app = fl.App("shop", version={version}, partitions=2, on_error={on_error}, accept_missing_input=["orders"])
@@ -85,6 +86,7 @@ STEPS = {
         def subtract(total: Marks0, row: {spent_form}) -> Marks0:
             return Marks0([one for one in total.marks0 if one not in marks_of(row)])
     """,
+    **{name: step_of(name) for name in VIEWS},
     "pack": """
         @app.join(checked, names, how="left")
         def pack(order: Order, name: str | None) -> Order:
@@ -170,11 +172,12 @@ NEEDS = {
     "odd": {"spent"},
     "named": {"spent", "names"},
     "overall": {"spent"},
+    **{name: {"spent"} for name in VIEWS},
     "pack": {"names"},
     "forward": {"accounts"},
     "turnover": {"accounts"},
 }
-CHOICES = (*FOLDS, *DERIVED, *SINKS, "forward", "source")
+CHOICES = (*FOLDS, *DERIVED, *VIEWS, *SINKS, "forward", "source")
 """The parts that an app is drawn from. With "source", a connector writes the orders."""
 
 

@@ -61,6 +61,16 @@ def is_odd(marks):
 
 
 @dataclass
+class Size:
+    kind: int
+    weight: int
+
+
+def size_of(row) -> Size:
+    return Size(int(is_odd(marks_of(row))), weight_of(row) % 7)
+
+
+@dataclass
 class Order:
     number: int
 
