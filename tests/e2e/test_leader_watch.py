@@ -82,10 +82,6 @@ def test_a_join_finds_the_row_that_a_new_leader_took(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_watched: bool
 ) -> None:
     """Broker 4 leads only the table, so the worker can go on committing while it is silent."""
-    if not is_watched:
-        for watch in LeaderWatch, DirectInput:
-            monkeypatch.setattr(watch, "find_cut_off", lambda *_: set())
-            monkeypatch.setattr(watch, "confirmed_s", lambda *_: time.monotonic())
     app = fl.App("app", partitions=1)
 
     @app.join(app.topic("orders", value=int), app.table("prices", value=int), to="out")
@@ -119,6 +115,10 @@ def test_a_join_finds_the_row_that_a_new_leader_took(
         wait_until(lambda: 4 in prices().in_sync, what="in sync")
         admin.elect_preferred_leaders([("prices", 0)])
         assert joined_after(b"2") == b"2"
+        if not is_watched:
+            for watch in LeaderWatch, DirectInput:
+                monkeypatch.setattr(watch, "find_cut_off", lambda *_: set())
+                monkeypatch.setattr(watch, "confirmed_s", lambda *_: time.monotonic())
         os.kill(fourth.pid, signal.SIGSTOP)
         stack.callback(fourth.kill)
         wait_until(lambda: prices().leader != 4, what="a new leader")

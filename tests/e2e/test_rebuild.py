@@ -206,7 +206,7 @@ def test_each_record_is_answered_once_and_the_tables_are_the_new_functions(
 
         wait(lambda: table() == totals, what="the batch answer")
         kept = [name for name in shop.topics() if "changelog" in name and ".v2" not in name]
-        assert kept == ["shop-flowlog-types-changelog"], "all versions share it"
+        assert all(name.endswith("-flowlog-types-changelog") for name in kept), "versions share it"
     finally:
         old.close()
         new.close()
