@@ -3,14 +3,16 @@
 One to eight bits flip in any file of a partition after a clean stop or a crash. Then a record is
 served as it was, or refused: CORRUPT_MESSAGE, or the log does not open. After a crash the log may
 also end earlier. Left out, because nothing on the disk could tell: the leader epoch of a batch,
-which Kafka's checksum does not cover, and for the same reason the base offset of the last batch
-that a crash left.
+which Kafka's checksum does not cover, and for the same reason the base offset of a batch that lacks
+a sound neighbour: the last one that a crash left, or one beside other damage.
 """
 
 from __future__ import annotations
 
 import random
+from bisect import bisect_right
 from dataclasses import replace
+from itertools import accumulate
 
 import pytest
 from hypothesis import given, settings
@@ -19,6 +21,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.storage.files.file_system import read_file
 from flowlog.broker.storage.log_config import LogConfig
+from flowlog.broker.storage.log_salvage import remove_damage
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.errors import KafkaError, StorageError
 from flowlog.records.batch import RecordBatchView, iter_batches
@@ -51,14 +54,21 @@ def view(data: bytes) -> RecordBatchView:
 
 
 def flip(files: MemoryFiles, directory: str, rng: random.Random, spared: list[bytes]) -> None:
-    """Flip some bits in one file, but not in the base offsets of the batches `spared`."""
+    """Flip some bits in one file, but not in the base offsets of `spared` or beside other flips."""
     names = sorted(entry.name for entry in files.list_dir(directory) if entry.size_bytes)
     path = f"{directory}/{rng.choice(names)}"
     data = bytearray(read_file(files, path))
-    starts = [data.find(batch) for batch in spared] if path.endswith(".log") else []
-    sparing = {start + i for start in starts if start >= 0 for i in range(8)}
-    for _ in range(rng.randint(1, 8)):
-        bit = rng.randrange(len(data) * 8)
+    bits = [rng.randrange(len(data) * 8) for _ in range(rng.randint(1, 8))]
+    batches = [bytes(x.encoded) for x in iter_batches(bytes(data))] if path.endswith(".log") else []
+    starts = [0, *accumulate(map(len, batches))]
+    damaged = {bisect_right(starts, bit // 8) - 1 for bit in bits}
+    sparing = {
+        starts[number] + i
+        for number, batch in enumerate(batches)
+        if batch in spared or damaged & {number - 1, number + 1}
+        for i in range(8)
+    }
+    for bit in bits:
         if bit // 8 not in sparing:
             data[bit // 8] ^= 1 << bit % 8
     write(files, path, data)
@@ -145,6 +155,33 @@ def test_what_can_be_made_anew_refuses_nobody(suffix: str) -> None:
             assert check_served(log, batches, max_bytes=700) == 0, (entry.name, bit)
             log.drop_files()
             write(files, path, good)
+
+
+def test_damage_is_refused_that_the_rebuild_of_an_index_finds() -> None:
+    home = LogHome(files := MemoryFiles(), "/data/log")
+    batches = appended(home, random.Random(0), is_clean=True)
+    first = f"{home.directory}/{0:020}"
+    data = bytearray(read_file(files, f"{first}.log"))
+    data[70] ^= 1
+    write(files, f"{first}.log", data)
+    write(files, f"{first}.timeindex", b"")
+    log = home.open(is_clean=True, recovery_point=view(batches[max(batches)]).next_offset)
+    assert check_served(log, batches, max_bytes=1) == view(batches[0]).next_offset
+
+
+def test_an_empty_time_index_is_rebuilt_although_a_salvage_has_emptied_the_first_batch() -> None:
+    home = LogHome(files := MemoryFiles(), "/data/log")
+    batches = appended(home, random.Random(0), is_clean=True)
+    first, end = f"{home.directory}/{0:020}", view(batches[max(batches)]).next_offset
+    data = bytearray(read_file(files, f"{first}.log"))
+    data[70] ^= 1
+    write(files, f"{first}.log", data)
+    log = home.open(is_clean=True, recovery_point=end)
+    remove_damage(log)
+    log.close()
+    write(files, f"{first}.timeindex", b"")
+    found = home.open(is_clean=True, recovery_point=end).reader.find_offset_for_timestamp(NOW_MS)
+    assert found.offset == view(batches[0]).next_offset
 
 
 def write(files: MemoryFiles, path: str, data: bytes | bytearray) -> None:

@@ -256,6 +256,7 @@ class TransactionsUnderCrashes(RuleBasedStateMachine):
         committed = set(self._committed_offsets(self.log.log_end_offset))
         remove_damage(self.log)
         self.was_salvaged = True
+        self.was_deleted_from |= self.start_offset > 0  # The new model lacks the deleted batches.
         self.written = []
         for batch in self.log.reader.batches():
             if batch.record_count:

@@ -270,6 +270,7 @@ def slice_batches(
         if extent is None:
             return None
         return FileSlice(segment, extent[0], extent[1] - extent[0])
+    segment.indexes()  # If they must be rebuilt, that may find damage.
     damage = segment.damage_at(start_offset)
     if damage is not None:
         raise DamagedOffsetsError(damage)

@@ -241,9 +241,15 @@ class LogSegment:
         for index in (offset_index, time_index):
             if len(index) and base_offset + index.offsets[-1] >= self.next_offset:
                 raise CorruptIndexError("an index entry is past the end of its segment")
-        if not len(time_index) and self.first_batch_timestamp() not in (None, NO_TIMESTAMP):
+        if not len(time_index) and self._has_timestamp():
             raise CorruptIndexError("the time index is empty, the segment is not")
         return offset_index, time_index
+
+    def _has_timestamp(self) -> bool:
+        """Whether a batch has one. The empty batches of a salvage do not."""
+        with suppress(CorruptBatchError):
+            return any(one.header.max_timestamp_ms != NO_TIMESTAMP for one in self.headers(0))
+        return False
 
     def rebuild_wrong_indexes(self) -> None:
         """Scan an inconsistent segment to rebuild its indexes and locate damage.
