@@ -25,7 +25,7 @@ COUNT = "@app.table(sales)\ndef visits(count: int, sale: Sale) -> int:\n    retu
 EDITS: list[tuple[str, str, dict[str, str]]] = [
     ("correct a fold", "cafe.py", {FOLD: "    return total + 2 * sale.price\n"}),
     ("a comment", "cafe.py", {"@dataclass\n": "# One row of a file.\n\n@dataclass\n"}),
-    ("rename a table", "cafe.py", {"def revenue": "def takings", "revenue.to": "takings.to"}),
+    ("rename a table", "cafe.py", {"def revenue": "def income", "revenue.to": "income.to"}),
     ("a window's size", "cafe.py", {'"1h"': '"30m"'}),
     ("a window's grace", "cafe.py", {'grace="10m"': 'grace="1m"'}),
     (

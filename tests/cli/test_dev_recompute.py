@@ -119,7 +119,7 @@ def test_a_save_recomputes_and_code_that_fails_on_a_record_leaves_the_state(cafe
 
     cafe.save({"1 / (sale.price - Decimal('4.20'))": "2 * sale.price"})
     cafe.dev.wait_line(
-        r"^revenue has changed: recomputed revenue and sold from 6 records in [\d.]+ s,"
+        r"^revenue has changed: recomputed revenue, sold and takings from 6 records in [\d.]+ s,"
         r" and rewrote revenue in sqlite:///cafe.db$"
     )
     assert cafe.totals() == ["15.40", "12.60"]
