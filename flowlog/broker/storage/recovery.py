@@ -454,7 +454,7 @@ class LogRecovery:
         A gap may be due to compaction only in flushed data.
         """
         segment = scan.segment
-        scan.forget_mark(end_offset)
+        scan.cut_surplus(end_offset)
         is_lost = segment.next_offset < end_offset > self._flushed_to
         if is_lost and not scan.is_torn and not segment.lost_bytes:
             scan.mark_end()

@@ -184,6 +184,16 @@ def test_an_empty_time_index_is_rebuilt_although_a_salvage_has_emptied_the_first
     assert found.offset == view(batches[0]).next_offset
 
 
+def test_stray_bytes_after_an_unflushed_segment_lose_nothing() -> None:
+    home = LogHome(files := MemoryFiles(), "/data/log")
+    batches = appended(home, random.Random(0), is_clean=False)
+    first = f"{home.directory}/{0:020}.log"
+    write(files, first, read_file(files, first) + bytes(3))
+    log = home.open(is_clean=False, recovery_point=0)
+    assert log.log_end_offset == view(batches[max(batches)]).next_offset
+    assert check_served(log, batches, max_bytes=100_000) == 0
+
+
 def write(files: MemoryFiles, path: str, data: bytes | bytearray) -> None:
     file = files.open(path, create=True)
     file.truncate(0)

@@ -120,14 +120,17 @@ class SegmentScan:
         self._damaged_from = self.size_bytes
         self.size_bytes += 1
 
-    def forget_mark(self, end_offset: int) -> None:
-        """Remove the byte of `mark_end` if what was missing up to `end_offset` is there again."""
+    def cut_surplus(self, end_offset: int) -> None:
+        """Remove invalid bytes from the end, if no offset up to `end_offset` is missing.
+
+        They are the byte of `mark_end`, or what a power cut has brought back to an unflushed file.
+        """
         segment = self.segment
-        is_whole = segment.next_offset == end_offset and self.size_bytes == segment.size_bytes + 1
-        if self.is_torn and is_whole:
+        is_surplus = self.size_bytes == segment.size_bytes + 1 or end_offset > self._flushed_to
+        if self.is_torn and is_surplus and segment.next_offset == end_offset:
             segment.log.truncate(segment.size_bytes)
             self._damaged_from = None
-            self.size_bytes -= 1
+            self.size_bytes = segment.size_bytes
 
     def keep_tail(self, end_offset: int) -> None:
         """Extend the segment to `end_offset`, marking the missing offsets as damaged."""
