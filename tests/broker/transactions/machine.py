@@ -34,6 +34,7 @@ from .world import NAME, TIMEOUT_MS, World
 
 PARTITIONS: list[TopicPartition] = [("a", 0), ("a", 1), ("b", 0)]
 CLIENTS_MAX = 5
+SEEDED_ID = 7
 FENCED = (
     ErrorCode.producer_fenced,
     ErrorCode.invalid_producer_id_mapping,
@@ -56,11 +57,12 @@ class TransactionsUnderEverything(RuleBasedStateMachine):
         self.clients: list[Client] = []
         self.told: dict[Producer, int] = {}
         self.lives = 0
+        self.seeded_epoch = 0 if epochs_left is None else LAST_USABLE_EPOCH - epochs_left
         if epochs_left is not None:
             self.world.seed(
                 Transaction(
-                    producer_id=7,
-                    producer_epoch=LAST_USABLE_EPOCH - epochs_left,
+                    producer_id=SEEDED_ID,
+                    producer_epoch=self.seeded_epoch,
                     timeout_ms=TIMEOUT_MS,
                     state=TransactionState.EMPTY,
                     updated_ms=EPOCH_MS,
@@ -248,6 +250,11 @@ class TransactionsUnderEverything(RuleBasedStateMachine):
                 name: TransactionRecord(name, transaction)
                 for name, transaction in stored.transactions.items()
             }
+
+    @invariant()
+    def no_epoch_is_used_again(self) -> None:
+        for one in self.world.shard.transactions.values() if hasattr(self, "world") else ():
+            assert one.producer_id != SEEDED_ID or one.producer_epoch >= self.seeded_epoch, one
 
     @invariant()
     def whatever_is_open_is_known_to_the_coordinator(self) -> None:

@@ -9,13 +9,14 @@ from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
-from hypothesis.stateful import run_state_machine_as_test
+from hypothesis import strategies as st
+from hypothesis.stateful import initialize, run_state_machine_as_test
 
 from flowlog.broker.replication.partition import Partition
 
 from .log_machine import TransactionsInRealLogs
-from .machine import TransactionsUnderEverything
-from .planted import PLANTED_BUGS
+from .machine import PARTITIONS, TransactionsUnderEverything
+from .planted import PLANTED_BUGS, the_next_producer_id_is_not_stored, used_up_epochs_begin_again
 
 QUICK = settings(
     max_examples=100,
@@ -35,8 +36,22 @@ def test_readers_of_real_logs_see_committed_transactions_as_they_end() -> None:
     run_state_machine_as_test(TransactionsInRealLogs, settings=some)  # type: ignore[no-untyped-call]
 
 
+class TransactionsInTheLastEpoch(TransactionsUnderEverything):
+    """Few random runs get as far as a new producer id."""
+
+    @initialize(data=st.data())
+    def start(self, data: st.DataObject) -> None:
+        super().start(server_version=2, epochs_left=1)
+        self.a_producer_starts(version=2)
+        self.clients_hear()
+        self.a_batch_arrives(data, PARTITIONS[0])
+        self.an_admitted_batch_is_appended(data)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("machine", [TransactionsUnderEverything, TransactionsInRealLogs])
+@pytest.mark.parametrize(
+    "machine", [TransactionsUnderEverything, TransactionsInTheLastEpoch, TransactionsInRealLogs]
+)
 def test_every_transaction_has_one_outcome_in_a_long_run(machine: Any) -> None:
     long_run = settings(QUICK, max_examples=10_000, stateful_step_count=60)
     run_state_machine_as_test(machine, settings=long_run)  # type: ignore[no-untyped-call]
@@ -46,8 +61,10 @@ def test_every_transaction_has_one_outcome_in_a_long_run(machine: Any) -> None:
 @pytest.mark.parametrize("plant", PLANTED_BUGS, ids=lambda plant: plant.__name__)
 def test_a_planted_bug_is_found(plant: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)
+    is_rare = plant in (the_next_producer_id_is_not_stored, used_up_epochs_begin_again)
+    machine = TransactionsInTheLastEpoch if is_rare else TransactionsUnderEverything
     with pytest.raises(AssertionError):
-        run_state_machine_as_test(TransactionsUnderEverything, settings=HUNT)  # type: ignore[no-untyped-call]
+        run_state_machine_as_test(machine, settings=HUNT)  # type: ignore[no-untyped-call]
 
 
 @pytest.mark.slow

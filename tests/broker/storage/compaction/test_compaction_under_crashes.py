@@ -351,6 +351,7 @@ def _short_digests(patch: pytest.MonkeyPatch) -> None:
                 latest[key] = (base_offset + record.offset_delta) * 2 + record.is_tombstone
 
     patch.setattr(offset_map, "note_latest", note_latest)
+    patch.setattr(offset_map, "_note_natively", lambda *_: False)
 
 
 def _compact_what_is_not_flushed(patch: pytest.MonkeyPatch) -> None:
