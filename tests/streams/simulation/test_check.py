@@ -314,6 +314,7 @@ def test_patterns_tables_and_partitioners_get_their_records():
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.* got a record after one of the same key")  # By design.
 @pytest.mark.parametrize("seed", range(8))
 def test_a_random_app_passes(seed):
     app = accepted_app(seed)
