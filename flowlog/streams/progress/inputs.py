@@ -368,6 +368,14 @@ class Inputs:
                 end_ms = min(end_ms, topic.head_ms + is_before)
         return end_ms
 
+    def end_empty_loads(self) -> bool:
+        """End the load of a routed table whose last marks came before the start; True if one ends."""
+        idle = [one for one in self.topics if one.progress.is_loading and one.progress.is_idle]
+        for topic in idle:
+            if not topic.progress.loads_to_end:
+                topic.load(0)
+        return not all(one.progress.is_loading for one in idle)
+
     def _take_loading(self, limit: int) -> tuple[str, Sequence[Any]] | None:
         for topic in self.topics:
             if topic.progress.is_loading and topic and (messages := topic.load(limit)):

@@ -300,7 +300,7 @@ class TaskProgress:
         """The part of `check` that advances stream time, and times out silent writers."""
         self._note_processed()
         self.marks.note_time(now_s)
-        self.needs_commit |= bool(self.marks.understated)
+        self.needs_commit |= self._buffers.end_empty_loads() or bool(self.marks.understated)
         for topic, one in self.inputs.items():
             if one.lag_s > TIMING.patience_s and one.received_offset <= one.end_offset:
                 self.alerts.append(Alert(_LONG_TRANSACTION, (one.lag_s, self._transaction(topic))))

@@ -385,6 +385,12 @@ def test_random_apps_give_the_same_results(seed):
     assert not outcome.differences, str(outcome)
 
 
+@pytest.mark.thorough
+def test_a_routed_table_is_loaded_although_its_routers_send_nothing_more():
+    """In this seed the table's task moves, and an async step waits for it."""
+    assert not runs.run(67, runs.repartition).differences
+
+
 def test_running_it_again_is_no_error_while_an_aggregate_has_yet_to_read_its_old_partitions():
     with started(ledger()) as story:
         story.repartition(4)
