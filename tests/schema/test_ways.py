@@ -6,11 +6,22 @@ from itertools import cycle, product
 from uuid import UUID
 
 import msgspec
+import pyarrow.parquet as pq
 import pytest
 
 from flowlog.errors import ConfigError
 from tests.schema.cases import CLASSES, FIELD_TYPES, IN_FILES, POSTGRES_TYPES, in_tokyo
-from tests.schema.ways import FORMATS, THROUGH_A_BROKER, WAYS_IN, WAYS_OUT, Trip, loaded_back, plain
+from tests.schema.ways import (
+    FORMATS,
+    THROUGH_A_BROKER,
+    WAYS_IN,
+    WAYS_OUT,
+    Trip,
+    _topic,
+    _written_by,
+    loaded_back,
+    plain,
+)
 
 pytestmark = pytest.mark.thorough
 
@@ -141,4 +152,17 @@ def test_every_combination(kind, name, tmp_path, pg):
 @pytest.mark.parametrize(("kind", "name"), list(product(CLASSES, FIELD_TYPES)))
 def test_every_combination_through_a_broker(kind, name, tmp_path, broker):
     """The other ways in give the same topic as JSON does."""
-    check(kind, name, product(FORMATS, THROUGH_A_BROKER), tmp_path, broker=broker)
+    is_list = kind == "NamedTuple" and name in ("int", "optional", "NewType", "int enum")
+    formats = [one for one in FORMATS if not (is_list and one == "json_schema")]
+    check(kind, name, product(formats, THROUGH_A_BROKER), tmp_path, broker=broker)
+
+
+@pytest.mark.slow
+def test_a_json_schema_of_a_named_tuple_of_one_type_gives_a_list(tmp_path, broker):
+    """The schema declares a list. Queries that were written for 0.2.0 name its column."""
+    field = FIELD_TYPES["int"]
+    trip = Trip(CLASSES["NamedTuple"](int), field, [7, 8], tmp_path, None, broker)
+    trip.way_in = "json_schema"
+    topic, _ = _topic(trip, trip.rows)
+    path = _written_by(trip, ".parquet", "sql", f"select value from {topic}", "--file")
+    assert pq.read_table(path)["value"].to_pylist() == [[0, 7], [1, 8]]
