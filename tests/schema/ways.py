@@ -269,7 +269,8 @@ def _to_text_export(form, trip, rows):
     if form == "jsonl" and trip.field.hint is Decimal:
         assert f'"{x}":"' not in path.read_text()
     cls = msgspec.defstruct("Row", [("id", int), ("x", trip.field.hint)], rename={"x": x})
-    if trip.field.hint is bytes and hasattr(trip.cls, "model_fields") and "json" in trip.way_in:
+    has_spellings = trip.field.hint in (bytes, timedelta)
+    if has_spellings and hasattr(trip.cls, "model_fields") and "json" in trip.way_in:
         cls = trip.cls  # The file has pydantic's spelling, as the topic does.
     if form == "jsonl" and trip.field.hint is float and trip.way_in != "json":
         path.write_text(re.sub('"(-?Infinity)"', r"\1", path.read_text()))  # documented as strings
