@@ -92,6 +92,7 @@ def test_an_idle_reader_waits_thirty_seconds_for_a_writer_with_a_backlog(
     if is_at_end:
         task.note_end(topic, 2)
     for now_s in 100, 129.9, 130.25:  # The last is too soon for time to move.
+        task.progress.trust_idle_writers()
         task.progress.note_idle()
         task.progress.note_time(now_s, is_restoring=is_restoring)
         assert (task.stream_time_ms, task.is_dirty) == (5, False)
