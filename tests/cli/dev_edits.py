@@ -62,7 +62,11 @@ EDITS: list[tuple[str, str, dict[str, str]]] = [
     (
         "a field's type",
         "cafe.py",
-        {"price: Decimal": "price: str", "charged(sale.price)": "charged(int(sale.price[0]))"},
+        {
+            "price: Decimal": "price: str",
+            "charged(sale.price)": "charged(int(sale.price[0]))",
+            "price > 3": "price > '3'",
+        },
     ),
     ("a sink's column", "cafe.py", {'table="revenue", key="shop"': 'table="revenue", key="item"'}),
     ("remove a window", "cafe.py", {', window=fl.hopping("1h", every="30m", grace="1m")': ""}),
