@@ -193,6 +193,7 @@ def _failed(target: AppTarget, error: BaseException) -> FlowlogError:
         for frame in frames
         if "site-packages" not in frame.filename
         and not Path(frame.filename).is_relative_to(_FLOWLOG)
+        and not Path(frame.filename).is_relative_to(Path(traceback.__file__).parent)
     ]
     candidates = own or frames
     place = f"{_short(candidates[-1].filename)}:{candidates[-1].lineno}" if candidates else ""
