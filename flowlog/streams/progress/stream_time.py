@@ -50,6 +50,7 @@ class StreamTime:
         self._reached_ms = self._settled_ms = now_ms
         """What the busy writers had reached at the last call of `settle`, and at the one before."""
         self._checked_ms = now_ms
+        self._waits_for_checks = True
 
     def without(self, topics: Collection[str], now_ms: int) -> StreamTime:
         """A stream time that ignores these topics; it advances along with this one."""
@@ -82,6 +83,11 @@ class StreamTime:
             part.note_check()
         self._checked_ms = self._latest_ms
         return self._move()
+
+    def skip_checks(self) -> None:
+        """All writers run in step with this task, so none can have died."""
+        for one in self, *self._parts:
+            one._waits_for_checks = False
 
     @property
     def needs_check(self) -> bool:
@@ -124,7 +130,8 @@ class StreamTime:
         if any(writers.has_idle for writers in self._writers.values()):
             settled_ms = self._settled_ms
             if self.are_writers_idle:
-                settled_ms = max(settled_ms, self._checked_ms)
+                latest_ms = self._checked_ms if self._waits_for_checks else self._latest_ms
+                settled_ms = max(settled_ms, latest_ms)
             time_ms = min(time_ms, settled_ms)
         self.now_ms = max(self.now_ms, time_ms)
         return self.now_ms

@@ -367,6 +367,8 @@ class TaskSet:
             tasks=self.running.values(),
         )
         task.inputs.waits_to_settle = self.waits_to_settle
+        if not self.waits_to_settle and (time := task.progress.upstream.time):
+            time.skip_checks()
         task.announce()
         return task
 
