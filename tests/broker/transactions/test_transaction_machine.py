@@ -28,12 +28,12 @@ HUNT = settings(QUICK, max_examples=3_000, database=None, phases=[Phase.generate
 
 
 def test_every_transaction_has_one_outcome() -> None:
-    run_state_machine_as_test(TransactionsUnderEverything, settings=QUICK)  # type: ignore[no-untyped-call]
+    run_state_machine_as_test(TransactionsUnderEverything, settings=QUICK)
 
 
 def test_readers_of_real_logs_see_committed_transactions_as_they_end() -> None:
     some = settings(QUICK, max_examples=25)
-    run_state_machine_as_test(TransactionsInRealLogs, settings=some)  # type: ignore[no-untyped-call]
+    run_state_machine_as_test(TransactionsInRealLogs, settings=some)
 
 
 class TransactionsInTheLastEpoch(TransactionsUnderEverything):
@@ -54,7 +54,7 @@ class TransactionsInTheLastEpoch(TransactionsUnderEverything):
 )
 def test_every_transaction_has_one_outcome_in_a_long_run(machine: Any) -> None:
     long_run = settings(QUICK, max_examples=10_000, stateful_step_count=60)
-    run_state_machine_as_test(machine, settings=long_run)  # type: ignore[no-untyped-call]
+    run_state_machine_as_test(machine, settings=long_run)
 
 
 @pytest.mark.slow
@@ -64,7 +64,7 @@ def test_a_planted_bug_is_found(plant: Any, monkeypatch: pytest.MonkeyPatch) -> 
     is_rare = plant in (the_next_producer_id_is_not_stored, used_up_epochs_begin_again)
     machine = TransactionsInTheLastEpoch if is_rare else TransactionsUnderEverything
     with pytest.raises(AssertionError):
-        run_state_machine_as_test(machine, settings=HUNT)  # type: ignore[no-untyped-call]
+        run_state_machine_as_test(machine, settings=HUNT)
 
 
 @pytest.mark.slow
@@ -73,4 +73,4 @@ def test_a_last_stable_offset_that_passes_what_is_open_is_found(
 ) -> None:
     monkeypatch.setattr(Partition, "last_stable_offset", property(lambda self: self.high_watermark))
     with pytest.raises(AssertionError):
-        run_state_machine_as_test(TransactionsInRealLogs, settings=HUNT)  # type: ignore[no-untyped-call]
+        run_state_machine_as_test(TransactionsInRealLogs, settings=HUNT)

@@ -85,7 +85,7 @@ def _returned_topics(admin: Admin, topology: Topology, live: Inventory) -> Itera
 
 
 def _lacks_rows(admin: Admin, topology: Topology, live: Inventory, sink: DeclaredSink) -> bool:
-    """For a sink that has written nothing: whether its table got rows while the sink was away."""
+    """For a sink that has written nothing: whether its table has rows that no backfill will write."""
     table, topic = sink.table, sink.topic.name
     if not table or topic in table.backfilled_outputs or not _was_output(admin, live, table, topic):
         return False
