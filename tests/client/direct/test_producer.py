@@ -7,6 +7,7 @@ import threading
 import time
 from collections import defaultdict, deque
 from contextlib import closing
+from functools import cache
 from uuid import uuid4
 
 import pytest
@@ -35,6 +36,8 @@ class Leaders:
         self.values = defaultdict(list)
         self.before = self.after = lambda node: None
         """May return an error, HANG_UP or SILENCE, before or after the batches are appended."""
+        self.refusal = lambda records: None
+        """May return the error for one batch."""
         self.leaders, self.producer_ids = [(1, 0)] * partition_count, []
         self._recent = defaultdict(lambda: deque(maxlen=5))
         self._lock, self._topic_id = threading.Lock(), uuid4()
@@ -76,6 +79,8 @@ class Leaders:
     def _append(self, node, row):
         if self.leaders[row.index][0] != node:
             return ErrorCode.not_leader_or_follower
+        if code := self.refusal(bytes(row.records)):
+            return code
         batch = RecordBatchView(row.records)
         recent = self._recent[row.index, batch.producer_id, batch.producer_epoch]
         numbers = batch.base_sequence, add_to_sequence(batch.base_sequence, batch.record_count)
@@ -225,14 +230,18 @@ def test_a_leader_may_wait_for_its_followers_for_longer_than_other_requests_may_
 @pytest.mark.parametrize("seed", range(3))
 def test_a_writer_reports_each_record_and_goes_on_after_those_that_fail(cluster, seed):
     faults, draw = random.Random(seed), random.Random(-seed)
-    refusals = [HANG_UP, ErrorCode.message_too_large, ErrorCode.unknown_producer_id]
+    refusals = [ErrorCode.message_too_large, ErrorCode.unknown_producer_id]
 
     def before(_node):
         if faults.random() < 0.05:
             cluster.move(faults.randrange(2))
-        return faults.choice(refusals) if faults.random() < 0.3 else None
+        return HANG_UP if faults.random() < 0.1 else None
 
-    cluster.before, sent = before, []
+    @cache  # Two leaders may get the same batch. Real ones do not write it and refuse it too.
+    def refusal(_records):
+        return faults.choice(refusals) if faults.random() < 0.2 else None
+
+    cluster.before, cluster.refusal, sent = before, refusal, []
     quick = {"reconnect.backoff.ms": 1, "reconnect.backoff.max.ms": 2, "batch.size": 100}
     with closing(DirectWriter(cluster.servers[1].settings(quick))) as writer:
         for number in range(300):
