@@ -184,6 +184,24 @@ def test_an_empty_time_index_is_rebuilt_although_a_salvage_has_emptied_the_first
     assert found.offset == view(batches[0]).next_offset
 
 
+def test_a_power_cut_does_not_shorten_a_time_index_that_was_rebuilt() -> None:
+    home = LogHome(files := MemoryFiles(), "/data/log")
+    log = home.open(config=replace(SMALL, segment_bytes=20_000))
+    for step in range(8):
+        batch = build_batch([Record(b"k", bytes(4500), (), NOW_MS + step)])
+        log.append_as_leader(batch, leader_epoch=0, now_ms=NOW_MS)
+    log.close()
+    files.remove(f"{home.directory}/{0:020}.timeindex")
+
+    def find(files):
+        log = LogHome(files, home.directory).open(is_clean=True, recovery_point=8)
+        return log.reader.find_offset_for_timestamp(NOW_MS + 3).offset
+
+    assert find(files) == 3
+    files.sync_dir(home.directory)
+    assert {find(files.crash_clone(random.Random(seed))) for seed in range(200)} == {3}
+
+
 def test_stray_bytes_after_an_unflushed_segment_lose_nothing() -> None:
     home = LogHome(files := MemoryFiles(), "/data/log")
     batches = appended(home, random.Random(0), is_clean=False)

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from flowlog.broker.storage.files.environment import StorageEnvironment
 from flowlog.broker.storage.files.file_pool import PooledFile
-from flowlog.broker.storage.files.file_system import read_file, write_file
+from flowlog.broker.storage.files.file_system import FileSystem, read_file, replace_file, write_file
 from flowlog.broker.storage.files.names import (
     LOG,
     LOST,
@@ -275,11 +275,13 @@ class LogSegment:
 
     def write_indexes(self) -> None:
         """Write the index files; not synced."""
-        offset_index, time_index = self.complete_indexes()
-        files = self._environment.files
-        write_file(files, self.path(OFFSET_INDEX), offset_index.encode())
-        write_file(files, self.path(TIME_INDEX), time_index.encode())
+        self._write_sparse_indexes(write_file)
         self.transactions.write()
+
+    def _write_sparse_indexes(self, write: Callable[[FileSystem, str, bytes], None]) -> None:
+        offset_index, time_index = self.complete_indexes()
+        write(self._environment.files, self.path(OFFSET_INDEX), offset_index.encode())
+        write(self._environment.files, self.path(TIME_INDEX), time_index.encode())
 
     def unload(self) -> None:
         """Give the indexes' memory back."""
@@ -385,8 +387,8 @@ class LogSegment:
         self.damaged = found.damaged
         self.surveyed_bytes = self.size_bytes
         self.checked.add(0, self.size_bytes, self.next_offset)
-        if self.is_sealed:
-            self.write_indexes()
+        if self.is_sealed:  # No flush follows, and a time index that is cut short looks valid.
+            self._write_sparse_indexes(replace_file)
 
     # Lifecycle
 
