@@ -174,3 +174,30 @@ def test_a_sink_that_had_written_nothing_is_refused_only_if_it_would_lack_a_row(
         deploy(site, app)
         site.settle(12)
     assert dict(target.rows) == ({"key": 1} if value else {})
+
+
+def test_a_sink_that_was_added_late_and_wrote_nothing_returns_with_a_warning(caplog):
+    def shop(target=None):
+        app = fl.App("shop", partitions=1)
+        rows = app.table("rows", key=str, value=int)
+        if target:
+            rows.to(target, name="copy")
+        return app
+
+    app = shop(target := Database(lambda: None))
+    with closing(WorkerSimulation(shop(), 0, faults=CALM, runs_connectors=True)) as site:
+        site.start_workers(1)
+        site.write("rows", (b"old", b"1", 1_000, None, None))
+        site.settle(3)
+        for code in app, shop():
+            deploy(site, code)
+            site.settle(6)
+        assert "is back" not in caplog.text
+        deploy(site, app)
+        site.write("rows", (b"new", b"2", 1_000, None, None))
+        site.settle(12)
+        assert "sink copy is back, and lacks the rows" in caplog.text
+        assert dict(target.rows) == {"new": 2}
+        run(site, commands.resync_sink(app, "copy"))
+        site.settle(12)
+    assert dict(target.rows) == {"old": 1, "new": 2}

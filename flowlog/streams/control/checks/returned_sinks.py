@@ -2,12 +2,15 @@
 
 Such a sink has missed updates and deletes. Only its target knows which rows it has, so the target must
 be written anew. A worker does not empty a target unasked, so it refuses the sink until a resync.
+A sink that was added to an existing table and has written nothing gets a warning, as a new sink does.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Iterator
 from contextlib import closing
+from typing import Final
 
 from flowlog.base.text_values import plural
 from flowlog.streams.control.creating import ids_of
@@ -25,10 +28,39 @@ from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
 
+log: Final = logging.getLogger("flowlog.streams.start")
+
 
 def returned_sinks(admin: Admin, topology: Topology, live: Inventory) -> Iterator[StateError]:
     """`live`: the inventory of the live version, with its definitions."""
     yield from _returned_topics(admin, topology, live)
+    first = "" if topology.app != live.app else "stop the workers, and "
+    for sink, table, has_missed_changes in _sinks_to_resync(admin, topology, live):
+        if has_missed_changes:
+            yield StateError(
+                f"{live.app} has run without sink {sink.name}, so its target may have rows that"
+                f" {table.name} has changed or deleted since",
+                code="SINK_RETURNED",
+                hint=f"{first}resync the sink with this code. If the sink cannot empty its target, delete"
+                " the rows yourself and add --emptied. Or give the sink a new name= and an empty target",
+                try_command=f"flowlog sink resync APP {sink.name}",
+            )
+
+
+def report_empty_returned_sinks(admin: Admin, topology: Topology, live: Inventory) -> None:
+    """Warn of the sinks that `returned_sinks` lets pass, although their tables have rows."""
+    for sink, _, _ in _sinks_to_resync(admin, topology, live):
+        log.warning(
+            "%s: sink %s is back, and lacks the rows that its table has already, until they change."
+            " To write them, run flowlog sink resync APP %s%s",
+            *(live.app, sink.name, sink.name, admin.settings.option),
+        )
+
+
+def _sinks_to_resync(
+    admin: Admin, topology: Topology, live: Inventory
+) -> Iterator[tuple[DeclaredSink, StoreNode, bool]]:
+    """Each with its table, and with False if the rows that it lacks may be older than the sink."""
     for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
         table, topic = sink.table, sink.topic.name
         if (
@@ -45,15 +77,7 @@ def returned_sinks(admin: Admin, topology: Topology, live: Inventory) -> Iterato
             is_switch or _is_asked_for_rows(admin, live, table, topic)
         ):
             continue
-        first = "" if is_switch else "stop the workers, and "
-        yield StateError(
-            f"{live.app} has run without sink {sink.name}, so its target may have rows that"
-            f" {table.name} has changed or deleted since",
-            code="SINK_RETURNED",
-            hint=f"{first}resync the sink with this code. If the sink cannot empty its target, delete"
-            " the rows yourself and add --emptied. Or give the sink a new name= and an empty target",
-            try_command=f"flowlog sink resync APP {sink.name}",
-        )
+        yield sink, table, any(ends.values()) or _had_output(admin, live, table, topic)[0]
 
 
 def _returned_topics(admin: Admin, topology: Topology, live: Inventory) -> Iterator[StateError]:
@@ -62,8 +86,8 @@ def _returned_topics(admin: Admin, topology: Topology, live: Inventory) -> Itera
     is_switch = topology.app != live.app
     for _, table in topology.tables():
         for topic in sorted(set(output_topics(table)) - of_sinks):
-            if not _has_run_without(live, table, topic) or not _was_output(
-                admin, live, table, topic
+            if not _has_run_without(live, table, topic) or not any(
+                _had_output(admin, live, table, topic)
             ):
                 continue
             # Before a switch, it is unknown which keys the next version's table will have.
@@ -87,19 +111,23 @@ def _returned_topics(admin: Admin, topology: Topology, live: Inventory) -> Itera
 def _lacks_rows(admin: Admin, topology: Topology, live: Inventory, sink: DeclaredSink) -> bool:
     """For a sink that has written nothing: whether its table has rows that no backfill will write."""
     table, topic = sink.table, sink.topic.name
-    if not table or topic in table.backfilled_outputs or not _was_output(admin, live, table, topic):
+    if (
+        not table
+        or topic in table.backfilled_outputs
+        or not any(_had_output(admin, live, table, topic))
+    ):
         return False
     changelog = topology.changelog_of(table)
     return changelog in live.partition_counts and _count_stale_keys(admin, changelog, "") > 0
 
 
-def _was_output(admin: Admin, live: Inventory, table: StoreNode, topic: str) -> bool:
-    """In the live version, or in the one that is kept for a rollback."""
+def _had_output(admin: Admin, live: Inventory, table: StoreNode, topic: str) -> list[bool]:
+    """For each definition of the table: in the version that is kept for a rollback, then in the live one."""
     name, definitions = name_and_version(live.app)[0], list(live.definitions)
     if previous := VersionLog(admin, name).refresh().previous:
-        definitions += read_definitions(admin, application_id(name, previous.version))
+        definitions[:0] = read_definitions(admin, application_id(name, previous.version))
     stores = (one.stores.get(table.name) for one in definitions)
-    return any(one and topic in (one.outputs or ()) for one in stores)
+    return [topic in (one.outputs or ()) for one in stores if one]
 
 
 def _count_stale_keys(admin: Admin, topic: str, changelog: str) -> int:

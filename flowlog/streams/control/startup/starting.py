@@ -17,7 +17,10 @@ from flowlog.streams.control.checks.offset_checks import (
     report_expired_deletes,
     stranded_records,
 )
-from flowlog.streams.control.checks.returned_sinks import returned_sinks
+from flowlog.streams.control.checks.returned_sinks import (
+    report_empty_returned_sinks,
+    returned_sinks,
+)
 from flowlog.streams.control.creating import RECHECK_AFTER_S
 from flowlog.streams.control.planning.change_plan import doubts, problems
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory
@@ -68,6 +71,7 @@ def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
         log.warning("%s: %s", app, doubt)
     report_deleted_input(admin, topology, inventory)
     report_expired_deletes(admin, topology, inventory)
+    report_empty_returned_sinks(admin, topology, inventory)
     if inventory.unused_topics:
         log.warning(
             "%s: no step uses these topics any more; unless another app does, delete them:"
