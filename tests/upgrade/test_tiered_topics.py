@@ -33,7 +33,9 @@ def test_remote_records_are_read_and_uploads_go_on(release, end, tmp_path):
     with node(release) as old:
         create_topic(Cluster(ClientSettings(old.bootstrap)), NewTopic("events", 1, -1, TIERED))
         fill(old)
-        uploaded = objects(store)
+        # The fifth segment's upload may be unfinished, and the next broker then deletes its objects.
+        uploaded = {one for one in objects(store) if int(one.name[:20]) < 4}
+        assert len(uploaded) == 4
         getattr(old, end)()
     with node(TREE) as new:
         assert values(new) == list(enumerate(sent))
