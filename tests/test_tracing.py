@@ -217,6 +217,7 @@ def test_the_time_of_a_late_record_stays_its_last_header(traces):
     assert [[name for name, _ in one.headers] for one in rows] == [["traceparent", HEADER]]
 
 
+@pytest.mark.thorough
 def test_without_it_headers_pass_unchanged_and_opentelemetry_is_not_imported():
     program = """if True:
         import sys, flowlog as fl, flowlog.streams.runtime.worker

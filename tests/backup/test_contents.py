@@ -27,6 +27,7 @@ from tests.e2e.clients.sharing import Verdict, join_share_group, poll_shared
 from tests.e2e.group_config import set_group_config
 
 
+@pytest.mark.thorough
 def test_records_offsets_and_settings_come_back(
     site: Site, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -128,6 +128,7 @@ async def test_hostile_bytes_close_that_connection_with_one_line_and_no_other(
     assert lines[0].exc_info is None
 
 
+@pytest.mark.thorough
 async def test_random_frames_never_reach_a_bug(
     broker: Broker, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -401,6 +401,7 @@ def test_old_results_and_unmatched_records_are_shown(doctor, flowlog_broker, tmp
     assert found["left-out"].message.endswith("1 without a match in scaled")
 
 
+@pytest.mark.thorough
 def test_late_records_that_are_dropped_are_a_loss(doctor, flowlog_broker, tmp_path):
     name, bootstrap = f"doctor-{uuid4().hex[:8]}", flowlog_broker.bootstrap
     app = fl.App(name, partitions=1)

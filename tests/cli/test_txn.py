@@ -110,6 +110,7 @@ def committed(bootstrap: str, topic: str) -> list[bytes]:
         consumer.close()
 
 
+@pytest.mark.thorough
 def test_transactions_are_listed_and_chosen(txn: Callable[..., Any], producer: RawProducer) -> None:
     row = {
         "transactional_id": producer.name,

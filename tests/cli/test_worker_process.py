@@ -132,6 +132,7 @@ def test_several_processes_share_the_work_and_stop_together(
             socket.create_connection(("127.0.0.1", port + number), 1)
 
 
+@pytest.mark.thorough
 def test_an_app_that_cannot_be_loaded_is_not_tried_again(
     worker: Callable[..., subprocess.Popen[str]], app: Path
 ) -> None:

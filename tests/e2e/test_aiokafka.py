@@ -42,6 +42,7 @@ def test_a_producer_and_an_async_for_loop_run_side_by_side(
     assert asyncio.run(asyncio.wait_for(both(), DEADLINE_S)) == set(range(50))
 
 
+@pytest.mark.thorough
 def test_many_sends_in_flight_keep_their_order(
     flowlog_broker: AnyBroker, flowlog_topic: TopicFactory
 ) -> None:

@@ -51,6 +51,7 @@ def consumers(flowlog_broker: AnyBroker) -> Iterator[Callable[..., Any]]:
         consumer.close()
 
 
+@pytest.mark.thorough
 def test_a_hundred_thousand_records_are_written_once_and_in_order(
     flowlog_broker: AnyBroker, flowlog_topic: TopicFactory, consumers: Callable[..., Any]
 ) -> None:

@@ -82,6 +82,7 @@ def _together(owners: Owners) -> bool:
     return len({(n, owner) for (_, n), owner in owners.items()}) == PARTITIONS
 
 
+@pytest.mark.thorough
 def test_twins_stay_together_and_every_heir_is_foreseen(
     flowlog_broker: AnyBroker, flowlog_topic: TopicFactory, members: ExitStack
 ) -> None:

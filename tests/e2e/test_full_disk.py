@@ -124,6 +124,7 @@ def test_a_full_disk_refuses_records_serves_readers_and_heals(
         assert read(broker.bootstrap, len(writer.acknowledged)) == writer.acknowledged
 
 
+@pytest.mark.thorough
 def test_a_disk_that_others_fill_to_the_last_byte_heals_too(small_disk: Path) -> None:
     """Below the floor even the broker's own records find no room; that passes as well."""
     with BrokerProcess(small_disk / "data", {"durability": "fsync"}) as broker:

@@ -137,6 +137,7 @@ def test_a_standalone_broker_that_cannot_reopen_says_why_and_serves_on(tmp_path:
     check(BrokerProcess(tmp_path / "copy"), "may be an old backup")
 
 
+@pytest.mark.thorough
 def test_a_member_s_fetch_does_not_make_a_standalone_broker_lead(tmp_path: Path) -> None:
     """That broker may run from a disk snapshot, taken before its cluster grew."""
     m = messages.fetch.request
@@ -174,6 +175,7 @@ def test_an_only_voter_that_lost_its_metadata_does_not_start_with_join(tmp_path:
         pass
 
 
+@pytest.mark.thorough
 def test_a_broker_that_waits_for_the_others_can_be_stopped(tmp_path: Path) -> None:
     ports = free_ports(3)
     voters = ",".join(f"{node}@127.0.0.1:{port}" for node, port in enumerate(ports, 1))

@@ -24,6 +24,7 @@ def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
         yield broker
 
 
+@pytest.mark.thorough
 def test_only_what_was_not_accepted_comes_again(broker: BrokerProcess) -> None:
     client = ConfluentClient(broker.bootstrap)
     client.create_topic(TOPIC)

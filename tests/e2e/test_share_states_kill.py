@@ -123,6 +123,7 @@ def test_acknowledged_progress_survives_a_kill(broker: BrokerProcess) -> None:
         assert (answer.error_code, answer.member_epoch) == (0, epoch)
 
 
+@pytest.mark.thorough
 def test_progress_that_was_never_acknowledged_is_not_made_up(broker: BrokerProcess) -> None:
     """The control: the check above finds what was written, and nothing else."""
     with RawConnection(broker.bootstrap) as connection:

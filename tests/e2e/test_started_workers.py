@@ -34,6 +34,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.thorough
 def test_workers_leave_when_their_program_is_killed(tmp_path: Path) -> None:
     with fl.Broker() as broker:
         cluster = Cluster(ClientSettings(bootstrap=broker.bootstrap))
@@ -46,6 +47,7 @@ def test_workers_leave_when_their_program_is_killed(tmp_path: Path) -> None:
         wait_until(lambda: not describe_group(cluster, "short-lived").members, what="gone")
 
 
+@pytest.mark.thorough
 def test_a_worker_that_cannot_start_says_why(tmp_path: Path) -> None:
     app = fl.App("nowhere")
 

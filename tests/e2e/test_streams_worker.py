@@ -194,6 +194,7 @@ def test_a_restarted_worker_goes_on_where_it_was(words: WordCount, state: str) -
         wait_until(counted(words, running), what="counted on")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "window", [fl.session("1h"), fl.hopping("2h", every="1h")], ids=["session", "hopping"]
 )

@@ -21,6 +21,7 @@ def test_january_has_27004_flights_of_which_521_never_left(january: list[Row]) -
     assert len(batch.departed(january)) == 26_483
 
 
+@pytest.mark.thorough
 def test_scheduled_times_are_utc(january: list[Row]) -> None:
     """The first flight of the data, UA 1545, was to leave Newark at 5:15, which is 10:15 UTC."""
     [first] = [row for row in january[:10] if (row.carrier, row.number) == ("UA", 1545)]

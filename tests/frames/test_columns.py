@@ -309,6 +309,7 @@ ODD = [
 ]  # fmt: skip
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("rounds", [4, pytest.param(400, marks=pytest.mark.slow)])
 def test_any_values_get_a_column_under_any_declaration(rounds):
     """The finder, the fast ways and `read_scalar` must agree, or a scan would start again for ever."""

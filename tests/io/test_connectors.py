@@ -87,6 +87,7 @@ def running(app, broker, tmp_path):
     return app.running(broker.bootstrap, state_dir=str(tmp_path), http=None)
 
 
+@pytest.mark.thorough
 def test_a_source_goes_on_after_a_failure_and_a_restart_and_a_table_reaches_its_sink(
     broker, tmp_path
 ):

@@ -24,6 +24,7 @@ def test_what_was_committed_stays_and_a_healed_cluster_goes_on(seed: int) -> Non
     ClusterWorld(seed).tell()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", EASY)
 def test_a_mistake_is_found(name: str) -> None:
     with MISTAKES[name]():

@@ -103,6 +103,7 @@ def test_what_was_added_can_be_taken_out_again(kept: list[Click], undone: list[C
 numbers = st.lists(st.sampled_from(["nan", "inf", "-inf", "1", "-2.5", "0.25"]), max_size=5)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", [float, Decimal, int, Any])
 @given(kept=numbers, undone=numbers)
 def test_numbers_that_are_not_finite_are_subtracted_too(kind, kept, undone):

@@ -89,6 +89,7 @@ def test_a_backlog_behind_a_new_key_meets_the_versions_by_their_ts(is_first_star
         assert sum(key[:1] == b"v" for key, value in changelog.items() if key and value) == 1
 
 
+@pytest.mark.thorough
 @given(
     st.lists(
         st.tuples(

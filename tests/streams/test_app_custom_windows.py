@@ -84,6 +84,7 @@ class Sums:
 STEPS = st.tuples(st.sampled_from("ab"), st.integers(-10, 30))
 
 
+@pytest.mark.thorough
 @settings(max_examples=30)
 @given(
     st.sampled_from(CLOCK_CHANGES),

@@ -88,6 +88,7 @@ def test_an_old_record_meets_the_rows_that_came_before_it_in_both_joins() -> Non
         assert [one.value.found for one in t.read(app.topics["out"])] == [(7, 7)]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("partitions", "restarts"), [(1, 0), (3, 0), (3, 6)])
 @pytest.mark.parametrize("by_buyer", [True, False])
 def test_windows_close_with_all_their_records(

@@ -59,6 +59,7 @@ BRANCHES: dict[str, Any] = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("is_computed", [False, True])
 def test_each_branch_gets_the_original_value(is_computed: bool) -> None:
     expected = {"agg": b'{"n":7}', "sink": b'{"items":[7]}'}

@@ -24,6 +24,7 @@ def counts(window):
     return app, app.topic("clicks", value=int).count(name="n", window=window)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", WINDOWS)
 def test_an_answer_is_whole_from_the_time_that_it_names(kind):
     rng = random.Random(kind)

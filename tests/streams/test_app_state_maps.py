@@ -70,6 +70,7 @@ def act(action: Action, lists: Lists, totals: MutableMapping[str, int], scan: Sc
             totals["?"] = "text"  # type: ignore[assignment]  # wrong on purpose
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(examples(4)))
 def test_maps_behave_like_sorted_dicts_whatever_fails(seed: int) -> None:
     app = fl.App("app", on_error="skip")

@@ -40,6 +40,7 @@ class Alarms:
 RECORDS = st.lists(st.tuples(st.sampled_from("abc"), st.integers(-1, 7), st.integers(0, 6)))
 
 
+@pytest.mark.thorough
 @given(st.lists(RECORDS))
 def test_each_timer_fires_once_in_order(commits: list[Any]) -> None:
     alarms = Alarms()

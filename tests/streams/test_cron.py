@@ -223,6 +223,7 @@ def test_a_rebuild_is_refused_only_if_state_depends_on_earlier_ticks(is_rekeyed)
         refuse(app.topology())
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("function", [plain, waiting])
 def test_the_results_survive_faults(function):
     fl.testing.check(hourly_app(function)[0], lambda t: t.advance("4h"), runs=3)

@@ -124,6 +124,7 @@ def test_crashes_and_repeated_requests_give_the_results_of_a_run_without_errors(
         assert sorted(one.value for one in t.read(shop.mails)) == list(range(12))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "seed",
     [

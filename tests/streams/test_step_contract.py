@@ -3,6 +3,8 @@
 import ast
 from pathlib import Path
 
+import pytest
+
 import flowlog.streams
 
 PACKAGES = "runtime", "control", "transports", "stored", "queries", "activity"
@@ -25,6 +27,7 @@ def test_each_way_to_ask_for_a_class_is_counted():
     assert sorted(class_tests(source + "\nisinstance(a, int)")) == [1, 2, 4]
 
 
+@pytest.mark.thorough
 def test_the_runtime_asks_for_the_class_of_a_node_at_most_ten_times():
     folders = [Path(flowlog.streams.__file__).with_name(name) for name in PACKAGES]
     assert all(folder.is_dir() for folder in folders)

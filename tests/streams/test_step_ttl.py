@@ -127,6 +127,7 @@ def test_mistakes_are_reported_at_the_declaration():
         app.stream(words, ttl="soon")(stateful)
 
 
+@pytest.mark.thorough
 def test_the_results_survive_faults():
     app, words = counting_app()
 

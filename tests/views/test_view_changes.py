@@ -22,6 +22,7 @@ def plan_of(t, app):
     return survey_change(t._worker.admin, app.topology())
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("orders", "sql"),
     [

@@ -289,6 +289,7 @@ def test_a_view_reads_tables_and_steps_of_python_and_they_read_it():
         assert (rows(view), rows(counts)) == ({"ann": {"ms": 60, "country": "NO"}}, {"NO": 1})
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "sql",
     [
@@ -427,6 +428,7 @@ def test_an_edit_is_seen_by_dev_and_refused_by_a_worker(sql, edited, function):
             t.deploy(new)
 
 
+@pytest.mark.thorough
 def test_an_app_with_views_can_be_sent_to_worker_processes():
     app, _ = shop(REVENUE)
     app.view("pages", "select page, count(*) from clicks group by all").to("out")

@@ -57,6 +57,7 @@ def test_split_gives_the_frames_that_were_sent(payloads: list[bytes], cuts: list
     assert ([bytes(view) for view in found], reader.pending_bytes) == (payloads, 0)
 
 
+@pytest.mark.thorough
 @settings(max_examples=examples(100), deadline=None)
 @given(
     sizes=st.lists(st.sampled_from([0, 9, 70_000, 140_000, 1_000_000, 2_500_000]), max_size=4),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from uuid import UUID
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import (
@@ -245,6 +246,7 @@ class Elections(RuleBasedStateMachine):
             assert now.elr == now.last_known_elr == ()
 
 
+@pytest.mark.thorough
 def test_elections_lose_no_committed_record() -> None:
     quick = settings(
         max_examples=60,

@@ -149,6 +149,7 @@ def start_until(cut: int, files: MemoryFiles) -> bool:
     return True
 
 
+@pytest.mark.thorough
 def test_a_power_cut_at_any_moment_leaves_the_old_log_or_the_new_one() -> None:
     before = disk_of_earlier_flowlog()
     for cut in count():

@@ -23,6 +23,7 @@ def test_every_api_is_compared():
     assert asked == APIS.keys() - comparison.NOT_ASKED, "add it to comparison.questions"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "only_newest",
     [pytest.param(True, id="newest"), pytest.param(False, id="all", marks=pytest.mark.thorough)],

@@ -177,6 +177,7 @@ class TrustsCopies(RaftMachine):
         super().__init__(me, voters, log, state._replace(is_copy=False), **others)
 
 
+@pytest.mark.thorough
 def test_the_world_notices_a_machine_that_trusts_copies() -> None:
     with pytest.raises(AssertionError):
         run_seeds(400, run_seed_with_backups, TrustsCopies)

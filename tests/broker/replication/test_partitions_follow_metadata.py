@@ -375,6 +375,7 @@ def test_each_thing_that_can_happen() -> None:
         broker.fetches_wait_as_long_as_they_are_at_the_right_place()
 
 
+@pytest.mark.thorough
 def test_each_thing_that_can_happen_after_each_other_one() -> None:
     broker, steps = broker_in_turn()
     for first in steps:

@@ -322,6 +322,7 @@ QUICK = settings(
 )
 
 
+@pytest.mark.thorough
 def test_a_log_keeps_its_promises_under_crashes() -> None:
     run_state_machine_as_test(LogUnderCrashes, settings=QUICK)
 

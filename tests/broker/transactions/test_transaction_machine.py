@@ -27,6 +27,7 @@ QUICK = settings(
 HUNT = settings(QUICK, max_examples=3_000, database=None, phases=[Phase.generate], derandomize=True)
 
 
+@pytest.mark.thorough
 def test_every_transaction_has_one_outcome() -> None:
     run_state_machine_as_test(TransactionsUnderEverything, settings=QUICK)
 

@@ -119,6 +119,7 @@ def test_it_also_does_after_compaction(flowlog_broker, flowlog_topic):
     assert len(records) > 100
 
 
+@pytest.mark.thorough
 def test_a_recreated_topic_is_noticed(flowlog_broker, flowlog_topic):
     bootstrap, part = flowlog_broker.bootstrap, (flowlog_topic(), 0)
     settings = ClientSettings(bootstrap)

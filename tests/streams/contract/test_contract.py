@@ -1,7 +1,7 @@
 """Every stateful operator and kind of window gives the same results, whatever happens to its state.
 
-`cases` has the apps, and `scenario` the input and the disturbances. By default each case meets one
-disturbance; `-m thorough` runs the others. `FLOWLOG_EXAMPLES=20` runs twenty seeds.
+`cases` has the apps, and `scenario` the input and the disturbances. The default run has a few
+combinations, and `-m thorough` has the others. `FLOWLOG_EXAMPLES=20` runs twenty seeds.
 """
 
 import os
@@ -29,7 +29,7 @@ from tests.streams.contract.scenario import (
 )
 
 SEEDS = range(int(os.environ.get("FLOWLOG_EXAMPLES", "1")))
-ALSO_BY_DEFAULT = {
+BY_DEFAULT = {
     "calendar_by-repartition-live",
     "hopping_rows-erasure-backlog",
     "session-erasure-live",
@@ -55,11 +55,9 @@ def matrix():
     for number, case in enumerate(CASES.values()):
         has_states = bool(migratable(Kit(case)))
         disturbances = [one for one in DISTURBANCES if has_states or one is not migration]
-        ways = list(product(disturbances, ("live", "backlog")))
-        for way, seed in product(ways, SEEDS):
-            disturbance, arrival = way
+        for disturbance, arrival, seed in product(disturbances, ("live", "backlog"), SEEDS):
             name = f"{case.name}-{disturbance.__name__}-{arrival}"
-            is_default = way == ways[3 * number % len(ways)] or name in ALSO_BY_DEFAULT
+            is_default = name in BY_DEFAULT
             is_in_ci = (number + disturbances.index(disturbance)) % 2 == (arrival == "live")
             marks = () if is_default else pytest.mark.thorough if is_in_ci else pytest.mark.slow
             yield pytest.param(case, disturbance, arrival, seed, id=f"{name}-{seed}", marks=marks)

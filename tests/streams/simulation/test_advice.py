@@ -253,6 +253,7 @@ def test_the_plan_of_a_repartitioning_says_where_order_depends_on_producers():
     assert "shop-accounts-commands" in of_commands
 
 
+@pytest.mark.thorough
 def test_a_column_without_fl_agg_is_refused():
     app = fl.App("shop")
     trips, column = app.topic("in", key=str, value=Trips), fl.count_distinct("trips")

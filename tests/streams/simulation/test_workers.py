@@ -8,6 +8,7 @@ from tests.streams.simulation.planted import BUGS
 from tests.streams.simulation.runs import TURNS, problem, run
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(2 * len(TURNS)))
 def test_a_random_app_gives_the_batch_results(seed):
     outcome = run(seed)

@@ -169,6 +169,7 @@ def alarms(kind):
     return app
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kills", [False, True])
 @pytest.mark.parametrize("kind", ["plain", "with a ttl", "without a type"])
 def test_timers_fire_in_steps_and_before_the_records_that_wait(kind, kills, monkeypatch):

@@ -262,6 +262,7 @@ def test_two_jobs_overlap(pair, kills, monkeypatch):
     tell(set(pair), monkeypatch, kills=kills)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(2))
 def test_all_jobs_overlap(seed, monkeypatch):
     tell(set(KINDS), monkeypatch, kills=False, seed=seed)

@@ -200,6 +200,7 @@ def test_columns_give_the_right_results_on_workers_with_faults(taken):
     assert taken["in"] > 500
 
 
+@pytest.mark.thorough
 def test_frames_from_buffers_equal_frames_from_objects(taken):
     def app_with(ts):
         app = fl.App("app", on_error=fl.dlq())

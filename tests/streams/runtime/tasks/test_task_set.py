@@ -222,6 +222,7 @@ PARTS = [(topic, number) for topic in TOPICS for number in range(2)]
 chosen_parts = st.sets(st.sampled_from(PARTS), min_size=1)
 
 
+@pytest.mark.thorough
 @given(
     st.lists(
         st.tuples(st.just("come"), chosen_parts, st.booleans())
