@@ -434,3 +434,19 @@ def test_a_subclass_is_as_good_as_its_class() -> None:
         return Purchase(click.page, click.user)
 
     w.app.topology()
+
+
+def test_a_table_decorator_that_gets_no_function_is_a_warning(caplog):
+    app = fl.App("shop")
+    decorator = app.table("prices", value=int, name="total")
+    app.table("names", value=str)
+    app.topology()
+    assert "<topic prices> has added no table" in caplog.text
+    caplog.clear()
+
+    @decorator
+    def total(before: int, price: int) -> int:
+        return before + price
+
+    app.topology()
+    assert not caplog.text

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from types import UnionType
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
@@ -41,10 +42,9 @@ from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind
 
 from .decorators import (
-    TableDecorator,
+    TableDecoratorBase,
     TableOptions,
     TopicTable,
-    WindowedTableDecorator,
     add_count,
     add_latest,
     add_window_rows,
@@ -61,6 +61,8 @@ if TYPE_CHECKING:
     from flowlog.streams.queries.local import QueryService
 
     from .connectors import SourceDecorator
+
+log: Final = logging.getLogger("flowlog.streams")
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -124,6 +126,7 @@ class AppCore:
         self._topics: dict[str, DeclaredTopic[Any, Any]] = {}
         self._global_tables: dict[str, GlobalTableNode] = {}
         self._topic_tables: list[TopicTable[Any, Any]] = []
+        self._unused_decorators: list[TableDecoratorBase[Any]] = []
         self._resources: list[DeclaredResource] = []
         self._connectors: dict[str, DeclaredConnector] = {}
         self._topology: Topology | None = None
@@ -358,6 +361,8 @@ class AppCore:
         if self._topology is None:
             for table in self._topic_tables:
                 self._table_of(table._topic)
+            for decorator in self._unused_decorators:
+                log.warning("%s: %s", self.name, decorator._explain_disuse())
             regroup_changes([*self._roots.values(), *self._patterns.values()])
             compiled = compile_topology(
                 application_id(self.name, self.version),
@@ -466,7 +471,7 @@ class AppCore:
                 f"{source!r} belongs to {source._app!r}, not to {self!r}",
                 hint="apps share data through topics: declare the topic in both",
             )
-        if isinstance(source, TableDecorator | WindowedTableDecorator):
+        if isinstance(source, TableDecoratorBase):
             raise ConfigError(
                 "app.table(...) with options such as name= is a decorator for a fold, not a table",
                 hint="put it over a fold function; a topic read as a table takes only key= and value=",

@@ -332,13 +332,29 @@ class TableOptions:
     drop_empty: bool = False
 
 
-class TableDecorator(Generic[K, V]):
-    """`@app.table(source)` without a window."""
+class TableDecoratorBase(Generic[V]):
+    """What `app.table` returns with options. It adds nothing to the app until it gets a function."""
 
     def __init__(self, app: AppCore, source: StreamLike[Any, V], options: TableOptions) -> None:
         self._app = app
         self._source = source
         self._options = options
+        app._unused_decorators.append(self)
+        app._changed()
+
+    def _note_use(self) -> None:
+        if self in self._app._unused_decorators:
+            self._app._unused_decorators.remove(self)
+
+    def _explain_disuse(self) -> str:
+        return (
+            f"app.table(...) of {self._source!r} has added no table: with its options it is a"
+            " decorator. Put it over a fold function. A topic read as a table takes only key= and value="
+        )
+
+
+class TableDecorator(TableDecoratorBase[V], Generic[K, V]):
+    """`@app.table(source)` without a window."""
 
     def __call__(
         self, function: Callable[Concatenate[S, V, P], S]
@@ -349,6 +365,7 @@ class TableDecorator(Generic[K, V]):
             ConfigError: the function is not a fold.
             TopologyError: types cannot be inferred.
         """
+        self._note_use()
         node = add_fold(self._app, self._source, function, self._options)
         return TableFunction(self._app, node, function)
 
@@ -357,7 +374,7 @@ class TableDecorator(Generic[K, V]):
         def __getattr__(self, name):
             raise AttributeError(
                 f"app.table(...) with these options is a decorator, so it has no {name!r}: put it"
-                " over a fold function, and use the result"
+                " over a fold function. A topic read as a table takes only key= and value="
             )
 
 
@@ -386,13 +403,8 @@ class TopicTable(Table[K, V]):
         return TableFunction(self._app, node, function)
 
 
-class WindowedTableDecorator(Generic[K, V]):
+class WindowedTableDecorator(TableDecoratorBase[V], Generic[K, V]):
     """`@app.table(source, window=...)`."""
-
-    def __init__(self, app: AppCore, source: StreamLike[Any, V], options: TableOptions) -> None:
-        self._app = app
-        self._source = source
-        self._options = options
 
     def __call__(
         self, function: Callable[Concatenate[S, V, P], S]
@@ -403,6 +415,7 @@ class WindowedTableDecorator(Generic[K, V]):
             ConfigError: the function is not a fold.
             TopologyError: types cannot be inferred.
         """
+        self._note_use()
         node = add_fold(self._app, self._source, function, self._options)
         return WindowedTableFunction(self._app, node, function)
 
