@@ -44,6 +44,12 @@ def resync_command(
         admin, sink, chosen.note, accepts_gap=accept_gap, is_emptied=emptied
     )
     show_steps(_steps(resync.plan))
+    if resync.plan.may_lack_windows:
+        chosen.note(
+            f"warning: the app has run without sink {name}. Windows that have passed their retention"
+            " since then stay missing or outdated in the target. To compute them again from the"
+            f" input, run {chosen.completed(f'flowlog app reset {app}')} after the resync"
+        )
     verb = "deletes all rows of" if resync.plan.empties else "changes"
     warning = f"the resync {verb} {sink.info.description}"
     if carry_out(resync, name, warning, yes=yes, dry_run=dry_run).facts.has_workers:

@@ -42,7 +42,7 @@ def returned_sinks(admin: Admin, topology: Topology, live: Inventory) -> Iterato
                 f" {table.name} has changed or deleted since",
                 code="SINK_RETURNED",
                 hint=f"{first}resync the sink with this code. If the sink cannot empty its target, delete"
-                " the rows yourself and add --emptied. Or give the sink a new name= and an empty target",
+                " the rows yourself and add --emptied. Or give the sink a new name=, backfill=True and an empty target",
                 try_command=f"flowlog sink resync APP {sink.name}",
             )
 

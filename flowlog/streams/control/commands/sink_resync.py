@@ -80,6 +80,12 @@ class SinkRepair:
     table: str
     gaps: Sequence[str]
 
+    @property
+    def may_lack_windows(self) -> bool:
+        """Windows that expired while the app ran without the sink are in neither its topic nor its table."""
+        table = self.facts.sink.table
+        return self.facts.was_absent and bool(table and (table.window or table.window_of_rows))
+
 
 def prepare_sink_resync(
     admin: Admin, sink: DeclaredSink, report: Report, **options: bool
