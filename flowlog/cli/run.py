@@ -57,14 +57,16 @@ def command(app: str, data_dir: str | None, state_dir: str | None, state_memory:
     chosen = options.current()
     own = worker_settings(chosen.config(), WorkerSettings(state_dir, None, state_memory))
     has_cluster = uses_cluster(chosen.given_bootstrap(), data_dir, chosen.config())
-    run = Run(load_app(app), chosen.settings() if has_cluster else None, own, data_dir)
+    loaded = load_app(app)
+    run = Run(loaded, chosen.settings() if has_cluster else None, own, data_dir)
     with stop_event() as stop, progress("records read", run.read_count, None):
         summary = run.run(stop, owns_process=True)
-    _print(chosen, summary)
+    stores = (node for part in loaded.topology().sub_topologies for node in part.stores)
+    _print(chosen, summary, has_windows=any(node.window for node in stores))
     return ExitCode.OK if summary.is_complete else ExitCode.INCOMPLETE
 
 
-def _print(chosen: options.Options, summary: RunSummary) -> None:
+def _print(chosen: options.Options, summary: RunSummary, *, has_windows: bool) -> None:
     document = asdict(summary) | {"is_complete": summary.is_complete}
     rows = [
         {"what": what, "name": name, "count": count}
@@ -77,9 +79,11 @@ def _print(chosen: options.Options, summary: RunSummary) -> None:
         lines += [f"Replaced the rows of an earlier run in {one}." for one in summary.replaced]
         if not summary.is_complete:
             lines.append("The results lack some of the input; the warnings above say why.")
-        is_closed = summary.has_closed_windows
-        lines.append(
-            "All windows are closed." if is_closed else "Open windows wait for the next run."
-        )
-        sections.append("".join(f"{line}\n" for line in lines))
+        if has_windows:
+            is_closed = summary.has_closed_windows
+            lines.append(
+                "All windows are closed." if is_closed else "Open windows wait for the next run."
+            )
+        if lines:
+            sections.append("".join(f"{line}\n" for line in lines))
     emit_document(chosen, document, sections)

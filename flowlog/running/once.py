@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from flowlog.base.background import in_background
 from flowlog.base.text_files import data_path
+from flowlog.base.text_values import plural
 from flowlog.broker.embedded import Broker
 from flowlog.client.cluster import Cluster
 from flowlog.client.resolving import BOOTSTRAP_NAMES, resolve_settings
@@ -26,6 +27,7 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.connection.catching_up import CatchUp
 from flowlog.streams.connection.kafka import KafkaConnection
 from flowlog.streams.connectors.protocols import ConnectorError
+from flowlog.streams.control.logs.app_logs import LetterLog
 from flowlog.streams.losses import MEANINGS, noted_losses
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.results.counters import Outcome
@@ -46,6 +48,8 @@ REPORT_S: Final = 30.0
 FAILING_S: Final = 120.0
 STANDBY_S: Final = 120.0
 """The run fails if another worker has a source for so long. A killed one loses it sooner."""
+REPLAY_S: Final = 30.0
+"""The run leaves dead letters waiting if no replay ends for so long, as during a rebuild."""
 _TEMPORARY_BROKER: Final = {"log.retention.ms": "-1"}
 """Results have the times of their records, which may be years old."""
 
@@ -167,6 +171,7 @@ class Run:
             if stop.is_set():
                 return False
             with closing(KafkaConnection(self._app, settings)) as connection:
+                _wait_for_replays(connection, watch)
                 _catch_up(connection, worker, watch, sinks=False)
                 if stop.is_set():
                     return False
@@ -250,6 +255,22 @@ class _Watch:
                 )
             return f"source {one.name} to start; another worker may have it"
         return ""
+
+
+def _wait_for_replays(connection: KafkaConnection, watch: _Watch) -> None:
+    letters = LetterLog(admin_of(connection.cluster), connection.topology.app)
+    last_count, until_s = 0, inf
+
+    def missing() -> str:
+        nonlocal last_count, until_s
+        if (count := len(letters.read().replays.waiting)) != last_count:
+            last_count, until_s = count, time.monotonic() + REPLAY_S
+        if count and time.monotonic() > until_s:
+            log.warning("the run has not replayed %s", plural(count, "waiting dead letter"))
+            return ""
+        return f"the replay of {plural(count, 'dead letter')}" if count else ""
+
+    watch.until(missing)
 
 
 def _catch_up(connection: KafkaConnection, worker: Worker, watch: _Watch, *, sinks: bool) -> None:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import closing, nullcontext
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import duckdb
@@ -121,6 +122,60 @@ def test_a_run_on_a_cluster_goes_on_where_the_last_one_ended(each_broker, monkey
     monkeypatch.setenv("FLOWLOG_BOOTSTRAP", each_broker.bootstrap)
     summary = shop(name).run_once()
     assert (totals(), summary.read) == ([1, 2], {f"{name}-sales": 1})
+
+
+def on_cluster(broker, capsys, *arguments):
+    """Returns the command's notes."""
+    code = main(["-b", broker.bootstrap, *arguments])
+    for module in "whole", "sinkless":
+        sys.modules.pop(module, None)
+    output = capsys.readouterr()
+    assert code == 0, output
+    return output.err
+
+
+@pytest.mark.thorough
+def test_a_run_without_input_writes_the_rows_of_a_resync(flowlog_broker, capsys):
+    name = f"shop-{uuid.uuid4().hex[:8]}"
+    target = 'fl.io.sql("sqlite:///shop.db", table="counts")'
+    Path("sinkless.py").write_text(
+        f"import flowlog as fl\nfrom {__name__} import Sale\napp = fl.App({name!r})\n"
+        'files = fl.io.files("in/*", value=Sale, key="shop", settle="0s")\n'
+        f'sales = app.source("{name}-sales", files, ts="at")\n'
+        'days = sales.count(name="days", window=fl.tumbling("1d", retention="30d"))\n'
+    )
+    Path("whole.py").write_text(f'{Path("sinkless.py").read_text()}days.to({target}, name="copy")')
+
+    flowlog = partial(on_cluster, flowlog_broker, capsys)
+    deliver("a.csv", (1, 1))
+    flowlog("run", "whole.py")
+    assert "warning" not in flowlog("sink", "resync", "whole.py", "copy", "--yes")
+    flowlog("run", "whole.py")
+    deliver("b.csv", (2, 1), (2, 1))
+    flowlog("run", "sinkless.py")
+    assert "passed their retention" in flowlog("sink", "resync", "whole.py", "copy", "--yes")
+    flowlog("run", "whole.py")
+    assert sql("select value from counts order by window_start") == [1, 2]
+
+
+@pytest.mark.thorough
+def test_a_run_without_input_replays_the_letters_that_wait(flowlog_broker, capsys):
+    name, least = f"shop-{uuid.uuid4().hex[:8]}", 1
+    app = fl.App(name, on_error=fl.dlq())
+    files = fl.io.files("in/*", value=Sale, key="shop", settle="0s")
+
+    @app.stream(app.source(f"{name}-sales", files))
+    def amounts(sale: Sale) -> int:
+        assert sale.amount >= least
+        return sale.amount
+
+    amounts.to(fl.io.sql("sqlite:///shop.db", table="amounts"))
+    deliver("a.csv", (1, 0), (1, 5))
+    assert app.run_once(flowlog_broker.bootstrap).failed == {"amounts": 1}
+    least = 0
+    on_cluster(flowlog_broker, capsys, "dlq", "replay", name, "--step", "amounts", "--yes")
+    assert app.run_once(flowlog_broker.bootstrap).is_complete
+    assert sql("select value from amounts order by value") == [0, 5]
 
 
 def command(capsys, *arguments, **options):

@@ -205,7 +205,8 @@ class DeclaredApp(TableMethods, JoinMethods):
 
         That includes what it leads to in repartition topics and in the app's own inputs, and the
         windows that it closes, for which it may wait a second or two until quiet partitions are idle.
-        It first waits until each `fl.io.files` source has read the files that this process sees.
+        It first waits until each `fl.io.files` source has read the files that this process sees,
+        and until the tables have written the rows that a resync has asked for.
 
         Args:
             sinks: also wait until the sinks have written it, which may take a batch's time.

@@ -22,11 +22,13 @@ from flowlog.streams.control.checks.history_checks import open_histories, unpass
 from flowlog.streams.control.checks.state_changes import unfinished_walks
 from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
 from flowlog.streams.control.logs.placement_log import as_placed
+from flowlog.streams.control.logs.resync import ResyncLog, unfinished_partitions
 from flowlog.streams.control.resources.connector_runs import own_positions, stored_positions
 from flowlog.streams.errors import NotHereError
 from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.query import Query
 from flowlog.streams.stored.positions import decode_position
+from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.stored.versions import role_of
 from flowlog.streams.topology.backfill import targets_of
 from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSource
@@ -34,7 +36,7 @@ from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.history import history_topics
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.patterns import pattern_of
-from flowlog.streams.topology.row_paths import has_walks
+from flowlog.streams.topology.row_paths import has_walks, output_topics
 from flowlog.streams.transports.direct.transport import admin_of
 
 from .following import Cursor, Offsets
@@ -116,6 +118,8 @@ class CatchUp:
         self._until(self._walk)
         self._until(self._backfill)
         self._until(self._history)
+        for request in self._last_resyncs():
+            self._until(partial(self._resync, request))
         writes = self._writes()
         topics, passed = set(writes), Offsets()
         commands = {one.commands for one in self._topology.aggregate_topics()}
@@ -289,6 +293,16 @@ class CatchUp:
             return ""
         left = unpassed_histories(topology, view.positions(topology.app))
         return f"the history of {min(left)}" if left else ""
+
+    def _last_resyncs(self) -> Collection[Resync]:
+        """Of each table that has outputs. Its tasks carry out the requests in their order."""
+        tables = {node.name for _, node in self._topology.tables() if output_topics(node)}
+        requests = ResyncLog(self._view, self._topology.app).read().entries if tables else ()
+        return {one.table: one for one in requests if one.table in tables}.values()
+
+    def _resync(self, request: Resync) -> str:
+        left = unfinished_partitions(self._view, self._topology.app, request)
+        return f"the resync of partition {left[0]} of {request.table}" if left else ""
 
     def _uncommitted(self, ends: Offsets, gaps: _Gaps) -> str:
         found = self._view.commits(self._topology.app, [(one.topic, one.number) for one in ends])
