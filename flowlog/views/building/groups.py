@@ -184,9 +184,7 @@ def _ready(
     """The aggregation, with the view's rows as its results. The groups' values come from the key."""
     columns = {**aggregates.agg.columns, "key": GROUP_KEY}
     into = msgspec.defstruct("Group", [("key", bytes, b"")], bases=(aggregates.output.declared,))
-    ready = Aggregation[Any](into, columns).for_values(
-        value_type, subtracts=grouped.node.emits_changes
-    )
+    ready = Aggregation(into, columns).for_values(value_type, subtracts=grouped.node.emits_changes)
     results = {
         ref(column): aggregates.results[call]
         for (column, _), call in zip(plan.aggregates, calls, strict=True)
