@@ -238,9 +238,10 @@ class JoinBuffer:
     def expired_count(self) -> int:
         return len(self._deletes) + self._expired_in_packs
 
-    @property
-    def dirty_count(self) -> int:
-        return self._unstored_count + len(self.new) + len(self._rewritten) + self.expired_count
+    def dirty_count(self, *, kept_rows: int, step_rows: int) -> int:
+        """How many changes `flush` adds, at most. A pack that is unpacked also gets a delete."""
+        count = self._unstored_count + len(self.new) + len(self._rewritten) + self.expired_count
+        return count + sum(1 + len(one.rows) for one in self._surplus_packs(kept_rows, step_rows))
 
     def has_work_left(self, *, packs: bool) -> bool:
         """Whether it needs another commit, even without input."""
@@ -251,7 +252,9 @@ class JoinBuffer:
         """Add its changes. The packs beyond the latest `kept_rows` rows become single rows."""
         self._end_batch()
         puts: dict[bytes, tuple[int, bytes]] = {}
-        self._unpack(len(self) - kept_rows, step_rows + self._unstored_count, puts)
+        for batch in self._surplus_packs(kept_rows, step_rows):
+            self._free_slot(batch)
+            self._put_singles(batch, puts)
         for batch in list(self._rewritten):
             if batch.rows:
                 self._put_pack(batch, puts)
@@ -300,15 +303,16 @@ class JoinBuffer:
             self._batches.append(_Batch(rows, rows[-1][1], max(map(_TIME, rows))))
             self.row_bytes += (_ROW_BYTES + size_bytes // len(rows) - self.row_bytes) // 4
 
-    def _unpack(self, row_count: int, step_rows: int, puts: dict[bytes, tuple[int, bytes]]) -> None:
-        """Store the oldest rows singly, a bounded number at a time."""
+    def _surplus_packs(self, kept_rows: int, step_rows: int) -> Iterator[_Batch]:
+        """The oldest packs, whose rows the next commit stores singly: a bounded number at a time."""
+        surplus, room = len(self) - kept_rows, step_rows + self._unstored_count + len(self.new)
         for batch in self._batches:
-            if row_count <= 0 or not self.pack_count or len(puts) >= step_rows:
+            if surplus <= 0 or room <= 0 or not self.pack_count:
                 return
-            row_count -= len(batch.rows)
+            surplus -= len(batch.rows)
             if batch.slot is not None:
-                self._free_slot(batch)
-                self._put_singles(batch, puts)
+                room -= len(batch.rows)
+                yield batch
 
     def _put_pack(self, batch: _Batch, puts: dict[bytes, tuple[int, bytes]]) -> None:
         puts[_SLOT.pack(_PACKS, self._side, batch.slot)] = batch.last_ms, _encode_pack(batch.rows)

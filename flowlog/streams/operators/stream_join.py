@@ -231,7 +231,10 @@ class StreamJoin(Operator):
         return max(self._buffers, key=len).row_bytes
 
     def dirty_count(self) -> int:
-        return sum(buffer.dirty_count for buffer in self._buffers)
+        return sum(
+            buffer.dirty_count(kept_rows=kept_rows, step_rows=self.step_rows)
+            for buffer, kept_rows in zip(self._buffers, self._packed_rows(), strict=True)
+        )
 
     def expired_count(self) -> int:
         return sum(buffer.expired_count for buffer in self._buffers)
@@ -243,10 +246,8 @@ class StreamJoin(Operator):
     def flush(self) -> Flushed:
         """What changed in the buffer since the last flush; results were emitted before."""
         flushed, packs = Flushed(), self.may_use_new_layout
-        for buffer, kept_rows in zip(self._buffers, self._kept_rows(), strict=True):
-            buffer.flush(
-                flushed, packs=packs, kept_rows=kept_rows if packs else -1, step_rows=self.step_rows
-            )
+        for buffer, kept_rows in zip(self._buffers, self._packed_rows(), strict=True):
+            buffer.flush(flushed, packs=packs, kept_rows=kept_rows, step_rows=self.step_rows)
         return flushed
 
     def written(self, stream_time_ms: int) -> None:
@@ -260,6 +261,10 @@ class StreamJoin(Operator):
         """By side. The larger side gives way first: the smaller one is looked up more often."""
         half = self.cache_entries // 2
         return [self.cache_entries - min(len(other), half) for other in reversed(self._buffers)]
+
+    def _packed_rows(self) -> list[int]:
+        """By side, how many rows may stay in packs. With -1, not even an empty pack stays."""
+        return self._kept_rows() if self.may_use_new_layout else [-1, -1]
 
     def _process_null(self, side: int, row: Row, results: list[Joined]) -> None:
         """A row without a key is unmatched at once; a row without a value is dropped."""

@@ -62,9 +62,9 @@ def short(results: Sequence[Joined]) -> list[tuple[Any, int]]:
 
 
 def commit(join: StreamJoin, store: MemoryStore) -> int:
-    dirty_count, had_packs = join.dirty_count(), join.has_new_layout
+    dirty_count = join.dirty_count()
     flushed = join.flush()
-    assert len(flushed.changes) <= dirty_count or had_packs
+    assert len(flushed.changes) <= dirty_count
     assert [key for key, _ in flushed.changes] == [key for key, _, _ in flushed.changelog]
     count = len(flushed.changes)
     write(store, flushed.changes, join)
