@@ -1,6 +1,6 @@
 """Earlier versions of a table's rows, for records still in flight; see `topology.loops`.
 
-They are all in memory. In the store, and the same in the changelog:
+They are all in memory, because the store cannot find them by their key. In the store, and the same in the changelog:
 
     replaced at ms, int64 | key …  ->  whether there was a row, uint8 | row …
 """
@@ -8,7 +8,6 @@ They are all in memory. In the store, and the same in the changelog:
 from __future__ import annotations
 
 import heapq
-import logging
 import sys
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -27,10 +26,9 @@ from flowlog.streams.state.store import Store
 from .operator import Operator
 from .rows import Lookup, Row
 
-log: Final = logging.getLogger("flowlog.streams.tasks")
-
 _NO_ROW: Final = b"\0"
 _ROW: Final = b"\1"
+_ROW_BYTES: Final = 400  # a row's objects, and its places in the list, the dictionary and the heap
 _replaced_ms = itemgetter(0)
 
 
@@ -39,7 +37,6 @@ class TableHistory(Operator):
 
     def __init__(
         self,
-        name: str,
         store: Store,
         serde: Serde[Any],
         current: Lookup,
@@ -47,16 +44,14 @@ class TableHistory(Operator):
     ) -> None:
         """`is_needed`: whether records for the table may still be in flight."""
         super().__init__()
-        self.lost_count = 0
-        """The rows that it had no room for."""
         self._is_needed = is_needed
-        self._name = name
         self._serde = serde
         self._current = current
         self._rows: dict[bytes, list[tuple[int, bytes]]] = {}
         """By key, when each row was replaced and the row; the oldest first."""
         self._oldest: list[tuple[int, bytes]] = []
         """A heap of these times, with their keys."""
+        self._size_bytes = 0
         self._writes = PendingWrites()
         for stored_key, stored in store.scan(b"", None):
             self._add(*unpack_value(stored_key), unpack_value(stored)[1])
@@ -100,25 +95,26 @@ class TableHistory(Operator):
     def forget(self, until_ms: int) -> None:
         """Drop rows replaced by `until_ms`: no earlier record is still in flight."""
         oldest = self._oldest
-        while oldest and (oldest[0][0] <= until_ms or len(oldest) > self.cache_entries):
+        while oldest and oldest[0][0] <= until_ms:
             replaced_ms, key = heapq.heappop(oldest)
-            del self._rows[key][0]
+            self._size_bytes -= _size_bytes(key, self._rows[key].pop(0)[1])
             if not self._rows[key]:
                 del self._rows[key]
             self._writes.delete(pack_value(replaced_ms, key), replaced_ms)
-            if replaced_ms > until_ms:
-                if not self.lost_count:
-                    log.warning(
-                        "%s is full: joins may find newer rows. Raise --state-memory", self._name
-                    )
-                self.lost_count += 1
 
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
         for row_key in row_keys:
-            self._rows.pop(unpack_value(row_key)[1], None)
+            key = unpack_value(row_key)[1]
+            self._size_bytes -= sum(_size_bytes(key, row) for _, row in self._rows.pop(key, ()))
             self._writes.delete(row_key, time_ms)
         self._oldest = sorted(one for one in self._oldest if one[1] in self._rows)
         return True
+
+    def cached_count(self) -> int:
+        return 0
+
+    def pinned_bytes(self) -> int:
+        return self._size_bytes
 
     def dirty_count(self) -> int:
         return len(self._writes)
@@ -129,3 +125,8 @@ class TableHistory(Operator):
     def _add(self, replaced_ms: int, key: bytes, row: bytes) -> None:
         self._rows.setdefault(key, []).append((replaced_ms, row))
         heapq.heappush(self._oldest, (replaced_ms, key))
+        self._size_bytes += _size_bytes(key, row)
+
+
+def _size_bytes(key: bytes, row: bytes) -> int:
+    return _ROW_BYTES + len(key) + len(row)

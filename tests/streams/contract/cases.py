@@ -96,7 +96,6 @@ class Case:
     """An app, and how it differs from the others.
 
     refuses: by disturbance, a part of the error with which the product refuses it on purpose.
-    warns: likewise, a part of the warning with which it says that results may differ.
     takes_bursts: its results are exact also if running workers get much input at once.
     folds_columns: a backlog must reach its tables as columns, and not record by record.
     stragglers_h: in each part of the input, how many hours some events are behind their key's last.
@@ -107,7 +106,6 @@ class Case:
     build: Callable
     has_by: bool = False
     refuses: Mapping[str, str] = field(default_factory=dict)
-    warns: Mapping[str, str] = field(default_factory=dict)
     takes_bursts: bool = True
     folds_columns: bool = False
     stragglers_h: tuple[int, int, int] = (0, 0, 0)
@@ -473,7 +471,7 @@ def lookups(kit):
     yield kit.app.join(kit.events, latest, how="left", name="folded-row")(pair)
 
 
-@case(warns={"tiny_cache": "rows-history is full"}, takes_bursts=False)
+@case(takes_bursts=False)
 def lookups_in_a_loop(kit):
     rows = kit.table()
 

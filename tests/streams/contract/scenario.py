@@ -118,13 +118,16 @@ class Scenario(ExitStack):
 
     def run(self, *, without_erased=False):
         """The results, by name. `without_erased`: leave out the input that an erasure takes back."""
-        results = self.run_input(without_erased=without_erased)
+        tables = self.run_input(without_erased=without_erased)
+        self.send_closing_records()
+        return tables | dict(self.outputs())
+
+    def send_closing_records(self):
         for days in 100, 101:
             self.beat(END_MS + days * 24 * HOUR)
         self.check_stores(is_over=True)
         if self.is_backlog and self.case.folds_columns and codec is not None:
             assert self.column_batches
-        return results | dict(self.outputs())
 
     def end_input(self, *, dies):
         """As `flowlog run` does. `dies`: the worker is killed at some commits that get further."""
@@ -242,12 +245,16 @@ class Scenario(ExitStack):
     def outputs(self, *, until_ms=None):
         """Of a table, each key's last value. Of a stream or of final results, all records.
 
+        After a migration, a table's output must get each row once more. These records are left out.
+
         `until_ms`: only earlier records, and the latter with their times.
         """
         for name, one in self.kit.results.items():
             node, marks = one._as_node(), self.marks.get(name)
             is_table = isinstance(one, fl.Table | fl.WindowedTable)
-            latest, every = {}, []
+            has_all = not is_table or (node.window and node.emit.when in (When.CLOSE, When.CHANGE))
+            repeats = has_all and self.disturbance is migration and one in migratable(self.kit)
+            latest, every, owed = {}, [], {}
             for record in self.simulation.cluster.read(f"out-{name}"):
                 key, value = record.key(), record.value()
                 is_earlier = marks is not None and record.offset() < marks[record.partition()]
@@ -256,12 +263,18 @@ class Scenario(ExitStack):
                 time_ms = record.timestamp()[1]
                 if not key.startswith(b"beat") and (until_ms is None or time_ms < until_ms):
                     latest[key] = value
+                    if repeats and is_earlier:
+                        owed[key] = value
+                    elif owed.get(key):
+                        assert value == owed.pop(key), (name, key)
+                        continue
                     is_erased = self.disturbance is erasure and key.startswith(ERASED.encode())
                     if not (is_earlier and is_erased):
                         every.append((key, value or b"", *([time_ms] if until_ms else [])))
+            assert not any(owed.values()), name
             if is_table:
                 yield f"last of {name}", {key: value for key, value in latest.items() if value}
-            if not is_table or (node.window and node.emit.when in (When.CLOSE, When.CHANGE)):
+            if has_all:
                 yield f"all of {name}", sorted(every)
 
     def stores(self):

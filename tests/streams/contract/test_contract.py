@@ -51,38 +51,28 @@ def undisturbed(case, seed, without_erased=False):
 
 
 def matrix():
-    """CI runs each case through each disturbance, in turns live and as a backlog."""
-    for number, case in enumerate(CASES.values()):
+    for case in CASES.values():
         has_states = bool(migratable(Kit(case)))
         disturbances = [one for one in DISTURBANCES if has_states or one is not migration]
         for disturbance, arrival, seed in product(disturbances, ("live", "backlog"), SEEDS):
             name = f"{case.name}-{disturbance.__name__}-{arrival}"
-            is_default = name in BY_DEFAULT
-            is_in_ci = (number + disturbances.index(disturbance)) % 2 == (arrival == "live")
-            marks = () if is_default else pytest.mark.thorough if is_in_ci else pytest.mark.slow
+            marks = () if name in BY_DEFAULT else pytest.mark.thorough
             yield pytest.param(case, disturbance, arrival, seed, id=f"{name}-{seed}", marks=marks)
 
 
 @pytest.mark.parametrize(("case", "disturbance", "arrival", "seed"), list(matrix()))
-def test_results_equal_those_of_an_undisturbed_run(case, disturbance, arrival, seed, caplog):
+def test_results_equal_those_of_an_undisturbed_run(case, disturbance, arrival, seed):
     with Scenario(case, seed, is_backlog=arrival == "backlog", disturbance=disturbance) as scenario:
         if refusal := case.refuses.get(disturbance.__name__):
             with pytest.raises(FlowlogError, match=refusal):
                 scenario.run()
             return
         results = scenario.run()
-    if warning := case.warns.get(disturbance.__name__):
-        assert warning in caplog.text
-        return
     expected, _ = undisturbed(case, seed, disturbance is erasure)
     assert results.keys() == expected.keys()
     assert any(expected.values())
     for name, wanted in expected.items():
-        is_of_table = name.startswith("all of") and name.replace("all", "last", 1) in expected
-        if disturbance is migration and is_of_table:  # Its outputs get every row again.
-            assert set(results[name]) == set(wanted), name
-        else:
-            assert results[name] == wanted, name
+        assert results[name] == wanted, name
 
 
 BEFORE_CLOSING_MS = END_MS + 50 * 24 * HOUR
@@ -93,26 +83,30 @@ ENDED_BY_DEFAULT = "session_by", "stream_joins", "steps_with_state_by", "held_up
 
 
 @cache
-def closed_by_a_record(case, seed):
+def at_the_end(case, seed):
+    """The results of a run that a record closes. A table with a `ttl` has those before that record."""
     with Scenario(case, seed) as scenario:
-        scenario.run()
-        return dict(scenario.outputs(until_ms=BEFORE_CLOSING_MS))
+        scenario.run_input()
+        before = dict(scenario.outputs(until_ms=BEFORE_CLOSING_MS))
+        scenario.send_closing_records()
+        results = dict(scenario.outputs(until_ms=BEFORE_CLOSING_MS))
+    if name := WITH_TTL.get(case.name):
+        assert results[name] != before[name]
+        results[name] = before[name]
+    return results
 
 
 def endings():
     for case, dies, seed in product(CASES.values(), (False, True), SEEDS):
         marks = () if case.name in ENDED_BY_DEFAULT and dies else pytest.mark.thorough
         name = f"{case.name}-{'killed' if dies else 'calm'}-{seed}"
-        if not dies or case.name in ENDED_BY_DEFAULT or case.name.startswith(("panes", "tumbling")):
-            yield pytest.param(case, dies, seed, id=name, marks=marks)
+        yield pytest.param(case, dies, seed, id=name, marks=marks)
 
 
 @pytest.mark.parametrize(("case", "dies", "seed"), list(endings()))
 def test_the_end_of_the_input_equals_a_closing_record_and_keeps_the_rows(case, dies, seed):
-    expected = dict(closed_by_a_record(case, seed))
     with Scenario(case, seed, disturbance=tiny_cache if dies else None) as scenario:
         tables = scenario.run_input()
-        before = dict(scenario.outputs(until_ms=BEFORE_CLOSING_MS))
         scenario.end_input(dies=dies)
         scenario.settle()
         scenario.check_stores()
@@ -123,10 +117,7 @@ def test_the_end_of_the_input_equals_a_closing_record_and_keeps_the_rows(case, d
             )
             assert not any("closed=False" in row for row in rows), name
         results = dict(scenario.outputs(until_ms=BEFORE_CLOSING_MS))
-    if name := WITH_TTL.get(case.name):
-        assert expected[name] != before[name]
-        expected[name] = before[name]
-    assert results == expected
+    assert results == at_the_end(case, seed)
 
 
 def without_closed(row):

@@ -306,7 +306,7 @@ class HistoryNode(StoreNode):
     def build(self, context: StepContext) -> TableHistory:
         table, serde = context.operator_of(self.table, Table), self.table.result_serde
         store = context.stores[self.name]
-        history = TableHistory(self.name, store, serde, table.value_of, context.expects_records)
+        history = TableHistory(store, serde, table.value_of, context.expects_records)
         table.watchers[self.name] = history.watch
         return history
 
