@@ -19,6 +19,7 @@ from unittest.mock import Mock
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
+from flowlog.base.logs import LogHandler
 from flowlog.broker.background_tasks import failure_counts
 from flowlog.records import native
 from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
@@ -115,11 +116,13 @@ def _own_state_folder(tmp_path_factory):
 
 
 @pytest.fixture(autouse=True)
-def _keep_log_level():
-    """A command that runs in this process sets the level, and later tests would see its lines."""
+def _keep_logging():
+    """A command that runs in this process sets the level, and logs to this test's captured stream."""
     level = logging.root.level
     yield
     logging.root.setLevel(level)
+    for handler in [one for one in logging.root.handlers if isinstance(one, LogHandler)]:
+        logging.root.removeHandler(handler)
 
 
 @pytest.fixture(autouse=True)
