@@ -12,6 +12,15 @@ conda_install() {
   micromamba create --yes --quiet --prefix "$folder" --channel conda-forge "$@"
 }
 
+# find_python VERSION: print the path of that Python, from the PATH or else from conda-forge.
+find_python() {
+  if "python$1" -c '' 2> /dev/null; then
+    command -v "python$1"
+  else
+    conda_install ".venv-python-$1" python3 "python=$1" >&2 && echo "$PWD/.venv-python-$1/bin/python3"
+  fi
+}
+
 # Put a JDK and Maven on the PATH, unless they are there.
 java_and_maven() {
   { command -v java && command -v javac && command -v mvn; } > /dev/null && return

@@ -18,6 +18,9 @@ from flowlog.base.ports import free_port
 from tests.docs.blocks import DOCS, blocks
 from tests.e2e.waiting import DEADLINE_S, wait_until
 
+INSTALLATION = Path(os.environ.get("FLOWLOG_TEST_INSTALLATION", sys.prefix))
+"""The virtual environment whose `flowlog` and `python` the commands use."""
+
 
 class Terminal:
     """Runs commands in a folder, with free ports in place of the guide's."""
@@ -31,7 +34,7 @@ class Terminal:
         self.http = f"127.0.0.1:{self._ports[6066]}"
         self.bootstrap = f"127.0.0.1:{self.port}"
         self._environment = os.environ | {
-            "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+            "PATH": f"{INSTALLATION / 'bin'}{os.pathsep}{os.environ['PATH']}",
             "TZ": "UTC",
             "FLOWLOG_BOOTSTRAP": self.bootstrap,
             "FLOWLOG_HTTP": self.http,
@@ -65,10 +68,17 @@ class Terminal:
 
     def start(self, command: str, *, until: str) -> subprocess.Popen[bytes]:
         """Leave a command running once it has printed `until`."""
-        process, output = self.spawn(command)
-        wait_until(lambda: until in output.read_text() or process.poll() is not None, what=command)
-        assert until in output.read_text()
+        process, _ = self.spawn(command)
+        self.wait_for(process, until)
         return process
+
+    def wait_for(self, process: subprocess.Popen[bytes], text: str) -> None:
+        output, what = self._output_of(self._processes.index(process)), str(process.args)
+        wait_until(lambda: text in output.read_text() or process.poll() is not None, what=what)
+        assert text in output.read_text()
+
+    def unset(self, variable: str) -> None:
+        del self._environment[variable]
 
     def run(self, command: str) -> str:
         process, output = self.spawn(command)
@@ -86,7 +96,7 @@ class Terminal:
 
     def spawn(self, command: str, **variables: str) -> tuple[subprocess.Popen[bytes], Path]:
         """Start a command; return its process and the file that gets its output."""
-        output = self._logs / f"{len(self._processes)}.log"
+        output = self._output_of(len(self._processes))
         with output.open("wb") as log:
             process = subprocess.Popen(
                 ["bash", "-o", "pipefail", "-c", command],
@@ -99,6 +109,9 @@ class Terminal:
             )
         self._processes.append(process)
         return process, output
+
+    def _output_of(self, number: int) -> Path:
+        return self._logs / f"{number}.log"
 
 
 @pytest.fixture

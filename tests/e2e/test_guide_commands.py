@@ -3,38 +3,21 @@
 from __future__ import annotations
 
 import json
-import re
 import shutil
-from typing import Any
 
 import pytest
 
 from flowlog.base.ports import free_port
-from tests.docs.blocks import ROOT, blocks, commands
+from tests.docs.blocks import ROOT, commands
 from tests.docs.terminal import Terminal
 from tests.docs.terminal import terminal as terminal
+from tests.docs.test_readme import follow_the_live_app, wait_for_the_readmes_table
 from tests.e2e.waiting import DEADLINE_S, wait_until
-
-
-def comparable(table: str) -> list[str]:
-    """The lines without their times and partitions, which depend on the run and the cluster."""
-    return re.sub(r"(?m)\d{4}-\d\d-\d\d [\d:]{8}|\d+$", "...", table).splitlines()
-
-
-def wait_for_the_readmes_table(terminal: Terminal, scan: str) -> None:
-    *_, block = blocks(ROOT / "README.md", "console")
-    shown = comparable(block.text.rpartition("-o table\n")[2])
-    assert len(shown) == 3
-    wait_until(lambda: comparable(terminal.run(f"{scan}; true")) == shown, what=scan)
 
 
 @pytest.mark.thorough
 def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> None:
-    terminal.save("shop.py", "../README", block=1)
-    dev, produce, scan = commands("../README", "A live app")
-    terminal.start(terminal.with_free_ports(dev), until="worker started")
-    terminal.run(produce)
-    wait_for_the_readmes_table(terminal, scan)
+    _, scan = follow_the_live_app(terminal)
 
     port = free_port()
     terminal.start(f"flowlog dev --port {port}", until=f":{port}")
@@ -50,17 +33,6 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
     http = f"--http 127.0.0.1:{free_port()}"
     terminal.start(f"{worker} {http}", until="worker started")
     wait_for_the_readmes_table(terminal, f"{scan} {http}")
-
-
-def test_the_readmes_view_ranks_the_customers() -> None:
-    names: dict[str, Any] = {}
-    for block in list(blocks(ROOT / "README.md", "python"))[1:]:
-        exec(block.text, names)
-    with names["app"].test() as t:
-        for customer, amount in ("ada", 30), ("bob", 5), ("cy", 1), ("di", 6), ("ada", 12):
-            t.send("orders", amount, key=customer)
-        found = {row["customer"]: row["total"] for _, row in t.table(names["best"]).items()}
-    assert found == {"ada": 42, "di": 6, "bob": 5}
 
 
 @pytest.mark.slow

@@ -27,7 +27,6 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.running import once
 from flowlog.streams.control.resources.sink_starts import run_of
 from flowlog.streams.errors import ProcessingError, StateError
-from tests.docs.blocks import blocks
 
 pytestmark = pytest.mark.e2e
 
@@ -288,19 +287,6 @@ def test_a_join_finds_the_rows_of_a_file_that_is_read_later():
     Path("shops.csv").write_text("shop,city\nnorth,Oslo\n")
     app.run_once()
     assert sink.rows == ["Oslo"]
-
-
-@pytest.mark.thorough
-def test_the_first_screen_of_the_readme_runs(capsys):
-    readme = Path(__file__).parents[2] / "README.md"
-    code, page = next(iter(blocks(readme, "python"))).text, readme.read_text()
-    Path("daily.py").write_text(code)
-    printf, _, *shown = page[page.index("printf 'at,") :].split("```")[0].splitlines()
-    subprocess.run(printf, shell=True, check=True)
-    assert main(["run", "daily.py"]) == 0
-    del sys.modules["daily"]
-    assert capsys.readouterr().out.splitlines()[: len(shown)] == shown
-    assert duckdb.sql("select key, value from 'days/*.parquet'").fetchall() == [("north", 42)]
 
 
 class ListSink:
