@@ -450,3 +450,31 @@ def test_a_sink_has_the_columns_of_group_by_as_its_primary_key(tmp_path):
         assert database.execute("select * from pages").fetchall() == [("home", 7)]
         keys = database.execute("select name from pragma_table_info('pages') where pk").fetchall()
     assert keys == [("page",)]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select customer, total from orders order by (2) desc limit 1",
+        "select customer, total from orders order by ((2)) limit 1",
+        "select customer, -total as total from orders order by (total) desc limit 1",
+        "select customer, -total as total from orders order by (total + 0) desc limit 1",
+        "select distinct on ((1)) customer, total from orders order by (1), (2) desc",
+        "select customer, sum(total) as total from orders group by (1)",
+        "select customer, rating, sum(total) as total from orders group by ((1), (2))",
+        "(select customer, total from orders union all select 'cy', 6 from orders) order by (2) desc limit 1",
+    ],
+)
+def test_parentheses_around_a_position_or_an_alias_mean_nothing(sql):
+    import duckdb
+
+    app, view = shop(sql)
+    with app.test() as t, duckdb.connect() as connection:
+        fill(t)
+        connection.execute(
+            "create table orders as from (values ('ann', 5, 1), ('ann', 7, null), ('bob', 1, null))"
+            " t(customer, total, rating)"
+        )
+        found = [tuple(row.values()) for row in rows(view).values()]
+        assert sorted(found, key=repr) == sorted(connection.sql(sql).fetchall(), key=repr)

@@ -30,7 +30,7 @@ from flowlog.views.terms import aggregates_in, ref, refs
 from . import ranks, subqueries
 from .items import Item, items_of, position_in
 from .scopes import Relation, Scope, distinct_names
-from .syntax import Node, check_parts, refusal, shown
+from .syntax import Node, bare, check_parts, refusal, shown
 
 if TYPE_CHECKING:
     from .queries import Reader
@@ -120,7 +120,8 @@ class Select:
         """Whether GROUP BY ALL, or GROUP BY (), may stand for no column."""
         group = self._node.args["group"]
         if not group.args.get("all"):
-            return all(isinstance(x, exp.Tuple) and not x.expressions for x in group.expressions)
+            terms = map(bare, group.expressions)
+            return all(isinstance(x, exp.Tuple) and not x.expressions for x in terms)
         plain = (one for one in self._node.expressions if not any(map(is_aggregate, one.walk())))
         aliases = {one.alias.lower() for one in self._node.expressions}
         names = (one.name.lower() for item in plain for one in item.find_all(exp.Column))
@@ -148,6 +149,7 @@ class Select:
 
     def _term(self, node: Node) -> Expr:
         """Of ORDER BY or DISTINCT ON, where a name of the select list comes before a column."""
+        node = bare(node)
         if (at := position_in(self._items, node)) is not None:
             return self._items[at].value
         if isinstance(node, exp.Column) and not node.table:
@@ -179,10 +181,10 @@ class Select:
             for value in (one.value for one in self._items):
                 if not (aggregates_in([value]) or is_constant(value) or refs([value]) & windows):
                     yield value
-        for term in group.expressions:
+        for term in map(bare, group.expressions):
             if isinstance(term, exp.Rollup | exp.Cube | exp.GroupingSets):
                 raise refusal(term)
-            for node in term.expressions if isinstance(term, exp.Tuple) else [term]:
+            for node in map(bare, term.expressions if isinstance(term, exp.Tuple) else [term]):
                 at = position_in(self._items, node)
                 value = self.bind(node, "rows") if at is None else self._items[at].value
                 if aggregates_in([value]):

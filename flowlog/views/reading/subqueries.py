@@ -21,14 +21,14 @@ from flowlog.views.plan import (
 )
 from flowlog.views.terms import by_ref, inlined
 
-from .syntax import Node, check_parts, refusal
+from .syntax import Node, bare, check_parts, refusal
 
 if TYPE_CHECKING:
     from .select import Clause, Lift, Select
 
 
 def parts_of_and(node: Node) -> Iterator[Node]:
-    node = _bare(node)
+    node = bare(node)
     if isinstance(node, exp.And):
         for part in node.flatten(unnest=False):
             yield from parts_of_and(part)
@@ -40,7 +40,7 @@ def read_filter(select: Select, node: Node, clause: Clause) -> bool:
     """Add the join for a condition that is [NOT] EXISTS or [NOT] IN. Returns whether it is one."""
     is_negated = False
     while isinstance(node, exp.Not):
-        node, is_negated = _bare(node.this), not is_negated
+        node, is_negated = bare(node.this), not is_negated
     if not _is_test(node):
         return False
     rows, match, may_be_null = _test(select, node, clause)
@@ -86,12 +86,6 @@ def read_value(select: Select, node: Node, clause: Clause) -> Expr | None:
         )
     select.add(clause, lambda plan, _: Join(plan, query.plan, "scalar", origin=node))
     return query.columns[0]
-
-
-def _bare(node: Node) -> Node:
-    while isinstance(node, exp.Paren):
-        node = node.this
-    return node
 
 
 def _is_test(node: Node) -> bool:

@@ -57,6 +57,13 @@ def _syntax_error(error: SqlglotError) -> UnsupportedSqlError:
     return UnsupportedSqlError(f"syntax error at {found['highlight']!r}", hint=hint, node=token)
 
 
+def bare(node: Node) -> Node:
+    """Without its parentheses, which mean nothing to DuckDB: `order by (2)` is by the second column."""
+    while isinstance(node, exp.Paren):
+        node = node.this
+    return node
+
+
 def check_parts(node: Node, known: str) -> None:
     """Raises UnsupportedSqlError if the node has a part that is not among these names."""
     for name, value in node.args.items():
