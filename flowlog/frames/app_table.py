@@ -18,7 +18,7 @@ from flowlog.streams.queries.retention import expired_error, incomplete_text
 from flowlog.streams.queries.row_filter import ColumnPath, RowFilter
 
 from .caveats import Caveat
-from .source import EVERYTHING, Batches, ColumnsChangedError, Selection, Source, Watch
+from .source import EVERYTHING, Batches, ColumnsChangedError, Gap, Selection, Source, Watch
 from .table_requests import SnapshotLostError, TableRequests
 from .tables import TableSource
 
@@ -97,7 +97,8 @@ class AppTable(Source):
             )
             # A young table lacks old windows too, but it has none that are about to expire.
             is_sure = any(0 < asked_ms < one <= kept_ms for one in oldest.values())
-            self._watch.gaps[text] = is_sure or self._watch.gaps.get(text, False)
+            hint = "compare _window_start itself with a later time; retention= of the window keeps future ones for longer"
+            self._watch.gaps.append(Gap(text, hint, is_sure))
 
     def read_whole(self) -> None:
         if not self.is_whole:

@@ -81,6 +81,15 @@ class PublishedTypes:
             )
         return found
 
+    def apps_with_table(self, topic: str) -> list[str]:
+        """The apps that have a table of the same name as a topic."""
+        return [
+            name.removesuffix(TYPES_SUFFIX)
+            for name, entries in self._logs.items()
+            if not isinstance(entries, FlowlogError)
+            and any(one.topic == topic and one.is_table for one in entries)
+        ]
+
     def json_fields(self, topic: str) -> dict[str, DataField]:
         """The fields of the classes as which apps read a topic's JSON, by their stored names.
 

@@ -46,6 +46,14 @@ class Selection:
 EVERYTHING: Final = Selection()
 
 
+class Gap(NamedTuple):
+    """Why a result may not have the rows that its reader expects; or surely has not."""
+
+    text: str
+    hint: str
+    is_sure: bool
+
+
 @dataclass(slots=True)
 class Watch:
     """How a reader is observed and stopped.
@@ -59,8 +67,8 @@ class Watch:
     total_count: int = 0
     warnings: dict[str, str] = field(default_factory=dict)
     """By subject, so that a later one replaces an earlier one."""
-    gaps: dict[str, bool] = field(default_factory=dict)
-    """The warnings that say that rows may be missing, and whether some surely are."""
+    gaps: list[Gap] = field(default_factory=list)
+    """The warnings that become errors where warnings are hidden."""
 
 
 class ColumnsChangedError(FlowlogError):

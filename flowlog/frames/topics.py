@@ -149,10 +149,14 @@ class TopicSource(Source):
 
     def check_sample(self, selection: Selection) -> None:
         """Raises ColumnsChangedError if the selection needs `sample_both_ends`, which it then calls."""
+        if not self.is_narrowed_by(selection) and self.sample_both_ends():
+            raise ColumnsChangedError(f"{self.name} is read from its start", lambda: None)
+
+    def is_narrowed_by(self, selection: Selection) -> bool:
+        """Whether a scan may skip the first records."""
         asked = self.ranges if selection.offsets is None else selection.offsets
         skips_some = any(one.start > self._starts.get(n, 0) for n, one in asked.items())
-        if not (skips_some or selection.since_ms or selection.field) and self.sample_both_ends():
-            raise ColumnsChangedError(f"{self.name} is read from its start", lambda: None)
+        return bool(skips_some or selection.since_ms or selection.field)
 
     def _columns_of(self, sample: list[Any]) -> RecordColumns:
         columns = RecordColumns(self.name, self._formats, self.options, self._types, sample)

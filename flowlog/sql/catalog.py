@@ -129,6 +129,11 @@ class Catalog:
             if self._actor.has(table_right(app, place[1]))
         }
 
+    def table_named_like(self, topic: str) -> str:
+        """An app's table that has the topic's name, as it is typed; "" if there is none."""
+        apps = self._published.apps_with_table(topic)
+        return as_typed(name_and_version(apps[0])[0], topic) if apps else ""
+
     def forget_tables(self) -> bool:
         """Have the tables of apps read again. Returns whether there were any."""
         had_tables = bool(self._copies)

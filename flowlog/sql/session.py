@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import duckdb
@@ -18,16 +19,18 @@ from flowlog.client.people import UNRESTRICTED, Actor
 from flowlog.errors import FlowlogError
 from flowlog.frames.known import KnownTopics
 from flowlog.frames.source import ColumnsChangedError, Source, Watch
+from flowlog.frames.topics import TopicSource
 from flowlog.registry.display import open_decoder
 
 from . import lockdown
 from .advice import blob_warnings, text_warning, type_hint, type_warnings, whole_row_warnings
-from .catalog import Catalog, Decoding
+from .catalog import MAIN, Catalog, Decoding
 from .databases import LockedDatabase, open_database
-from .hidden_fields import topics_to_search
-from .needs import Needs, describes, syntax_tree
+from .hidden_fields import selecting_statements, topics_to_search
+from .needs import Needs, describes, selection_of, syntax_tree
 from .problems import Problem, keyword_hint, quoting_hint
 from .result_cells import HAS_MONTHS, Cells, SelectList, conversions, result_schema
+from .row_versions import version_warnings
 from .stored_types import keys_in_other_case, stored_type_attempts
 from .text_uses import query_tree, wanted_text
 from .views import UNREAD, Views
@@ -209,6 +212,7 @@ class Query:
         self._as_stored: dict[Source, set[str]] = {}
         """The columns that are read as stored in all attempts."""
         self._described: set[str] = set()
+        self._searched: set[str] = set()
         self._warned: set[str] = set()
         catalog.open_dotted(text)
 
@@ -245,6 +249,7 @@ class Query:
                     if not self.rewrite and self._finds_keys_in_other_case():
                         afterwards.callback(self._read_maps_as_structs)
                         continue
+                    self._warn_of_versions()
                     afterwards.callback(self._warn_of_columns)
                     yield result
                     if not self.is_select:
@@ -298,6 +303,11 @@ class Query:
                     f"the columns and types of {topic.name} are those of a sample;"
                     " flowlog sql --sample all looks at every record"
                 )
+
+    def _warn_of_versions(self) -> None:
+        for text, gap in version_warnings(self.catalog, self._tree, self.needs):
+            self._warn_once([text])
+            self.watch.gaps += [gap] if gap else []
 
     def _warn_of_columns(self) -> None:
         self._warn_once(type_warnings(self.catalog.sources, self.needs))
@@ -389,15 +399,28 @@ class Query:
         raise self._explained(failure) from None
 
     def widen(self) -> bool:
-        """Take the columns from all rows, if that is cheap. Returns whether any were left out."""
+        """Take the columns from more rows, if that is cheap. Returns whether any were left out."""
         if self.catalog.sample_both_ends() or self.catalog.read_whole_tables():
             return True
         sampled = [one for one in self.catalog.topics if one.is_sampled]
-        if not sampled or not self._is_small():
-            return False
+        if not self._is_small():
+            return self._search_selected_records(sampled)
         for topic in sampled:
             topic.learn_all()
-        return True
+        return bool(sampled)
+
+    def _search_selected_records(self, topics: list[TopicSource]) -> bool:
+        """Once for each topic. It reads no more than the statement would."""
+        new = [one for one in topics if one.name not in self._searched]
+        self._searched.update(one.name for one in new)
+        for topic in new:
+            for text in selecting_statements(self._connection, self._tree, topic):
+                views = Views(self._connection, {(MAIN, topic.name): topic})
+                with self._session.transaction(views):
+                    scans = views.plan(text).scans.get((MAIN, topic.name.lower()))
+                if scans and topic.is_narrowed_by(selection := selection_of(scans, topic.ranges)):
+                    topic.learn_from(partial(topic.raw, selection))
+        return bool(new)
 
     def _try_stored_types(self, failure: BaseException) -> None:
         if self._attempts is None:

@@ -51,6 +51,12 @@ class Views:
             self._create_view(place, f"_flowlog_{number}", types[place], needs)
         return needs
 
+    def plan(self, text: str) -> Needs:
+        """Instead of `create`: what a statement would read."""
+        for place in self._sources:
+            self._create_empty(place)
+        return find_needs(self._connection, text)
+
     def _create_empty(self, place: Place) -> list[Any]:
         schema = self._sources[place].schema
         self._connection.register("_flowlog", _Stream(schema, lambda: iter(())))

@@ -129,6 +129,29 @@ def test_a_field_that_the_sample_lacks_is_not_taken_for_something_else(ask, text
     assert ask(text) == [(1,)]
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select count(n) from events where _offset > 11000",
+        "select count(n) from events where _timestamp > now() - interval 50 years",
+        "select count(*) from events e where e._offset between 11000 and 12100 and e.n = 7",
+        "select count(distinct e.n) from events e join odd o on true where e._offset > 11000 and o.x is not null",
+        "with recent as (from events where _offset > 11000) select count(n) from recent",
+    ],
+)
+def test_a_field_is_searched_in_the_selected_records_of_a_large_topic(ask, text, monkeypatch):
+    monkeypatch.setattr(session, "SMALL_RECORDS", 100)
+    assert ask(text) == [(1,)]
+
+
+def test_a_misspelt_field_is_not_searched_in_all_of_a_large_topic(ask, monkeypatch):
+    monkeypatch.setattr(session, "SMALL_RECORDS", 100)
+    for text in "select nothing from events", "select nothing from events where _offset > 13000":
+        with pytest.raises(FlowlogError, match="there is no column 'nothing'"):
+            ask(text)
+        assert ask.query.watch.read_count < 1000
+
+
 def test_a_repartition_topic_is_read_without_its_marks(ask, cluster, flowlog_broker):
     create_topic(cluster, NewTopic(topic := "shop-by-city-repartition", 1))
     records = [{"value": marks.pack_mark(1, 2**41 - 1, marks.IDLE)}] * 3

@@ -129,10 +129,9 @@ def _result(
     query: Query, writer: _RowWriter, request: StatementRequest, parameters: BoundParameters
 ) -> Iterator[ChildReply]:
     with query.run(writer.select_list, rows_max=0 if request.values is None else None) as result:
-        for text, is_sure in query.watch.gaps.items():  # Most clients show no notice.
-            if is_sure or request.is_postgres:
-                hint = "compare _window_start itself with a later time; retention= of the window keeps future ones for longer"
-                raise PgError(SqlState.BAD_DATA, text, hint)
+        for gap in query.watch.gaps:  # Most clients show no notice.
+            if gap.is_sure or request.is_postgres:
+                raise PgError(SqlState.BAD_DATA, gap.text, gap.hint)
         yield ResultHeading(writer.columns, parameters.oids, bool(query.catalog.sources))
         for batch in result.batches():
             yield from writer.rows(batch)

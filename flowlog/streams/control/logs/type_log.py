@@ -33,6 +33,7 @@ class TypeEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """It replaces the earlier entry with its `topic` and `is_from_source`. This is a stored format.
 
     key, value: see `PartType`. An entry without them withdraws the earlier one.
+    is_table: the app has a table of the topic's name, so the topic has each version of its rows.
     """
 
     topic: str
@@ -40,6 +41,7 @@ class TypeEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     topic_id: str = ""
     key: Any = None
     value: Any = None
+    is_table: bool = False
 
 
 class TypeLog(ControlLog[TypeEntry]):
@@ -80,12 +82,14 @@ def publish_types(admin: Admin, topology: Topology) -> None:
         ids = wait_for_ids(admin, [one.name for one in topology.external_topics])
         ids |= {one.topic: one.topic_id for one in topology.matches if one}  # These may be gone.
         own = TypeLog(admin, types_topic(topology.app)).read()
+        tables = {node.name for _, node in topology.tables()}
         own.publish(
             TypeEntry(
                 one.name,
                 topic_id=ids[one.name],
                 key=PartType.of(one.key_serde or one.written_key_serde).to_json(),
                 value=PartType.of(one.value_serde).to_json(),
+                is_table=one.name in tables,
             )
             for one in (*topology.external_topics, *matched)
         )
