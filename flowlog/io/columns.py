@@ -38,7 +38,7 @@ class Column:
 
     is_key: it is part of what identifies a table's row.
     is_json_text: `Layout.tuple_of` has written its values as JSON already.
-    was_json: the release 02b56778 did not know its type, and wrote its values as JSON.
+    was_json: an earlier release did not know its type, and wrote its values as JSON.
     """
 
     name: str
@@ -53,7 +53,7 @@ class Column:
         return self.type.column_kind
 
     def legacy(self) -> Column:
-        """The column as 02b56778 made it. A target that has such a column stays writable."""
+        """The column as an earlier release made it. A target that has such a column stays writable."""
         annotation = self.type.annotation if self.kind == "json" else None
         kind = "json" if self.was_json else self.kind
         return replace(self, type=DataType(kind, annotation=annotation))
@@ -120,7 +120,9 @@ def layout_of(run: SinkRun, *, key: KeyNames = None, timestamp: str | None = Non
     keys = _key_cells(of_key, "key", key)
     if run.is_table and not keys:
         raise ConnectorError("the rows of a table need their key", hint="leave out key=()")
-    values = _field_cells(of_value, "v") or [_cell(DataField("value", of_value), "v")]
+    values = _field_cells(of_value, "v") or [
+        _cell(DataField("value", of_value, hint=run.value_type), "v")
+    ]
     may_share = key is not None or bool(of_key.fields)
     by_name = {one.column.name: one for one in keys} if may_share else {}
     shared = [(by_name[one.column.name], one) for one in values if one.column.name in by_name]

@@ -85,7 +85,8 @@ def type_variables(annotation: Any, field: str) -> dict[Any, Any]:
 def is_generic(hint: Any) -> bool:
     """Whether an annotation has a type variable. `Annotated[int, T]` says that `int` has filled one.
 
-    Sinks need to know, because the release 02b56778 made JSON columns for such fields.
+    Sinks need to know, because earlier releases made JSON columns for such fields. They did the same
+    for the types that a step takes from `Serde.row_type`, so those have this mark too.
     """
     parts = hint, *getattr(hint, "__parameters__", ()), *getattr(hint, "__metadata__", ())
     return any(isinstance(one, TypeVar) for one in parts)

@@ -65,7 +65,7 @@ from .records import UNSET
 from .row_sums import add_row
 from .serdes.exact import atoms_of, proof_for
 from .serdes.packed import packer, unpacker
-from .serdes.probe import key_type_of
+from .serdes.probe import key_type_of, picked_type
 from .serdes.resolve import serde_for, without_none
 from .serdes.typed_json import (
     field_types,
@@ -229,13 +229,19 @@ class Aggregation(Generic[R]):
     into: Callable[..., R] | None
     columns: Mapping[str, Column]
 
-    def for_values(self, value_type: Any, *, subtracts: bool = False) -> ReadyAggregation:
-        """Generate its functions. `subtracts`: its values are rows, which `undo` takes out again.
+    def for_values(
+        self, value_type: Any, *, row_type: Any = None, subtracts: bool = False
+    ) -> ReadyAggregation:
+        """Generate its functions.
+
+        Args:
+            row_type: see `Serde.row_type`.
+            subtracts: its values are rows, which `undo` takes out again.
 
         Raises:
             ConfigError: a field is missing from the type, or cannot be summed.
         """
-        return _Generator(self, value_type, subtracts=subtracts).generate()
+        return _Generator(self, value_type, row_type, subtracts=subtracts).generate()
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,6 +306,8 @@ class ReadyAggregation:
 
 _TEXT: Final = (str, bytes)
 _TIMES: Final = (date, datetime, timedelta)
+_KEPT_BY_JSON: Final = (bool, int, float, str)
+"""A state needs no type for these. With one, stored windows would have another layout."""
 _NUMBERS: Final = ("sum", "mean", "quantile")
 _ORDERED: Final = ("first", "last", "collect")
 _PLAIN_RESULTS: Final = ("count", "distinct", "count_distinct", "quantile")
@@ -312,15 +320,20 @@ _KEY_PART: Final = Part(bytes, b"")
 class _Generator:
     """Writes the functions of one aggregation."""
 
-    def __init__(self, aggregation: Aggregation[Any], value_type: Any, *, subtracts: bool) -> None:
+    def __init__(
+        self, aggregation: Aggregation[Any], value_type: Any, row_type: Any, *, subtracts: bool
+    ) -> None:
         self._subtracts = subtracts
+        self._row_type = row_type
+        self._row_kinds: dict[Of, Any] = {}
+        """The types that only `row_type` gives."""
         self._aggregation = aggregation
         self._value_type = value_type
         self._constants: dict[str, Any] = {
             "add_in_order": partial(reduce, add),  # From Python 3.12, `sum` rounds differently.
         }
         self._reads: dict[Of, tuple[str, Any]] = {}
-        self._generic_fields: set[str] = set()
+        self._generic_fields: set[Of] = set()
         self._read_lines: list[str] = []
         self._parts: dict[str, tuple[str, Part, str]] = {}
         self._sorted: dict[str, SortedColumn] = {}
@@ -421,7 +434,7 @@ class _Generator:
         """Like `_type_of`, but it names the types of numbers too."""
         if column.of is None or column.kind in ("count", "distinct", "count_distinct"):
             return int
-        kind = self._reads[column.of][1]
+        kind = self._row_kinds.get(column.of, self._reads[column.of][1])
         base = describe(kind).kind
         if column.kind == "mean" and base == "decimal":
             return typing.Annotated[Decimal | None, DataType("decimal", True, scale=column.scale)]
@@ -599,6 +612,11 @@ class _Generator:
                     hint="use a function with an annotated result",
                 )
             kind = Any
+        if kind is Any and (picked := picked_type(reader, self._row_type)) is not None:
+            self._generic_fields.add(of)
+            self._row_kinds[of] = without_none(picked)
+            if self._row_kinds[of] not in _KEPT_BY_JSON:
+                kind = picked
         self._read_lines.append(f"{x} = {code}")
         self._reads[of] = x, without_none(kind)
         return self._reads[of]

@@ -42,6 +42,7 @@ from flowlog.streams.topology.checks import (
     check_returns,
     fits,
     given_by,
+    given_serde,
 )
 from flowlog.streams.topology.names import checked_name, step_name
 from flowlog.streams.topology.nodes import (
@@ -549,11 +550,11 @@ def add_aggregation(
         raise ConfigError("a table made with fl.agg() needs a name", hint='name="..."')
     name = checked_name(options.name, "table")
     parent = source._as_node()
-    known_value_serde(parent)
-    ready = aggregation.for_values(given_by(parent)[1])
+    given = given_serde(parent) or known_value_serde(parent)
+    ready = aggregation.for_values(given.type, row_type=given.row_type)
     keyed, kind = _keyed(source, name, options), KeyedFoldNode
     if isinstance(keyed, TableKeyNode | ChangesNode):
-        ready = aggregation.for_values(given_by(parent)[1], subtracts=True)
+        ready = aggregation.for_values(given.type, row_type=given.row_type, subtracts=True)
         if options.drop_empty:
             ready = replace(ready, needs_a_value=())
         ready.undo(name)  # fail early if it cannot be undone

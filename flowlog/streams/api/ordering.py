@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from operator import attrgetter, itemgetter
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any
@@ -67,18 +67,17 @@ class Ordered:
 
     def lag(self, distance: int) -> Node:
         _check_count("lag", distance)
-        kind = self._serde.type
+        kind, row = self._serde.type, self._serde.row_type
+        serde = _pair_serde(kind, kind | None, row and (row, row | None))
         logic = Lag(distance, with_round_trips(self._serde, "value", self.name, keeps_shapes=True))
-        return self._step(
-            "lag", logic.step, _pair_serde(kind, kind | None), [f"lag({distance})"], []
-        )
+        return self._step("lag", logic.step, serde, [f"lag({distance})"], [])
 
     def rolling(self, agg: Aggregation[Any], over: Duration | None, rows: int | str | None) -> Node:
         if over is not None and rows is not None:
             raise ConfigError(f"{self.name}: give over= or rows=, not both")
         ready, states = self._aggregation(agg)
-        results = ready.result_serde
-        serde = _pair_serde(self._serde.type, results.row_type or results.type)
+        results, row = ready.result_serde.row_type or ready.result_serde.type, self._serde.row_type
+        serde = _pair_serde(self._serde.type, results, row and (row, results))
         if rows is None:
             length_ms = None if over is None else to_ms(over)
             frame = "all earlier times" if length_ms is None else f"over={to_text(length_ms)}"
@@ -116,7 +115,7 @@ class Ordered:
                 f"{self.name} takes the result of fl.agg(), not a {type(agg).__name__}",
                 hint='name each column, as in fl.agg(mean=fl.mean("price"))',
             )
-        ready = agg.for_values(self._serde.type)
+        ready = agg.for_values(self._serde.type, row_type=self._serde.row_type)
         return ready, with_round_trips(ready.state_serde, "state", self.name)
 
     def _sorter(self, name: str, *, takes_deletes: bool = False) -> Node:
@@ -237,9 +236,13 @@ def _check_count(option: str, count: object) -> int:
     return count
 
 
-def _pair_serde(first: Any, second: Any) -> Serde[Any] | None:
-    """None if JSON cannot hold such pairs. A function can still take them."""
+def _pair_serde(first: Any, second: Any, rows: tuple[Any, Any] | None) -> Serde[Any] | None:
+    """None if JSON cannot hold such pairs. A function can still take them.
+
+    `rows`: the two `Serde.row_type`s, if they say more.
+    """
     try:
-        return serde_for(GenericAlias(tuple, (first, second)))
+        serde = serde_for(GenericAlias(tuple, (first, second)))
     except ConfigError:
         return None
+    return serde if rows is None else replace(serde, row_type=GenericAlias(tuple, rows))

@@ -6,8 +6,10 @@ import inspect
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import (
     TYPE_CHECKING,
+    Annotated,
     Any,
     ClassVar,
     Generic,
@@ -30,7 +32,8 @@ from flowlog.streams.functions import (
     signature_of,
 )
 from flowlog.streams.records import UNSET
-from flowlog.streams.serdes.probe import key_type_of
+from flowlog.streams.serdes.numbers import json_decoder
+from flowlog.streams.serdes.probe import key_type_of, picked_type
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import STR, Serde, plain_of
 from flowlog.streams.serdes.typed_json import type_name
@@ -543,6 +546,9 @@ def read_mapper(
     result = read.result_type if value_type is None else value_type
     if result is UNSET and parent.value_serde is not None:
         result = key_type_of(function, parent.value_serde.type)
+        if result is Any and (picked := picked_type(function, parent.value_serde.row_type)):
+            marked = Annotated[picked, T]  # type: ignore[valid-type]  # See `is_generic`.
+            return read, replace(serde_for(Any), row_type=marked, decode=json_decoder(picked))
     return read, None if result is UNSET else serde_for(result)
 
 

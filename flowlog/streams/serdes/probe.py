@@ -12,6 +12,7 @@ from collections.abc import Callable
 from datetime import UTC, date, datetime
 from typing import Any, Final
 
+from flowlog.schema.annotations import describe
 from flowlog.streams.records import UNSET
 
 _SAMPLES: Final[dict[Any, Any]] = {
@@ -64,6 +65,15 @@ def key_type_of(function: Callable[..., Any], argument_type: Any) -> Any:
     except Exception:  # the user's function does not work on a probe
         return UNSET
     return _type_of(result)
+
+
+def picked_type(function: Callable[..., Any], row_type: Any) -> Any:
+    """For a function whose result is `Any` on a plain dict: the type of the scalar that it picks.
+
+    None if `Serde.row_type` does not say.
+    """
+    kind = UNSET if row_type is None else key_type_of(function, row_type)
+    return None if kind is UNSET or describe(kind).column_kind == "json" else kind
 
 
 def _type_of(result: Any) -> Any:

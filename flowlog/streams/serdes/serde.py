@@ -43,7 +43,10 @@ class Serde(Generic[T]):
     encode_in_flight: Callable[[T], bytes] | None = None
     """For values that only the app reads back, if `encode` loses something that a step could see."""
     row_type: Any = None
-    """A TypedDict of the fields, where `type` is a plain dict. Sinks make their columns from it."""
+    """What is known beyond `type`, such as a TypedDict for a plain dict. It does not change the bytes.
+
+    Sinks make their columns from it, and later steps the `row_type` of their results.
+    """
     to_json: Callable[[T], bytes] | None = None
     """For queries, if the type is one that msgspec cannot write."""
     schema_type: Callable[[], DataType] | None = None

@@ -16,6 +16,7 @@ from flowlog.streams.context import Ctx, ResourceParameter, State, StateMap
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions import Function, Parameter
 from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import type_name
 
 from .nodes import Node, TableKeyNode
@@ -39,9 +40,13 @@ STEP_INJECTABLE: Final = (Ctx, State, StateMap, ResourceParameter)
 
 def given_by(node: Node) -> Given:
     """The source and type of the values that a step passes to the next function."""
-    if isinstance(node, TableKeyNode | ChangesNode):
-        return node.name, node.row_serde.type
-    return node.name, UNSET if node.value_serde is None else node.value_serde.type
+    serde = given_serde(node)
+    return node.name, UNSET if serde is None else serde.type
+
+
+def given_serde(node: Node) -> Serde[Any] | None:
+    """The serde of those values; None if their type is not known."""
+    return node.row_serde if isinstance(node, TableKeyNode | ChangesNode) else node.value_serde
 
 
 def or_none(given: Given) -> Given:
