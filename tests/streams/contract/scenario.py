@@ -253,7 +253,8 @@ class Scenario(ExitStack):
             node, marks = one._as_node(), self.marks.get(name)
             is_table = isinstance(one, fl.Table | fl.WindowedTable)
             has_all = not is_table or (node.window and node.emit.when in (When.CLOSE, When.CHANGE))
-            repeats = has_all and self.disturbance is migration and one in migratable(self.kit)
+            is_migrated = self.disturbance is migration and one in migratable(self.kit)
+            repeats = is_table and has_all and is_migrated
             latest, every, owed = {}, [], {}
             for record in self.simulation.cluster.read(f"out-{name}"):
                 key, value = record.key(), record.value()
