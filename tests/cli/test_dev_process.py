@@ -22,7 +22,7 @@ pytestmark = [
     pytest.mark.skipif(sys.platform == "win32", reason="stops by signals"),
 ]
 
-WAIT_S = 40.0
+WAIT_S = 120.0  # A save starts three processes, which each import the app.
 APP = """
 import flowlog as fl
 

@@ -106,7 +106,7 @@ def test_after_each_of_twenty_edits_tables_and_sink_equal_those_of_a_fresh_run(c
     assert cafe.dev.end(signal.SIGINT) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_save_recomputes_and_code_that_fails_on_a_record_leaves_the_state(cafe: Cafe) -> None:
     cafe.start()
     first = cafe.caught_up()
@@ -130,7 +130,7 @@ def test_a_save_recomputes_and_code_that_fails_on_a_record_leaves_the_state(cafe
     assert cafe.dev.end(signal.SIGINT) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_loss_needs_a_yes_at_a_terminal_and_without_one_the_state_is_kept(cafe: Cafe) -> None:
     cafe.start()
     cafe.caught_up()
@@ -158,7 +158,7 @@ def test_a_loss_needs_a_yes_at_a_terminal_and_without_one_the_state_is_kept(cafe
     os.close(terminal)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_keep_state_only_restarts_and_a_later_start_and_a_worker_get_the_right_results(
     cafe: Cafe,
 ) -> None:
@@ -190,7 +190,7 @@ def test_keep_state_only_restarts_and_a_later_start_and_a_worker_get_the_right_r
     assert broker.end(signal.SIGINT) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.parametrize("end", [signal.SIGINT, signal.SIGKILL, None])
 def test_a_recompute_that_is_interrupted_by_a_signal_or_a_save_ends_right(
     cafe: Cafe, end: signal.Signals | None

@@ -35,7 +35,7 @@ def test_nothing_acknowledged_is_lost_when_brokers_die_again_and_again(tmp_path:
         cluster.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_rolling_restart_fails_no_call(flowlog_cluster: ClusterProcess) -> None:
     """Each broker hands its partitions over before it stops, and is in sync again before the next."""
     settings = client_settings(flowlog_cluster.bootstrap)
@@ -59,7 +59,7 @@ def test_a_rolling_restart_fails_no_call(flowlog_cluster: ClusterProcess) -> Non
     assert not errors
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_two_of_three_dead_refuse_and_lose_nothing(flowlog_cluster: ClusterProcess) -> None:
     """One copy is not what the producer asked for: it hears so, or waits."""
     settings = client_settings(flowlog_cluster.bootstrap)

@@ -30,7 +30,6 @@ def tick(ctx: fl.Ctx) -> str:
 """
 
 
-@pytest.mark.slow
 def test_no_tick_runs_in_both_versions_and_no_topic_is_left(flowlog_broker, tmp_path):
     bootstrap, calls = flowlog_broker.bootstrap, tmp_path / "calls"
     cluster = Cluster(ClientSettings(bootstrap))

@@ -44,7 +44,7 @@ Committer.commit = commit_unless_trapped
 WORKER = {"session.timeout.ms": "3000", "heartbeat.interval.ms": "500"}
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_each_record_is_one_result_or_one_dead_letter_through_a_kill(tmp_path: Path) -> None:
     (tmp_path / "app.py").write_text(APP)
     (tmp_path / "trap").touch()

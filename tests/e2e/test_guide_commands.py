@@ -35,7 +35,7 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
     wait_for_the_readmes_table(terminal, f"{scan} {http}")
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_table_without_backfill_counts_from_when_it_is_added(terminal: Terminal) -> None:
     shutil.copy(ROOT / "examples/hello.py", terminal.folder)
     produce, consume = "echo Ada | flowlog produce names", "flowlog consume greetings --from start"
@@ -55,7 +55,7 @@ def test_a_table_without_backfill_counts_from_when_it_is_added(terminal: Termina
     assert json.loads(terminal.run(get))["value"] == 1
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_table_is_queried_rebuilt_and_reset(terminal: Terminal) -> None:
     terminal.save("shop.py", "guide/queries")
     terminal.start(f"flowlog dev --port {terminal.port}", until=f":{terminal.port}")

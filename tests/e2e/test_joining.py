@@ -71,7 +71,7 @@ def test_a_broker_that_was_alone_can_get_others(tmp_path: Path) -> None:
     assert "and 3 once the cluster has three voters" in str(second.lines)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_an_old_copy_with_an_only_replica_is_not_called_up_to_date(tmp_path: Path) -> None:
     with ClusterProcess(tmp_path) as cluster:
         first, _, third = cluster.brokers.values()
@@ -100,7 +100,7 @@ def test_a_broker_that_advertises_a_wrong_address_is_a_health_problem(tmp_path: 
             assert [one[:2] for one in admin.problems(now_ms=0)] == [("unreachable", "broker 2")]
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_broker_that_cannot_join_leaves_a_standalone_one_as_it_is(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path / "used", {"node.id": "2"}):
         pass
@@ -120,7 +120,7 @@ def test_a_broker_that_cannot_join_leaves_a_standalone_one_as_it_is(tmp_path: Pa
     assert VOTERS not in (first.data_dir / "meta.properties").read_text()
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_standalone_broker_that_cannot_reopen_says_why_and_serves_on(tmp_path: Path) -> None:
     def check(first: BrokerProcess, reason: str) -> None:
         with first:
@@ -183,7 +183,7 @@ def test_a_broker_that_waits_for_the_others_can_be_stopped(tmp_path: Path) -> No
     assert not (tmp_path / SHUTDOWN_EPOCH).exists()
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_clean_shutdown_still_counts_after_a_start_that_only_waited(tmp_path: Path) -> None:
     """Otherwise its partitions would have no leader until the others are back."""
     with ClusterProcess(tmp_path) as cluster:
@@ -205,7 +205,7 @@ def stop_while_waiting(data_dir: Path, port: int, voters: str) -> None:
         assert broker.wait(20) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_listed_voter_that_is_replaced_at_another_address_can_vote(tmp_path: Path) -> None:
     with ClusterProcess(tmp_path) as cluster:
         cluster.brokers[3].kill()

@@ -21,7 +21,7 @@ from tests.e2e.kill.load import client_settings
 from tests.e2e.waiting import wait_until
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_broker_that_slept_for_long_goes_on_from_a_snapshot(tmp_path: Path) -> None:
     often = {"metadata.log.max.record.bytes.between.snapshots": "1000"}
     with ClusterProcess(tmp_path, often) as cluster:

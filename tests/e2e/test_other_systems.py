@@ -134,7 +134,6 @@ def without_topic_ids(_request, send):
     return response
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after"),
     [("none", "none"), ("zeros", "none"), ("zeros", "real"), ("none", "real"), ("real", "none")],

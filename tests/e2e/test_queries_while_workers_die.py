@@ -81,7 +81,7 @@ def pair(flowlog_broker: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
             other.close()
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_copies_answer_at_once_and_the_heir_later(pair: Pair) -> None:
     counts, key = pair.tables["counts"], pair.theirs()
     answer = anyio.run(counts.ask, key)

@@ -220,7 +220,7 @@ def picky(count: int, order: int) -> int:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_new_failures_keep_the_old_version_until_they_are_accepted(shop: Shop) -> None:
     shop.more_code = PICKY
     shop.stop_producing()

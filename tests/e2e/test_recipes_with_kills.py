@@ -23,7 +23,10 @@ PARTITIONS = 4
 SEED = 1
 
 
-@pytest.fixture(scope="module", params=["flowlog", pytest.param("kafka", marks=pytest.mark.kafka)])
+@pytest.fixture(
+    scope="module",
+    params=["flowlog", pytest.param("kafka", marks=[pytest.mark.kafka, pytest.mark.slow])],
+)
 def bootstrap(request, tmp_path_factory):
     kind = single_node if request.param == "kafka" else BrokerProcess
     with kind(tmp_path_factory.mktemp("broker"), BROKER) as broker:

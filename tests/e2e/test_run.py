@@ -196,7 +196,7 @@ def test_failed_records_and_unreadable_files_are_in_the_summary_and_in_the_exit_
     assert summary["unreadable"] == {"shop-sales": 1}
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_the_command_prints_a_summary_and_exits_with_0(capsys):
     deliver("a.csv", (1, 1))
     code, output = command(capsys)
@@ -367,7 +367,7 @@ shop().run_once(data_dir="data")
 """
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_killed_run_goes_on_exactly_once():
     for day in range(1, 11):
         deliver(f"{day:02}.csv", *[(day, 1)] * 3_000)
@@ -407,7 +407,7 @@ def test_caught_up_gives_up_a_file_that_the_source_cannot_finish(
     assert "which does not read" in caplog.text
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.skipif(sys.platform != "linux", reason="the benchmark reads /proc")
 def test_flights_in_shuffled_files_give_the_answers_of_duckdb(tmp_path):
     flights.write_files(tmp_path, january()[:6_000], files=6, copies=2)

@@ -63,7 +63,7 @@ def test_everything_is_delivered_though_a_leader_dies(
     assert not ledger.again
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_what_was_accepted_does_not_come_again_when_leaders_and_states_move(
     flowlog_cluster: ClusterProcess, client: ConfluentClient
 ) -> None:

@@ -81,7 +81,7 @@ def test_a_worker_that_dies_within_a_commit_changes_nothing(
         heir.close()
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_queries_are_answered_once_the_tasks_of_a_killed_worker_have_moved(
     broker: BrokerProcess, tmp_path: Path
 ) -> None:

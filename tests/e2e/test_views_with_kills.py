@@ -13,7 +13,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.frames.table_finding import find_tables
 from tests.e2e.running_worker import producing, read_committed
-from tests.e2e.streams_chaos.rounds import WORKER
+from tests.e2e.streams_chaos.rounds import DEADLINE_S, WORKER
 from tests.e2e.test_recipes_with_kills import bootstrap  # noqa: F401
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
@@ -62,7 +62,7 @@ def last_records(start_ms):
     return [Sent(topic, "klmn"[one.n], one, one.ms) for topic in "abc" for one in events]
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_view_in_time_through_kills(bootstrap, tmp_path, monkeypatch):  # noqa: F811
     monkeypatch.chdir(tmp_path)
     start_ms = (int(time.time()) - 3_600) * 1_000
@@ -81,19 +81,23 @@ def test_a_view_in_time_through_kills(bootstrap, tmp_path, monkeypatch):  # noqa
         found = read_committed(bootstrap, "results")
         return counted(msgspec.json.decode(one.value()).values() for one in found)
 
+    def serves(worker):
+        return worker.ask("/v1/tasks") is not None
+
     with ExitStack() as stack:
         workers = [WorkerProcess("app.py:app", bootstrap, tmp_path, name, WORKER) for name in "ab"]
         half = len(records) // 2
         send(records[:half])
         for worker in workers:
             stack.enter_context(closing(worker)).start()
-        wait_until(rows, what="the first windows", deadline_s=60)
+        wait_until(lambda: all(map(serves, workers)), what="started", deadline_s=DEADLINE_S)
+        wait_until(rows, what="the first windows", deadline_s=DEADLINE_S)
         workers[0].kill()
         send(records[half:] + last_records(start_ms))
         workers[0].lose_disk()
         workers[0].start()
         with suppress(TimeoutError):  # The comparison below says more.
-            wait_until(lambda: rows() == wanted, what="the batch answer", deadline_s=60)
+            wait_until(lambda: rows() == wanted, what="the batch answer", deadline_s=DEADLINE_S)
         assert wanted
         assert rows() == wanted
 

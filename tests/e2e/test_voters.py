@@ -156,7 +156,7 @@ def test_one_broker_becomes_three_and_dies_and_is_replaced(tmp_path: Path) -> No
         assert found == list(range(1, len(found) + 1)), "a write has failed"
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_voters_that_listen_elsewhere_are_found_again(tmp_path: Path) -> None:
     """The first one was alone before, at a third address."""
     first = BrokerProcess(tmp_path / "1", {"node.id": "1"})
@@ -184,7 +184,7 @@ def test_voters_that_listen_elsewhere_are_found_again(tmp_path: Path) -> None:
         flowlog(first, "topics", "create", "t", "-r", "2")
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_voter_with_an_empty_disk_gets_its_vote_anew(flowlog_cluster: ClusterProcess) -> None:
     """Once voters have changed, the list names their folders, and another folder is another voter."""
     first, _, third = flowlog_cluster.brokers.values()
@@ -205,7 +205,7 @@ def test_a_voter_with_an_empty_disk_gets_its_vote_anew(flowlog_cluster: ClusterP
     flowlog(third, "topics", "create", "t")
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_changed_quorum_starts_when_all_addresses_are_new(
     flowlog_cluster: ClusterProcess,
 ) -> None:
@@ -220,7 +220,7 @@ def test_a_changed_quorum_starts_when_all_addresses_are_new(
     flowlog(third, "topics", "create", "t")
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_an_empty_folder_is_refused_for_the_only_replica_of_a_partition(
     flowlog_cluster: ClusterProcess,
 ) -> None:
@@ -262,7 +262,7 @@ def test_a_voter_without_its_metadata_folder_gets_advice_that_works(
     assert set(numbers_in(third.bootstrap)) == producer.acknowledged
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_voter_does_not_start_as_a_quorum_of_its_own(flowlog_cluster: ClusterProcess) -> None:
     third = flowlog_cluster.brokers[3]
     third.kill()
@@ -287,7 +287,7 @@ def test_a_live_voter_is_not_removed_just_after_another_has_died(
             admin.remove_voter(live)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_broker_that_waits_for_the_others_is_not_reported_as_absent(
     flowlog_cluster: ClusterProcess,
 ) -> None:

@@ -127,7 +127,7 @@ def test_compaction_keeps_the_committed_value_of_a_worker_that_died_after_its_fl
         assert app.add(1_000) == 1_111
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @on_both_transports()
 def test_at_least_once_loses_nothing_when_its_worker_is_killed(
     bootstrap: str, tmp_path: Path

@@ -73,7 +73,6 @@ def counter(path, *, position_error=0):
     return numbers, feed
 
 
-@pytest.mark.slow
 def test_a_correct_sink_of_a_table_passes(tmp_path):
     sink = SqliteSink(tmp_path / "db")
     report = fl.testing.check_sink(sink, read=sink.read, table=True, records=1000, kills=4)
@@ -86,7 +85,6 @@ def test_a_sink_that_lets_a_zombie_write_is_caught(tmp_path):
         fl.testing.check_sink(sink, read=sink.read, records=300, kills=2, seed=7)
 
 
-@pytest.mark.slow
 def test_a_correct_source_passes(tmp_path):
     source, feed = counter(tmp_path / "count")
     assert fl.testing.check_source(source, feed=feed, records=1000, kills=2).repeated == 0

@@ -607,7 +607,6 @@ def working(broker, folder, code):
         worker.stop()
 
 
-@pytest.mark.slow
 def test_an_apps_name_stands_for_its_live_version(flowlog_broker, cluster, topic, sql, tmp_path):
     admin, both = admin_of(cluster), [topic, f"{topic}.v2"]
     log = VersionLog(admin, topic)

@@ -118,7 +118,7 @@ def test_another_process_runs_the_shipped_views():
     assert done.stdout == expected, done.stderr.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_run_writes_typed_columns_with_a_primary_key(tmp_path):
     (tmp_path / "orders.csv").write_text("customer,total,code\nada,30,1\nbob,5,2\nada,12,1\n")
     app, url = fl.App("shop", partitions=1), f"sqlite:///{tmp_path}/shop.db"

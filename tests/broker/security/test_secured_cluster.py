@@ -47,7 +47,6 @@ def is_in_sync(settings: dict) -> bool:
     return bool(partitions) and all(one.leader > 0 and len(one.isrs) == 3 for one in partitions)
 
 
-@pytest.mark.slow
 def test_a_secured_cluster_serves_through_a_crash_and_a_full_restart(tmp_path, keys) -> None:
     values = sorted(bytes([number]) * 200_000 for number in range(9))
     with secured_cluster(tmp_path, keys, {"connections.max.reauth.ms": "3000"}) as cluster:
