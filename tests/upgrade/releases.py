@@ -14,7 +14,8 @@ import pytest
 from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 
-RELEASES = FIRST, SECOND, THIRD, FOURTH = "f987fd9", "b95a1ce7", "02b56778", "2c315a43"
+RELEASES = "f987fd9", "b95a1ce7", "02b56778", "2c315a43", "c0eaebdb"
+FIRST, SECOND, THIRD, FOURTH, FIFTH = RELEASES
 LAST, TREE = RELEASES[-1], "tree"
 WAIT_S = 120
 QUICK = {

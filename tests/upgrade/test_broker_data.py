@@ -8,6 +8,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from flowlog.base.ports import free_ports
+from flowlog.broker.storage.files.names import RECOVERY_POINT
 from flowlog.client.bounded import read_records
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
@@ -18,7 +19,7 @@ from flowlog.client.topics import NewTopic, create_topic, delete_records, delete
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.testing.cluster_process import REPLICATED
 from tests.e2e.waiting import wait_until
-from tests.upgrade.releases import FIRST, SECOND, TREE, WAIT_S, broker, since, variants
+from tests.upgrade.releases import FIFTH, FIRST, SECOND, TREE, WAIT_S, broker, since, variants
 
 SETTINGS = {"retention.ms": "-1", "max.message.bytes": "2000000"}
 LOG = Partition("log", 0)
@@ -86,6 +87,32 @@ def test_topics_settings_offsets_and_transactions_are_kept(release, end, tmp_pat
         assert topic_ids(cluster, ["log"]) == ids
         assert settings_of(cluster, "log").items() >= SETTINGS.items()
         assert offsets(cluster) == [(3, "note")]
+
+
+@pytest.mark.parametrize("release", since(FIFTH))
+def test_a_recovery_point_keeps_records_producers_and_transactions(release, tmp_path):
+    kept = [f"{number:0200}" for number in range(300)]
+    with broker(release, tmp_path) as old:
+        create_topic(connect(old.bootstrap), NewTopic("log", 1, -1, SETTINGS))
+        producer = transactional(old.bootstrap, "writer")
+        write(producer, "aborted")
+        producer.abort_transaction()
+        write(producer, "left open")
+        plain = Producer({"bootstrap.servers": old.bootstrap, "batch.num.messages": 1})
+        for value in kept[:-1]:
+            plain.produce("log", value)
+        assert plain.flush(WAIT_S) == 0
+        points = f"*-0/{RECOVERY_POINT}"
+        wait_until(lambda: any(tmp_path.glob(points)), what="a point is written", deadline_s=WAIT_S)
+        plain.produce("log", kept[-1])
+        assert plain.flush(WAIT_S) == 0
+        old.kill()
+    with broker(TREE, tmp_path) as new:
+        assert any(tmp_path.glob(points))  # A broker removes one that it cannot use.
+        producer = transactional(new.bootstrap, "writer")
+        write(producer, "new")
+        producer.commit_transaction()
+        assert values(connect(new.bootstrap)) == [*kept, "new"]
 
 
 @pytest.mark.parametrize("release", since(SECOND))

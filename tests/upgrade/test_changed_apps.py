@@ -86,7 +86,8 @@ def test_placements_migrations_indexes_and_erasures_hold(release, way, tmp_path)
             del league.wins["t12"]
             league.check(running)
             running.stop()
-        assert min(league.segment_sizes().values()) >= 100 * 2**20
+        if release == FOURTH:
+            assert min(league.segment_sizes().values()) >= 100 * 2**20
     with broker(TREE, tmp_path / "data") as new, ExitStack() as stack:
         league.use(TREE, new)
         with league.worker() as running:

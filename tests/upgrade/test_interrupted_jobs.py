@@ -1,4 +1,4 @@
-"""A worker of 2c315a43 is killed with unfinished jobs, and one of the working tree finishes them."""
+"""A worker of a release is killed with unfinished jobs, and one of the working tree finishes them."""
 
 import os
 import sqlite3
@@ -15,7 +15,7 @@ from flowlog.streams.control.logs.erasure_log import ErasureLog
 from flowlog.streams.stored.positions import ResyncStep
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing, read_committed
-from tests.upgrade.releases import FOURTH, TREE, broker, started, variants, worker
+from tests.upgrade.releases import FOURTH, TREE, broker, since, started, variants, worker
 
 PROGRAM = Path(__file__).parent / "stored" / "mill.py"
 INPUTS = ("payments", "orders", "sales", "scores", "deliveries")
@@ -60,10 +60,10 @@ class Mill:
         env = self._env(**options)
         return worker(release, PROGRAM, self.bootstrap, self.folder / "worker", env)
 
-    def asking(self, *arguments):
+    def asking(self, release, *arguments):
         """A command of the release, which is killed while it waits for the worker."""
         line = *arguments, "--yes", "-b", self.bootstrap
-        return started(FOURTH, *line, cwd=self.folder, env=os.environ | self._env())
+        return started(release, *line, cwd=self.folder, env=os.environ | self._env())
 
     def send(self, rows):
         with producing(self.bootstrap) as producer:
@@ -131,20 +131,21 @@ def parity(amount):
 
 
 @pytest.mark.parametrize("stall", variants(*UNFINISHED))
-def test_interrupted_jobs_finish_with_the_right_results(stall, tmp_path):
+@pytest.mark.parametrize("release", since(FOURTH))
+def test_interrupted_jobs_finish_with_the_right_results(release, stall, tmp_path):
     with broker(TREE, tmp_path / "data") as server:
         mill, wanted = Mill(server.bootstrap, tmp_path), UNFINISHED[stall]
         mill.send((f"k{number % 17}", number) for number in range(1, 52))
-        with mill.worker(FOURTH, code="old") as running:
+        with mill.worker(release, code="old") as running:
             running.wait_until(mill.has_read_inputs)
             running.wait_until(mill.target, mill.totals)
             running.stop()
-        with mill.worker(FOURTH, stall=stall) as running, ExitStack() as commands:
+        with mill.worker(release, stall=stall) as running, ExitStack() as commands:
             asked = {one for one in wanted if "erasure" in one or "resynced" in one}
             running.wait_until(mill.unfinished, wanted - asked)
             if stall == "middle":
-                commands.enter_context(mill.asking("sink", "resync", PROGRAM, "stock-sql"))
-            commands.enter_context(mill.asking("app", "forget", PROGRAM, "--key", ERASED))
+                commands.enter_context(mill.asking(release, "sink", "resync", PROGRAM, "stock-sql"))
+            commands.enter_context(mill.asking(release, "app", "forget", PROGRAM, "--key", ERASED))
             running.wait_until(mill.unfinished, wanted)
         assert mill.unfinished() == wanted
         del mill.totals[ERASED]

@@ -9,7 +9,9 @@ from flowlog.client.topics import NewTopic, create_topic
 from flowlog.streams.runtime.jobs.layouts import OLD_LAYOUTS
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing, read_committed
-from tests.upgrade.releases import FOURTH, TREE, WAIT_S, broker, python, worker
+from tests.upgrade.releases import FOURTH, TREE, WAIT_S, broker, earlier_release, python, worker
+
+pytestmark = earlier_release
 
 PROGRAM = Path(__file__).parent / "stored" / "visits.py"
 INPUTS, OUTPUTS = ("clicks", "views"), ("pairs-out", "sessions-out", "hops-out")

@@ -1,21 +1,23 @@
-"""Workers of the last release run beside the tree's, and take over from them again."""
+"""Workers of a release run beside the tree's, and take over from them again."""
 
 from contextlib import ExitStack
 from itertools import count
 from pathlib import Path
 
+import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from tests.e2e.running_worker import producing
-from tests.upgrade.releases import LAST, TREE, broker, worker
+from tests.upgrade.releases import FOURTH, TREE, broker, since, worker
 
 PROGRAM = Path(__file__).parent / "stored" / "pages.py"
 START_MS = 1_780_000_020_000
 PAGES = "abcdefgh"
 
 
-def test_windows_close_whole_through_a_rolling_upgrade_and_the_way_back(tmp_path):
-    """The tree shares marks and RocksDBs. The last release knows neither."""
+@pytest.mark.parametrize("release", since(FOURTH))
+def test_windows_close_whole_through_a_rolling_upgrade_and_the_way_back(release, tmp_path):
+    """The tree shares marks and RocksDBs. 2c315a43 knows neither."""
     rounds, closed = count(1), []
 
     def click(running):
@@ -42,7 +44,7 @@ def test_windows_close_whole_through_a_rolling_upgrade_and_the_way_back(tmp_path
         return running
 
     with broker(TREE, tmp_path / "data") as server, ExitStack() as stack:
-        first = start(LAST, "one")
+        first = start(release, "one")
         consumer = Consumer({"bootstrap.servers": server.bootstrap, "group.id": "reader"})
         stack.callback(consumer.close)
         consumer.assign([TopicPartition("out", number, 0) for number in range(4)])
@@ -51,9 +53,9 @@ def test_windows_close_whole_through_a_rolling_upgrade_and_the_way_back(tmp_path
         new = start(TREE, "one")
         click(new)
         assert len(list(tmp_path.glob("one/state/pages/*/*/db"))) == 4
-        old = start(LAST, "two")
+        old = start(release, "two")
         click(old)
         old.stop()
         click(new)
         new.stop()
-        click(start(LAST, "one"))
+        click(start(release, "one"))

@@ -42,6 +42,7 @@ OUTDATED_TESTS = {
     },
     "02b56778": {"test_a_computed_table_has_no_history": "asserts a refusal"},
     "2c315a43": {"test_a_computed_table_has_no_history": "asserts a refusal"},
+    "c0eaebdb": {},
 }
 """Tests of a release that assert something that no program can rely on, with the reason."""
 

@@ -1,6 +1,6 @@
 """An app whose new code (MILL_CODE=new) makes jobs due. Each job has its own input, and so its tasks.
 
-With MILL_STALL, a worker of 2c315a43 goes on committing, but its jobs get no further than a point.
+With MILL_STALL, a worker of a release goes on committing, but its jobs get no further than a point.
 A function that blocks would stop the task thread, and so only one job could be in its middle.
 """
 
@@ -76,7 +76,8 @@ else:
     by_second = visits.by(parity, name="by-second")
     app.table(by_second, name="closed", window=fl.tumbling("10s"), emit="close")(add).to("closed")
 
-if STALL:
+
+def stall_in_0_2_0() -> None:
     from flowlog.streams.control.erasure_log import ErasureLog
     from flowlog.streams.runtime.backfiller import Backfiller
     from flowlog.streams.runtime.history_watch import HistoryWatch
@@ -84,7 +85,6 @@ if STALL:
 
     from flowlog.streams.runtime.tasks import stored_rows
 
-if STALL == "middle":  # Each job does one small batch. An erasure waits for the walks by itself.
     walk, resync, give = RowWalker._walk, RowWalker._resync, Backfiller._give
 
     def walk_once(walker, task, is_over):
@@ -97,8 +97,41 @@ if STALL == "middle":  # Each job does one small batch. An erasure waits for the
         if not task.backfills.pending[0].offset:
             give(backfiller, task, part, messages[:3], 0)
 
-    stored_rows.BATCH_ROWS = 2
-    RowWalker._walk, RowWalker._resync, Backfiller._give = walk_once, resync_once, give_once
+    if STALL == "middle":
+        stored_rows.BATCH_ROWS = 2
+        RowWalker._walk, RowWalker._resync, Backfiller._give = walk_once, resync_once, give_once
+    else:
+        Backfiller._maybe_find_ends = HistoryWatch._is_written = ErasureLog.finish = lambda *_: None
 
-if STALL == "end":  # The jobs that wait for all tasks do not take their last step.
-    Backfiller._maybe_find_ends = HistoryWatch._is_written = ErasureLog.finish = lambda *_: None
+
+def stall() -> None:
+    from flowlog.streams.control.logs.erasure_log import ErasureLog
+    from flowlog.streams.runtime.jobs import scans
+    from flowlog.streams.runtime.jobs.backfill import BackfillJob
+    from flowlog.streams.runtime.jobs.history import HistoryJob
+    from flowlog.streams.runtime.jobs.migration import MigrationJob
+    from flowlog.streams.runtime.jobs.resync import ResyncJob
+
+    walk, resync, give = MigrationJob.need, ResyncJob.need, BackfillJob._give
+
+    def walk_once(job, share):
+        return None if share.pending and share.pending[0].cursor.count else walk(job, share)
+
+    def resync_once(job, share):
+        return None if share.progress.head else resync(job, share)
+
+    def give_once(job, share, part, messages, seen_end):
+        if not share.pending[0].offset:
+            give(job, share, part, messages[:3], 0)
+
+    if STALL == "middle":
+        scans.BATCH_ROWS = 2
+        MigrationJob.need, ResyncJob.need, BackfillJob._give = walk_once, resync_once, give_once
+    else:
+        BackfillJob._find_ends = HistoryJob._is_written = ErasureLog.finish = lambda *_: None
+
+
+# In the "middle", each job does one small batch, and an erasure waits for the walks by itself.
+# At the "end", the jobs that wait for all tasks do not take their last step.
+if STALL:
+    stall_in_0_2_0() if fl.__version__ == "0.2.0" else stall()
