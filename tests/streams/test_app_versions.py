@@ -1,5 +1,7 @@
 """`t.deploy` runs the real rebuild, rollback and repartitioning."""
 
+import json
+from dataclasses import make_dataclass
 from types import SimpleNamespace
 
 import pytest
@@ -78,6 +80,38 @@ def test_the_earlier_code_goes_on_after_a_refusal():
         t.deploy((fixed := shop(2)).app)
         assert [one.state for one in t.replay(*t.dead_letters())] == ["replayed"]
         assert t.table(fixed.spent)["bob"] == 4
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("by", "ts"), [(True, None), (True, "at"), (False, "at")])
+def test_a_rebuild_of_windows_names_the_records_that_no_longer_fit(by, ts):
+    def sales(version, *new_fields):
+        app = fl.App("shop", version=version, on_error=fl.dlq())
+        sale = make_dataclass("Sale", [("shop", str), ("at", int), *new_fields])
+        stream = app.topic("sales", key=str, value=sale, ts=ts)
+        stream = stream.by(lambda one: one.shop, name="by-shop") if by else stream
+        stream.count(name="counts", window=fl.tumbling("1m"), emit="close").to("closed")
+        return app
+
+    def sell(late_ms=0, **more):
+        sale = {"shop": "a", "at": t.now_ms - late_ms, **more}
+        t.send_raw("sales", json.dumps(sale).encode(), key=b"a", timestamp=sale["at"])
+
+    new = sales(2, ("cents", int))
+    with sales(1).test() as t:
+        sell()
+        t.advance("2m")
+        sell()
+        with pytest.raises(FlowlogError, match=r"2 in .*cents") as caught:
+            t.deploy(new)
+        assert caught.value.code == "REBUILD_FAILURES"
+        t.deploy(new, accept_failures=True)
+        sell(late_ms=120_000, cents=1)  # Its window has closed in the old version.
+        sell(cents=1)
+        t.advance("2m")
+        sell(cents=1)
+        # The switch deletes the first window, whose record the new version lacks.
+        assert [one.value for one in t.read("closed")] == [1, None, 1]
 
 
 def test_a_rebuild_needs_no_records_and_opens_no_sink(tmp_path):

@@ -116,7 +116,12 @@ def next_step(
 
 
 def lagging_topic(
-    topology: Topology, now: ProgressPair, timed: Mapping[str, str], retimed: Collection[str] = ()
+    topology: Topology,
+    now: ProgressPair,
+    timed: Mapping[str, str],
+    retimed: Collection[str] = (),
+    *,
+    has_failures: bool = False,
 ) -> str:
     """A topic whose readers in the new version lack a time that the live ones have, and may take it.
 
@@ -127,6 +132,8 @@ def lagging_topic(
 
     Args:
         retimed: see `RebuildPlan`.
+        has_failures: the user has accepted records that fail only in the new version. They may not
+            have moved its time, so only the code shows whether the inputs have the same times.
     """
     topics = now.disagreeing(timed)
     for topic in sorted(topics, key=lambda x: -len(steps_behind(topology.sub_topology_of(x))))[:1]:
@@ -134,14 +141,14 @@ def lagging_topic(
         live = {n: now.live.times.get(Partition(timed[topic], n), ms) for n, ms in times.items()}
         is_split = topology.placement.number and max(live.values()) <= max(times.values())
         if all(ms <= live[n] for n, ms in times.items()) and (
-            is_split or _has_same_input_times(topology, now, topic, retimed)
+            is_split or _has_same_input_times(topology, now, topic, retimed, has_failures)
         ):
             return topic
     return ""
 
 
 def _has_same_input_times(
-    topology: Topology, now: ProgressPair, topic: str, retimed: Collection[str]
+    topology: Topology, now: ProgressPair, topic: str, retimed: Collection[str], has_failures: bool
 ) -> bool:
     """Whether both versions give the same times to the inputs before a topic's readers.
 
@@ -149,6 +156,8 @@ def _has_same_input_times(
     """
     timed = (node for node in topology.sub_topology_of(topic).stores if node.depends_on_time)
     inputs = {topic, *(name for node in timed for name in source_topics(node))}
+    if has_failures and inputs.isdisjoint(retimed):
+        return True
     direct = {
         name
         for sub in topology.sub_topologies

@@ -5,8 +5,9 @@ For the sequence, and why no result is lost or duplicated, see docs/decisions, 0
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from uuid import uuid4
@@ -398,7 +399,7 @@ class Rebuild:
             self._log.propose(versions.then(step=step))
         elif versions.step != "building":
             is_level = now.is_level(versions.number, versions.followed)
-            lagging = lagging_topic(self._topology, now, timed, self._retimed) if is_level else ""
+            lagging = self._lagging_topic(versions, now, timed, switch) if is_level else ""
             if lagging not in ("", versions.lagging):
                 self._log.propose(versions.then(lagging=lagging))
                 self._report(
@@ -410,6 +411,18 @@ class Rebuild:
                     self._note_disagreement(now.disagreeing(timed)[0], versions.live)
                 self._try_later(versions)
         return now
+
+    def _lagging_topic(
+        self, versions: Versions, now: ProgressPair, timed: Mapping[str, str], switch: VersionSwitch
+    ) -> str:
+        """See `lagging_topic`. Raises StateError, REBUILD_FAILURES: these explain most differences."""
+        find = partial(lagging_topic, self._topology, now, timed, self._retimed)
+        if topic := find():
+            return topic
+        failures = switch.new_failures(versions)
+        if not self.options.accepts_failures and not self.options.holds:
+            failures.refuse_new()
+        return find(has_failures=bool(failures.new))
 
     def _hand_over(
         self, versions: Versions, now: ProgressPair, switch: VersionSwitch, *, waited_s: float

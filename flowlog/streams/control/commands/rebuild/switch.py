@@ -66,6 +66,10 @@ class VersionSwitch:
         for request in open_resyncs(self._admin, self._live):
             yield f"{self._live} is still writing the rows of {request.table} to its outputs"
 
+    def new_failures(self, versions: Versions) -> BuildFailures:
+        """Call it while both versions stand at the same offsets."""
+        return BuildFailures(self._admin, self._topology, versions)
+
     def cut(self, versions: Versions) -> HeldCut:
         """Note where the versions can be compared."""
         admin, topology = self._admin, self._topology
@@ -76,7 +80,7 @@ class VersionSwitch:
             changelog_topic(app, name) for app in (self._live, topology.app) for name in tables
         ]
         ends = sorted(admin.end_offsets(admin.partitions(topics)).items())
-        failures = BuildFailures(admin, topology, versions).new
+        failures = self.new_failures(versions).new
         return HeldCut(
             admin.clock.now_ms(),
             tuple(tables),
@@ -103,7 +107,7 @@ class VersionSwitch:
             StateError: the switch would lose or repeat records or results.
         """
         admin, topology, options = self._admin, self._topology, self._options
-        failures = BuildFailures(admin, topology, versions)
+        failures = self.new_failures(versions)
         if not options.accepts_failures:
             failures.refuse_new()
         failures.refuse_lost_results()
