@@ -10,13 +10,12 @@ from typing import Final, TypeVar
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, topic_not_found
 from flowlog.client.topics import NewTopic
 from flowlog.streams.ports import Admin
+from flowlog.streams.topology.topology import ANY_TIME
 
 log: Final = logging.getLogger("flowlog.streams.topics")
 
 ESSENTIAL: Final = ("cleanup.policy", "retention.ms", "message.timestamp.type")
 """The settings without which an internal topic loses or changes records."""
-_NEWER: Final = "message.timestamp.after.max.ms"
-"""Brokers before Kafka 3.6 neither support nor need this setting."""
 _REFUSALS: Final = ("INVALID_CONFIG", "POLICY_VIOLATION", "INVALID_REQUEST")
 SAFE_REPLICAS: Final = 3
 APPEAR_WAIT_S: Final = 30.0
@@ -65,7 +64,8 @@ def _create_with_fewer(admin: Admin, topic: NewTopic, needed: Mapping[str, str])
         if name not in needed and _allows(admin, replace(topic, settings={**allowed, name: value})):
             allowed[name] = value
     admin.create_topic(replace(topic, settings=allowed))
-    if left_out := {k: v for k, v in topic.settings.items() if k not in (*allowed, _NEWER)}:
+    # Brokers before Kafka 3.6 lack the settings of `ANY_TIME`; `time_limits` reports what matters.
+    if left_out := {k: v for k, v in topic.settings.items() if k not in (*allowed, *ANY_TIME)}:
         log.warning(
             "the cluster refuses %s, so %s has the cluster's default instead",
             _listed(left_out),

@@ -56,6 +56,7 @@ from .resources import DeclaredResource, check_resources
 from .step_order import in_order as in_order
 from .topics import Topic, TopicPattern
 from .topology import (
+    ANY_TIME,
     DELETES_KEPT_MS,
     InternalTopic,
     Repartition,
@@ -71,16 +72,12 @@ Repartitions = Mapping[Node, Topic[Any, Any]]
 
 log: Final = logging.getLogger("flowlog.streams.topology")
 
-_ANY_TIME: Final = {
-    "message.timestamp.type": "CreateTime",
-    "message.timestamp.after.max.ms": str(2**63 - 1),
-}
-"""Config for topics whose timestamps are event times, which may lie in the future."""
-REPARTITION_CONFIG: Final = {"cleanup.policy": "delete", "retention.ms": "-1", **_ANY_TIME}
+_EVENT_TIMES: Final = {"message.timestamp.type": "CreateTime", **ANY_TIME}
+REPARTITION_CONFIG: Final = {"cleanup.policy": "delete", "retention.ms": "-1", **_EVENT_TIMES}
 _CHANGELOG: Final = {
     "cleanup.policy": "compact",
     "delete.retention.ms": str(DELETES_KEPT_MS),
-    **_ANY_TIME,
+    **_EVENT_TIMES,
 }
 
 

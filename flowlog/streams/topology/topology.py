@@ -33,6 +33,11 @@ from .topics import Topic, TopicPattern
 
 DELETES_KEPT_MS: Final = 86_400_000
 """How long a changelog keeps a delete, at least."""
+NO_TIME_LIMIT: Final = str(2**63 - 1)
+ANY_TIME: Final = dict.fromkeys(
+    ("message.timestamp.after.max.ms", "message.timestamp.before.max.ms"), NO_TIME_LIMIT
+)
+"""Settings for topics whose timestamps are event times, which may lie far from now."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -208,6 +213,7 @@ class Topology:
     combined_topics: input topics that a step orders against another by time, with its name.
     sorted_before: repartition topics that an earlier version read in timestamp order. They stay
         sorted, because their records are signed and some beyond the committed offset are processed.
+    refilled: see `refilled_sinks` in `control/checks/returned_sinks`.
     may_skip: the app or one of its steps has on_error="skip".
     pattern_partitions: in a test, the partition count that each pattern stands for.
     matches: the partitions that it reads through patterns; none until `with_matches`.
@@ -224,6 +230,7 @@ class Topology:
     global_tables: tuple[GlobalTableNode, ...] = ()
     combined_topics: Mapping[str, str] = field(default_factory=dict)
     sorted_before: frozenset[str] = frozenset()
+    refilled: frozenset[str] = frozenset()
     dead_letter_topics: frozenset[str] = frozenset()
     may_skip: bool = False
     pattern_partitions: int | None = None
@@ -287,6 +294,14 @@ class Topology:
     def aggregate_topics(self) -> list[AggregateTopics]:
         """The topics of each of its aggregates."""
         return [node.model.topics for node in self.aggregates().values()]
+
+    def topics_of_any_time(self) -> set[str]:
+        """The topics that only its workers write, with event times; see `ANY_TIME`."""
+        return {
+            *(one.name for one in self.internal_topics),
+            *(x.topic.name for x in self.connectors if x.kind == "sink" and x.owns_topic),
+            *(name for one in self.aggregate_topics() for name in (one.events, one.outcomes)),
+        }
 
     def irreplaceable_topics(self) -> set[str]:
         """The topics of its aggregates' events and secrets."""

@@ -15,10 +15,11 @@ from flowlog.streams.control.creating import (
     warn_of_single_replicas,
 )
 from flowlog.streams.control.segment_sizes import fit_segment_sizes
+from flowlog.streams.control.time_limits import lift_time_limits
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.names import ROUTED_SUFFIX
-from flowlog.streams.topology.topology import InternalTopic, Topology
+from flowlog.streams.topology.topology import ANY_TIME, InternalTopic, Topology
 
 from .start_checks import check_partition_counts
 
@@ -53,6 +54,7 @@ def prepare_topics(
     counts = wait_for_partitions(admin, dict.fromkeys([*names, *wanted], 1))
     _warn_of_ignored_count(topology, counts, partitions)
     fit_segment_sizes(admin, [topic.name for topic in topology.internal_topics])
+    lift_time_limits(admin, topology)
     warn_of_single_replicas(admin, [topic.name for topic in topology.internal_topics])
     return counts | topology.matched_counts()
 
@@ -74,6 +76,8 @@ def prepare_declared_topics(
             if is_table and topic.name in lags_ms:
                 lag_ms = lags_ms[topic.name] + int(_DOWN_MS)
                 config = {**config, "min.compaction.lag.ms": str(lag_ms)}
+            if topic.name in topology.topics_of_any_time():
+                config = {**config, **ANY_TIME}
             count = (
                 topic.partitions
                 or _joined_count(topology, topic.name, existing)
