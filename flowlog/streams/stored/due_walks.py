@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from msgspec.structs import replace
 
 from flowlog.streams.topology.definition import Definition, first_migration
@@ -26,16 +28,24 @@ def due_migrations(before: Definition, now: Definition) -> dict[str, str]:
 
 
 def due_walks(
-    sub_topology: SubTopology, before: Definition, now: Definition, last: TaskPosition
+    sub_topology: SubTopology,
+    before: Definition,
+    now: Definition,
+    last: TaskPosition,
+    refilled: Collection[str] = (),
 ) -> list[RowWalk]:
     """What a task must do before it takes input, given its last commit and that commit's definition.
 
     All migrations come first, because a join reads two tables.
+    `refilled`: the topics of sinks that get a table's rows as with `backfill=True`.
     """
     due, stores = due_migrations(before, now), sub_topology.stores
     walks = [RowWalk(node.name, migration=due[node.name]) for node in stores if node.name in due]
     for table in stores:
-        steps = [one for one in backfilled_steps(table) if _is_new(sub_topology, one, before, last)]
+        steps = backfilled_steps(table)
+        if table.name in before.stores:
+            steps += (one for one in table.children if one.written_topic and one.name in refilled)
+        steps = [one for one in steps if _is_new(sub_topology, one, before, last)]
         if table.name in due:
             steps += following_steps(table)
         if steps:

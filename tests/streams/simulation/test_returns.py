@@ -148,7 +148,7 @@ def test_a_target_restored_to_before_the_sinks_absence_is_written_anew(is_blank)
 
 
 @pytest.mark.parametrize(("value", "backfill"), [(1, False), (0, False), (1, True)])
-def test_a_sink_that_had_written_nothing_is_refused_only_if_it_would_lack_a_row(value, backfill):
+def test_a_sink_that_had_written_nothing_returns_and_gets_the_rows(value, backfill):
     def shop(target=None):
         app = fl.App("shop", partitions=1)
         positive = app.table("rows", key=str, value=int).filter(bool, name="positive")
@@ -166,14 +166,61 @@ def test_a_sink_that_had_written_nothing_is_refused_only_if_it_would_lack_a_row(
         for number in 2, value:
             site.write("rows", (b"key", b"%d" % number, 1_000, None, None))
         site.settle(6)
-        if value and not backfill:
-            with pytest.raises(FlowlogError, match="has run without sink copy"):
-                deploy(site, app)
-            site.exits.clear()
-            run(site, commands.resync_sink(app, "copy"))
         deploy(site, app)
         site.settle(12)
     assert dict(target.rows) == ({"key": 1} if value else {})
+
+
+@pytest.mark.parametrize("way", ["rolling", "resync"])
+def test_a_sink_that_had_written_nothing_gets_each_row_once(way, caplog):
+    def shop(target=None):
+        app = fl.App("shop", partitions=4)
+        rows = app.table("rows", key=str, value=int)
+        if target:
+            rows.to(target, name="copy")
+        return app
+
+    app, rows = shop(target := Database(lambda: None)), dict.fromkeys("abcdefghijkl", 1)
+    with closing(WorkerSimulation(app, 0, faults=CALM, runs_connectors=True)) as site:
+        site.start_workers(1)
+        site.settle(3)
+        site.deploy(shop())
+        site.start_workers(2)
+        for key in rows:
+            site.write("rows", (key.encode(), b"1", 1_000, None, None))
+        site.settle(6)
+        if way == "resync":
+            site.stop_workers()
+            site.run_for(20)
+            run(site, commands.resync_sink(app, "copy"))
+            deploy(site, app)
+        else:
+            site.deploy(app, is_rolling=True)
+        site.run_for(30)
+        site.settle(12)
+        deploy(site, app)
+        assert len(site.cluster.read("shop-copy-sink")) == len(rows)
+    assert dict(target.rows) == rows
+    assert "is back" not in caplog.text
+
+
+def test_a_sink_of_windows_that_had_written_nothing_returns_with_a_warning(caplog):
+    def shop(target=None):
+        app = fl.App("shop", partitions=1)
+        counts = app.topic("in", key=str, value=int).count(name="counts", window=fl.tumbling("1s"))
+        if target:
+            counts.to(target, name="copy")
+        return app
+
+    app = shop(target := Database(lambda: None))
+    with closing(WorkerSimulation(app, 0, faults=CALM, runs_connectors=True)) as site:
+        deploy(site, app)
+        count_once(site, shop())
+        deploy(site, app)
+        assert "Only a reset computes the windows that have expired" in caplog.text
+        run(site, commands.resync_sink(app, "copy"))
+        site.settle(12)
+    assert list(dict(target.rows).values()) == [1]
 
 
 def test_a_sink_that_was_added_late_and_wrote_nothing_returns_with_a_warning(caplog):

@@ -2,7 +2,8 @@
 
 Such a sink has missed updates and deletes. Only its target knows which rows it has, so the target must
 be written anew. A worker does not empty a target unasked, so it refuses the sink until a resync.
-A sink that was added to an existing table and has written nothing gets a warning, as a new sink does.
+A sink that has written nothing has no wrong rows, so it starts. If it had been there since its table
+began, the tasks write all rows to it. Otherwise it gets a warning, as a new sink does.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ def returned_sinks(admin: Admin, topology: Topology, live: Inventory) -> Iterato
     """`live`: the inventory of the live version, with its definitions."""
     yield from _returned_topics(admin, topology, live)
     first = "" if topology.app != live.app else "stop the workers, and "
-    for sink, table, has_missed_changes in _sinks_to_resync(admin, topology, live):
-        if has_missed_changes:
+    for sink, table, has_written in _sinks_to_resync(admin, topology, live):
+        if has_written:
             yield StateError(
                 f"{live.app} has run without sink {sink.name}, so its target may have rows that"
                 f" {table.name} has changed or deleted since",
@@ -47,27 +48,50 @@ def returned_sinks(admin: Admin, topology: Topology, live: Inventory) -> Iterato
             )
 
 
+def refilled_sinks(admin: Admin, topology: Topology, live: Inventory) -> frozenset[str]:
+    """The topics of the sinks to which a task writes all its rows, if it has run without the sink.
+
+    The answer does not depend on what was written meanwhile, so all workers of a rolling deploy agree.
+    Windows are left out: a target that only appends may have some of them, and the expired ones are gone.
+    """
+    return frozenset(
+        sink.topic.name
+        for sink, table in _table_sinks(topology)
+        if not _has_windows(table)
+        and any(lacks_output(one.stores.values(), sink.topic.name) for one in live.definitions)
+        and _had_output(admin, live, table, sink.topic.name)[:1] == [True]
+        and not _is_asked_for_rows(admin, live, table, sink.topic.name)
+    )
+
+
 def report_empty_returned_sinks(admin: Admin, topology: Topology, live: Inventory) -> None:
-    """Warn of the sinks that `returned_sinks` lets pass, although their tables have rows."""
-    for sink, _, _ in _sinks_to_resync(admin, topology, live):
-        log.warning(
-            "%s: sink %s is back, and lacks the rows that its table has already, until they change."
-            " To write them, run flowlog sink resync APP %s%s",
-            *(live.app, sink.name, sink.name, admin.settings.option),
-        )
+    """Warn of the sinks that `returned_sinks` lets pass, and that stay without their tables' rows."""
+    for sink, table, _ in _sinks_to_resync(admin, topology, live):
+        if sink.topic.name not in refilled_sinks(admin, topology, live):
+            log.warning(
+                "%s: sink %s is back, and lacks the rows that its table has already, until they"
+                " change. To write them, run flowlog sink resync APP %s%s%s",
+                *(live.app, sink.name, sink.name, admin.settings.option),
+                ". Only a reset computes the windows that have expired" * _has_windows(table),
+            )
+
+
+def _table_sinks(topology: Topology) -> Iterator[tuple[DeclaredSink, StoreNode]]:
+    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
+        if sink.table and sink.topic.name in output_topics(sink.table):
+            yield sink, sink.table
+
+
+def _has_windows(table: StoreNode) -> bool:
+    return bool(table.window or table.window_of_rows)
 
 
 def _sinks_to_resync(
     admin: Admin, topology: Topology, live: Inventory
 ) -> Iterator[tuple[DeclaredSink, StoreNode, bool]]:
-    """Each with its table, and with False if the rows that it lacks may be older than the sink."""
-    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
-        table, topic = sink.table, sink.topic.name
-        if (
-            not table
-            or topic not in output_topics(table)
-            or not _has_run_without(live, table, topic)
-        ):
+    """Each with its table, and with whether it has ever had a result."""
+    for sink, table in _table_sinks(topology):
+        if not _has_run_without(live, table, topic := sink.topic.name):
             continue
         ends = {p.number: end for p, end in admin.end_offsets(admin.partitions([topic])).items()}
         is_switch = topology.app != live.app  # A switch writes all rows to a new output.
@@ -77,7 +101,7 @@ def _sinks_to_resync(
             is_switch or _is_asked_for_rows(admin, live, table, topic)
         ):
             continue
-        yield sink, table, any(ends.values()) or _had_output(admin, live, table, topic)[0]
+        yield sink, table, any(ends.values())
 
 
 def _returned_topics(admin: Admin, topology: Topology, live: Inventory) -> Iterator[StateError]:
@@ -118,6 +142,8 @@ def _lacks_rows(admin: Admin, topology: Topology, live: Inventory, sink: Declare
     ):
         return False
     changelog = topology.changelog_of(table)
+    if _has_windows(table):  # Those that have expired count too.
+        return any(admin.end_offsets(admin.partitions([changelog])).values())
     return changelog in live.partition_counts and _count_stale_keys(admin, changelog, "") > 0
 
 
@@ -157,7 +183,7 @@ def _was_resynced(admin: Admin, sink: DeclaredSink, table: StoreNode, ends: dict
 
     Any resync will do for windows, because the target may have the only copy of the expired ones.
     """
-    topic, has_windows = sink.topic.name, bool(table.window or table.window_of_rows)
+    topic, has_windows = sink.topic.name, _has_windows(table)
     moves = (
         ConnectorLog(admin, sink.app)
         .read()

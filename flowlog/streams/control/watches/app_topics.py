@@ -18,6 +18,7 @@ from flowlog.streams.control.checks.history_checks import (
     unpassed_histories,
 )
 from flowlog.streams.control.checks.input_checks import input_problems, undeclared_histories
+from flowlog.streams.control.checks.returned_sinks import refilled_sinks
 from flowlog.streams.control.checks.start_checks import check_partition_counts, next_definition
 from flowlog.streams.control.checks.state_changes import is_migrating
 from flowlog.streams.control.checks.topics import prepare_topics
@@ -75,7 +76,11 @@ class AppTopics:
             admin, topology, unpassed_histories(topology, inventory.positions)
         ):
             log.warning("%s: %s", topology.app, risk)
-        self.topology = topology = replace(topology, sorted_before=inventory.sorted_topics)
+        self.topology = topology = replace(
+            topology,
+            sorted_before=inventory.sorted_topics,
+            refilled=refilled_sinks(admin, topology, inventory),
+        )
         """The app, with what earlier runs have decided for it."""
         self.cluster_id = admin.describe_cluster().cluster_id
         names = {*topology.source_topics(), *(topic.name for topic in topology.internal_topics)}

@@ -150,7 +150,7 @@ class StateCheck:
         for node in sub_topology.stores:
             self._check_migrated(node, before.stores.get(node.name), start.stores[node.name])
         begun = [found for one in last.walks if (found := resumed_walk(one, before, now))]
-        due = due_walks(sub_topology, before, now, last)
+        due = due_walks(sub_topology, before, now, last, self._topology.refilled)
         due = [one for one in due if _has_rows(start.stores[one.table])]
         if len(begun) < len(last.walks) or (begun and any(one.migration for one in due)):
             raise unfinished_walk(last.walks[0].table)
