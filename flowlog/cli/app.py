@@ -46,6 +46,7 @@ from flowlog.streams.transports.direct.transport import admin_of
 from . import options
 from .app_accept import accept_command
 from .app_diff import diff_command
+from .app_finish_upgrade import finish_upgrade_command
 from .app_forget import forget_command
 from .app_plan import plan_command
 from .app_rebuild import PLAN_COLUMNS, promote_command, rebuild_command, rollback_command
@@ -94,6 +95,7 @@ def command() -> None:
 command.add_command(plan_command)
 command.add_command(accept_command)
 command.add_command(forget_command)
+command.add_command(finish_upgrade_command)
 command.add_command(rebuild_command)
 command.add_command(diff_command)
 command.add_command(promote_command)

@@ -112,7 +112,9 @@ class Run:
                 reader_group=self._app.topology().app,
                 replication_factor=self._app.replication_factor,
             )
-            worker = self._worker = new_worker(self._app, settings, replace(own, http=None))
+            worker = self._worker = new_worker(
+                self._app, settings, replace(own, http=None), is_alone=self._cluster is None
+            )
             if self._is_whole:
                 check_targets(self._sinks, _most_partitions(self._app))
             earlier = self._earlier_rows(settings)

@@ -39,7 +39,9 @@ def share_login_with_registry(app: RunnableApp, settings: ClientSettings) -> Non
         app._registry.use_cluster_login(with_own_login(settings.http, settings.properties))
 
 
-def new_worker(app: RunnableApp, settings: ClientSettings, own: WorkerSettings) -> Worker:
+def new_worker(
+    app: RunnableApp, settings: ClientSettings, own: WorkerSettings, *, is_alone: bool = False
+) -> Worker:
     """A worker with resolved settings."""
     if own.http is not None:
         chosen_mode()  # A wrong mode is refused before a port is opened.
@@ -55,6 +57,7 @@ def new_worker(app: RunnableApp, settings: ClientSettings, own: WorkerSettings) 
         access=settings.http.without_login(),
         transport=own.transport,
         open_pages=open_console,
+        is_alone=is_alone,
     )
 
 

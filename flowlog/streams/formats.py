@@ -3,6 +3,9 @@
 Data without a number has format 2, except the commits that `first_format` recognizes. A release that
 changes any of these formats raises `FORMAT`, and adds a migration to `control/startup/upgrade`. A new
 field that earlier releases may ignore is not such a change.
+
+A new form beside the earlier one needs no migration. It gets the next number here, which becomes
+`NEWEST_FORMAT`, and a worker writes it only while `FormatGate.allows` that number.
 """
 
 from __future__ import annotations
@@ -18,7 +21,9 @@ walks over rows, erasures, a placement, or a version with kept stores or deferre
 DUE_FORMAT: Final = 4
 """Of commits, only while a step owes results: an earlier release would never emit them."""
 LAYOUT_FORMAT: Final = 5
-"""Of commits, only while the task's stores have packs of a join, sessions by their start, or panes."""
+"""Of commits, while the app's stores may have packs of a join, sessions by their start, or panes."""
+NEWEST_FORMAT: Final = LAYOUT_FORMAT
+"""The highest that this release reads in a commit."""
 UNNUMBERED: Final = 2
 """The format of data that has no number."""
 

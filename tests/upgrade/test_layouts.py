@@ -6,10 +6,19 @@ from pathlib import Path
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.streams.runtime.jobs.layouts import OLD_LAYOUTS
+from flowlog.streams.runtime.format_gate import OLD_LAYOUTS
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing, read_committed
-from tests.upgrade.releases import FOURTH, TREE, WAIT_S, broker, earlier_release, python, worker
+from tests.upgrade.releases import (
+    FOURTH,
+    TREE,
+    WAIT_S,
+    broker,
+    earlier_release,
+    flowlog,
+    python,
+    worker,
+)
 
 pytestmark = earlier_release
 
@@ -77,11 +86,21 @@ def test_a_rolling_upgrade_and_the_way_back_give_the_same_results(tmp_path):
                 assert visits.formats() == {2}
                 old.stop()
                 new.wait_until(visits.owners, {new.http})
-                for second in 8, 20, 22, 24:
-                    visits.send(new, [second])
-                assert visits.formats() == {5}
-                with_new_layouts = windows(new)
+                visits.send(new, [7])
+                new.wait_until(lambda: "flowlog app finish-upgrade visits" in new.log)
                 new.stop()
+        with start(FOURTH, "first") as old:
+            visits.send(old, [8])
+            old.stop()
+        with start(TREE, "second") as new:
+            new.wait_until(visits.owners, {new.http})
+            assert visits.formats() == {2}
+            flowlog(TREE, "app", "finish-upgrade", "visits", "-b", server.bootstrap)
+            new.wait_until(visits.formats, {5})
+            for second in 9, 20, 22, 24:
+                visits.send(new, [second])
+            with_new_layouts = windows(new)
+            new.stop()
         with start(FOURTH, "first") as old:
             assert old.process.wait(WAIT_S) != 0
             assert "NEWER_FORMAT" in old.log

@@ -224,7 +224,8 @@ class Committer:
         links = self._links
         producer = "" if is_released else links.output.transactional_id
         member = "" if is_released else links.input.member_id()
-        return task.position(owner=self.address, producer=producer, member=member)
+        position = task.position(owner=self.address, producer=producer, member=member)
+        return self._links.formats.stamp(position, task.committed_position)
 
     def _offsets(self, positions: Mapping[Task, TaskPosition]) -> list[Committed]:
         topics, now_ms, offsets = self._links.topics, self._links.clock.now_ms(), []

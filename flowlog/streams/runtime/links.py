@@ -9,6 +9,7 @@ from flowlog.streams.control.logs.matches import MatchWatch
 from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.ports import Admin, Clock, GroupInput, Output
 
+from .format_gate import FormatGate
 from .version_guard import VersionGuard
 
 
@@ -27,6 +28,7 @@ class Links:
     admin: Admin
     quick_admin: Admin
     guard: VersionGuard
+    formats: FormatGate
     matches: MatchWatch
     topics: AppTopics
     output: Output

@@ -41,6 +41,7 @@ from flowlog.streams.stored.erased_keys import ErasedKeys
 
 from .commit_check import CommitsLostError
 from .committer import Committer
+from .format_gate import FormatGate
 from .intake import Intake
 from .links import Links
 from .lockstep_loop import LockstepLoop
@@ -61,6 +62,7 @@ class SessionOptions:
 
     is_lockstep: it runs a `LockstepLoop`. Its tasks take one record in each turn, and wait for none
         in flight.
+    is_alone: no worker of an earlier release can use its cluster; see `FormatGate`.
     connectors: None in tests that stand in for the app's sources and sinks.
     """
 
@@ -70,6 +72,7 @@ class SessionOptions:
     keeps_standbys: bool = False
     counters: Counters = field(default_factory=Counters)
     is_lockstep: bool = False
+    is_alone: bool = False
     open_calls: Callable[[Clock], CallPool] = CallPool
     connectors: Connectors | None = None
     warm_up_records: int = WARM_UP_RECORDS
@@ -92,7 +95,7 @@ class Session:
             FlowlogError: the cluster refuses or is away, or the app does not fit what it has stored.
         """
         with ExitStack() as stack:
-            self.links = _connect(stack, app, transport, stop)
+            self.links = _connect(stack, app, transport, stop, is_alone=options.is_alone)
             self.topology = self.links.topics.topology
             self._transport, self._connectors = transport, options.connectors
             self._snapshots: Snapshots | None = None
@@ -264,7 +267,12 @@ class Session:
 
 
 def _connect(
-    stack: ExitStack, app: RunnableApp, transport: Transport, stop: threading.Event
+    stack: ExitStack,
+    app: RunnableApp,
+    transport: Transport,
+    stop: threading.Event,
+    *,
+    is_alone: bool,
 ) -> Links:
     admin = transport.open_admin()
     quick_admin = transport.open_admin(is_quick=True)
@@ -291,6 +299,9 @@ def _connect(
         admin=admin,
         quick_admin=quick_admin,
         guard=guard,
+        formats=FormatGate(
+            quick_admin, topics.topology, guard.finished_upgrade_ms, is_alone=is_alone
+        ),
         matches=matches,
         topics=topics,
         output=output,

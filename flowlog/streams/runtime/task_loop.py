@@ -253,6 +253,7 @@ class TaskLoop:
     def _check_readers(self) -> None:
         tasks = self._tasks.running.values()
         self._committer.mark_readers.maybe_check(tasks, self._clock.monotonic_s())
+        self._links.formats.announce(tasks)
 
     def _check_time(self) -> None:
         self._timekeeper.maybe_check(self._clock.monotonic_s())

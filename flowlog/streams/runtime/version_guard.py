@@ -202,6 +202,10 @@ class VersionGuard:
         """See `Versions.erasure`."""
         return self._log.last_erasure
 
+    def finished_upgrade_ms(self) -> int:
+        """See `Versions`."""
+        return self._log.finished_upgrade_ms
+
     def restrict(self, topology: Topology) -> Topology:
         """The topology that the session runs. Call it once, after `check`."""
         self._began_live = self._role.is_live

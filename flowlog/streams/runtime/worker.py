@@ -74,6 +74,7 @@ class Worker(ServedWorker):
         access: HttpSettings | None = None,
         transport: str | None = None,
         open_pages: OpenPages | None = None,
+        is_alone: bool = False,
     ) -> None:
         """Nothing connects yet.
 
@@ -91,6 +92,7 @@ class Worker(ServedWorker):
             access: the token and TLS of the workers' HTTP ports; as configured if None.
             transport: "auto", "direct" or "librdkafka"; `FLOWLOG_TRANSPORT` or "auto" if None.
             open_pages: makes what else its HTTP port serves, such as the console.
+            is_alone: the cluster belongs to this run, so new formats wait for no earlier worker.
 
         Raises:
             ConfigError: `state_memory` is not a valid size, a source needs an HTTP port, or the
@@ -121,7 +123,12 @@ class Worker(ServedWorker):
         open_store = open_store or StoreFolders(state_dir / self._name, memory, tasks).open_store
         self.connectors = Connectors(app.topology().connectors)
         self._options = SessionOptions(
-            open_store, memory, commit_interval_ms, standbys, connectors=self.connectors
+            open_store,
+            memory,
+            commit_interval_ms,
+            standbys,
+            is_alone=is_alone,
+            connectors=self.connectors,
         )
         self.counters, self.input_end = self._options.counters, self._options.input_end
         self._http_address, self._open_pages = http, open_pages
@@ -202,7 +209,7 @@ class Worker(ServedWorker):
                     self._logins.note_refusal()
                 elif error.code == UNSUPPORTED and self._fall_back():
                     pass
-                elif not (may_pass(error) if self._has_started else is_early):
+                elif not (may_pass(error) if self.has_started else is_early):
                     raise
                 log.warning("%s: %s; starting again", self._name, error)
                 stop.wait(RESTART_PAUSE_S)
@@ -242,7 +249,7 @@ class Worker(ServedWorker):
     def _work(self, session: Session) -> None:
         try:
             self._serve_queries(session)
-            self._has_started = True
+            self.has_started = True
             if session.has_joined:
                 bootstrap = self._transport.settings.bootstrap
                 log.info("%s: worker started on %s with %s", self._name, bootstrap, self._choice)
@@ -293,7 +300,7 @@ class Worker(ServedWorker):
 
     def is_ready(self) -> bool:
         """Like `unready_reason`; it may also be called before the worker has started."""
-        return self._has_started and self.unready_reason() is None
+        return self.has_started and self.unready_reason() is None
 
 
 def open_transport(settings: ClientSettings, choice: Choice) -> KafkaTransport:

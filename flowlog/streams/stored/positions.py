@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 from msgspec import structs
 
+from flowlog.streams import formats
 from flowlog.streams.formats import (
     DUE_FORMAT,
     EXTENDED_FORMAT,
@@ -169,7 +170,10 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     ends: by step; only in clusters that end with their test or their run.
     migrations: the `migrations_id` of the code that committed it.
     layouts: only if the app has a step that can use them.
-    format: the one that it was read in. No task may start from format 1; see `control/startup/upgrade`.
+    reads: the `NEWEST_FORMAT` of its worker; 0 for releases up to 0.3.0. See `runtime/format_gate`.
+    upgraded_ms: when a worker that reads more formats last took the task over; 0 if none has.
+    format: the one that it was read in, or that `FormatGate` has given it.
+        No task may start from format 1; see `control/startup/upgrade`.
     """
 
     stream_time_ms: int = msgspec.field(default=-1, name="t")
@@ -208,7 +212,14 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     ends: dict[str, StepEnd] = msgspec.field(default_factory=dict, name="en")
     migrations: str = msgspec.field(default="", name="mg")
     layouts: LayoutUse = msgspec.field(default=LayoutUse.UNKNOWN, name="ly")
+    reads: int = msgspec.field(default=0, name="rf")
+    upgraded_ms: int = msgspec.field(default=0, name="up")
     format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
+
+    @property
+    def newest_readable(self) -> int:
+        """The highest format that its worker is known to read."""
+        return self.reads or (LAYOUT_FORMAT if self.layouts else FORMAT)
 
     def has_filled(self, target: str) -> bool:
         """Whether the task has this table or writes this repartition topic, and owes it no backfill."""
@@ -260,6 +271,8 @@ def encode_position(position: TaskPosition) -> str:
     number = DUE_FORMAT if position.due else EXTENDED_FORMAT if is_extended else FORMAT
     if position.layouts is LayoutUse.STORED:
         number = LAYOUT_FORMAT
+    if position.format >= LAYOUT_FORMAT:
+        number = position.format
     return f'{{"flowlog":{number}{"" if rest == "}" else ","}{rest}'
 
 
@@ -278,7 +291,7 @@ def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosi
         check_format(
             msgspec.json.decode(metadata, type=_Numbered).format,
             "the app's last commit",
-            LAYOUT_FORMAT,
+            formats.NEWEST_FORMAT,
         )
         position = msgspec.json.decode(metadata, type=TaskPosition)
         if not position.definition:

@@ -100,6 +100,8 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     leftover: that version's topics. Earlier releases have no `previous`, and delete these.
     last_ticks: by the name of a cron's clock, the last tick that the replaced version ran.
     erasure: only in an entry with the number 0: an erasure that the erasure log must have.
+    finished_upgrade_ms: likewise: the `TaskPosition.upgraded_ms` up to which the user has declared
+        that the earlier workers will not return.
     """
 
     number: int = 0
@@ -118,6 +120,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     previous: PreviousVersion | None = None
     erasure: int = 0
     lagging: str = ""
+    finished_upgrade_ms: int = 0
 
     @property
     def is_rollback(self) -> bool:

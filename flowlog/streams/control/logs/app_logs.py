@@ -24,11 +24,12 @@ class VersionLog(ControlLog[Versions]):
         """`app`: the name without a version."""
         super().__init__(admin, f"{app}.versions", Versions, refuses_hidden=refuses_hidden)
         self.versions = Versions()
-        self.last_erasure = 0
+        self.last_erasure = self.finished_upgrade_ms = 0
 
     def take(self, offset: int, entry: Versions) -> None:
         self.versions = self.versions.take(entry)
         self.last_erasure = max(self.last_erasure, entry.erasure)
+        self.finished_upgrade_ms = max(self.finished_upgrade_ms, entry.finished_upgrade_ms)
 
     def refresh(self) -> Versions:
         return self.read().versions

@@ -1,17 +1,17 @@
-"""Lets the steps store rows of `LAYOUT_FORMAT` once every task of the app has a worker that reads them.
+"""Lets the steps store rows of `LAYOUT_FORMAT` once the `FormatGate` allows that.
 
-So workers of earlier releases go on during a rolling upgrade. The earlier rows need no conversion: the steps
-read both layouts. With `OLD_LAYOUTS` set, joins and sessions convert the new rows back, some at each commit.
+The earlier rows need no conversion: the steps read both layouts.
+With `OLD_LAYOUTS` set, joins and sessions convert the new rows back, some at each commit.
 Panes are given up before their task takes input, also if changed code cannot use them.
 """
 
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from flowlog.streams.formats import LAYOUT_FORMAT
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
@@ -19,12 +19,9 @@ from flowlog.streams.stored.positions import LayoutUse, TaskPosition
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.windows.panes import read_cursor
 
-from .barrier import Positions
 from .job import IsOver, Job, JobTools, Need
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
-
-OLD_LAYOUTS: Final = "FLOWLOG_OLD_LAYOUTS"
 
 
 class LayoutShare(Share):
@@ -99,8 +96,8 @@ class LayoutJob(Job[LayoutShare]):
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
         has_use = any(node.knows_new_layout for _, node in tools.around.topology.stores())
-        self._is_wanted = has_use and os.environ.get(OLD_LAYOUTS, "") in ("", "0")
-        self._is_allowed = False
+        self._is_wanted = has_use and not tools.links.formats.keeps_old_formats
+        self._is_allowed = self._is_wanted and tools.links.formats.allows(LAYOUT_FORMAT)
 
     def join(self, task: Task, last: TaskPosition) -> LayoutShare:
         self._is_allowed |= self._is_wanted and last.layouts is LayoutUse.STORED
@@ -109,9 +106,8 @@ class LayoutJob(Job[LayoutShare]):
         )
 
     def poll(self, shares: Sequence[LayoutShare]) -> Sequence[LayoutShare]:
-        if self._is_wanted and not self._is_allowed and shares:
-            with self._asking_cluster():
-                self._is_allowed = self._barriers.has_passed("layouts", self._can_all_read)
+        if self._is_wanted and shares:
+            self._is_allowed |= self._links.formats.allows(LAYOUT_FORMAT)
         for share in shares if self._is_allowed else ():
             if not share.is_allowed:
                 share.allow(is_allowed=True)
@@ -127,7 +123,3 @@ class LayoutJob(Job[LayoutShare]):
         if share.holds_input:
             share.convert()
         return True
-
-    def _can_all_read(self, positions: Positions) -> bool:
-        topics = self._links.topics.topology.source_topics()
-        return all(one.layouts for (topic, _), one in positions.items() if topic in topics)

@@ -36,8 +36,8 @@ class ServedWorker:
     owners: Owners
     own_address = ""
     """HOST:PORT or https://HOST:PORT of this worker's HTTP server; "" without one."""
+    has_started = False
     _app: RunnableApp
-    _has_started = False
     _logins: LoginWatch
     _quick_cluster: Cluster
     _reporter: Reporter
@@ -66,7 +66,7 @@ class ServedWorker:
 
     def counts(self) -> Mapping[TaskId, TaskCounts]:
         """What its tasks have committed since it started; a snapshot that never changes."""
-        return self._session.tasks.counters.snapshot() if self._has_started else {}
+        return self._session.tasks.counters.snapshot() if self.has_started else {}
 
     def report(self) -> WorkerReport:
         """What it is doing. Time is sampled only in a worker with an HTTP port."""

@@ -8,8 +8,8 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.errors import StateError
+from flowlog.streams.runtime.format_gate import OLD_LAYOUTS
 from flowlog.streams.runtime.jobs.due_results import DueShare
-from flowlog.streams.runtime.jobs.layouts import OLD_LAYOUTS
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.runtime.jobs.small_steps import small_steps

@@ -1,17 +1,12 @@
 """When the layouts of format 5 begin and end, and that readers see no difference."""
 
-from contextlib import closing
 from dataclasses import dataclass
 
 import pytest
-from msgspec.structs import replace
 
 import flowlog as fl
-from flowlog.streams.runtime.jobs.layouts import OLD_LAYOUTS
-from flowlog.streams.stored.positions import LayoutUse
-from flowlog.streams.transports.memory.admin import MemoryAdmin
+from flowlog.streams.runtime.format_gate import OLD_LAYOUTS
 from flowlog.streams.windows.keys import NEW_ROWS
-from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.runtime.jobs.small_steps import small_steps
 
 HOPS = fl.hopping("16s", every="2s")
@@ -124,32 +119,3 @@ def test_a_count_with_panes_can_become_a_function_with_another_state():
         assert "hops" not in new_rows(t)
         send(t, CLICKS[8:])
         assert rows_of(hops) == expected
-
-
-def test_the_new_layouts_wait_until_no_task_has_a_worker_of_an_earlier_release(monkeypatch):
-    positions, earlier = MemoryAdmin.positions, [("views", 0)]
-
-    def with_earlier_commits(admin, group):
-        found = positions(admin, group)
-        any_one = next(iter(found.values()), None)
-        return found | {x: replace(any_one, layouts=LayoutUse.UNKNOWN) for x in earlier if any_one}
-
-    def click(key):
-        simulation.write("clicks", (key, b"1", 20_000, None, None))
-        simulation.settle(0.5)
-        return positions(simulation.admin, "app")["clicks", 0].format
-
-    monkeypatch.setenv(OLD_LAYOUTS, "1")
-    with closing(
-        WorkerSimulation(clicks_app()[0], 0, faults=Faults(slows_workers=False))
-    ) as simulation:
-        simulation.start_workers(1)
-        assert click(b"a") == 2
-        simulation.stop_workers()
-        monkeypatch.delenv(OLD_LAYOUTS)
-        monkeypatch.setattr(MemoryAdmin, "positions", with_earlier_commits)
-        simulation.start_workers(1)
-        assert click(b"b") == 2
-        earlier.clear()
-        simulation.run_for(1)
-        assert click(b"c") == 5
