@@ -24,6 +24,7 @@ from flowlog.cli.processes.children import (
     Typed,
     stop_signals,
 )
+from flowlog.cli.processes.dev_link import REPLACED
 from flowlog.cli.processes.reloading import Reloader, TerminalKeyboard
 from flowlog.cli.processes.session import STORE_URL, DevSession, wait_event
 from flowlog.cli.processes.watching import Watcher, forget_bytecode
@@ -187,6 +188,7 @@ class DevLoop:
         self._session = session
         self._reloader = reloader
         self._reloads = reloads
+        self._has_switched = False
 
     def run(self) -> int:
         """Serve; return the exit code."""
@@ -224,14 +226,21 @@ class DevLoop:
             case Typed(line=line):
                 reloader.on_typed(line)
             case ChildExited(child=child, exit_code=code) if reloader.on_exit(child, code):
-                return self._app_ended(code)
+                return self._app_ended(reloader, code)
         return None
 
-    def _app_ended(self, code: int) -> int | None:
-        if not self._reloads:
+    def _app_ended(self, reloader: Reloader, code: int) -> int | None:
+        if code == REPLACED:
+            _say("another version of the app is live now, restarting the app")
+            self._has_switched = True
+            reloader.load("switch")
+        elif self._reloads:
+            _say(f"the app exited with {code}; it restarts when a file is saved")
+        elif self._has_switched and code:  # The live version's workers may have other files.
+            _say(f"the app exited with {code}; the broker keeps running for its live version")
+        else:
             _say(f"the app exited with {code}")
             return ExitCode.FAILED if code else ExitCode.OK
-        _say(f"the app exited with {code}; it restarts when a file is saved")
         return None
 
 

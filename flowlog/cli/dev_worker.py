@@ -77,7 +77,8 @@ def prepare_worker(
         state_dir=state_dir,
         earlier_ids=targets.earlier.ids,
     )
-    decision = _decide(link, recompute)
+    is_rebuilt = link.role == "switch" and recompute.edit.change.can_start
+    decision = Decision("restart") if is_rebuilt else _decide(link, recompute)
     if decision.action == "recompute":
         _recompute(link, app, admin, recompute, decision, started_s)
         return None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Mapping
 from contextlib import nullcontext
 from functools import partial
@@ -15,7 +16,7 @@ import click
 from flowlog.base.logs import say
 from flowlog.cli.processes import children
 from flowlog.cli.processes.children import Child, Events, stop_signals
-from flowlog.cli.processes.dev_link import DevLink
+from flowlog.cli.processes.dev_link import REPLACED, UNDER_DEV, DevLink
 from flowlog.cli.processes.supervisor import Supervisor
 from flowlog.config.sections import (
     DEFAULT_HTTP,
@@ -24,6 +25,7 @@ from flowlog.config.sections import (
     WorkerSettings,
     worker_settings,
 )
+from flowlog.errors import FlowlogError
 from flowlog.web.server import parse_http
 
 from . import options
@@ -101,7 +103,7 @@ def command(
 
 
 def _run_one(app: str, own: WorkerSettings) -> int:
-    settings = options.current().settings()
+    settings, is_under_dev = options.current().settings(), bool(os.environ.pop(UNDER_DEV, ""))
     if (link := DevLink.from_environment()) is None:
         loaded, targets = load_app(app), None
     else:
@@ -113,9 +115,14 @@ def _run_one(app: str, own: WorkerSettings) -> int:
     from flowlog.base.own_process import stop_event
     from flowlog.running.workers import new_worker
 
-    worker = new_worker(loaded, settings, own)
-    with stop_event() as stop, targets.beside(worker) if targets else nullcontext():
-        worker.run(stop)
+    worker = new_worker(loaded, settings, own, is_alone=is_under_dev)
+    try:
+        with stop_event() as stop, targets.beside(worker) if targets else nullcontext():
+            worker.run(stop)
+    except FlowlogError as error:
+        if is_under_dev and worker.has_started and error.code == "APP_REPLACED":
+            return REPLACED
+        raise
     return ExitCode.OK
 
 

@@ -228,3 +228,61 @@ def test_saving_the_app_restarts_it_and_an_error_in_it_waits_for_the_next_save(
     running.wait_line(r"^kept the state, .* delete topic greetings, which has records that another")
     assert "mine" in run("-b", bootstrap, "consume", "greetings", "-e")[1].splitlines()
     assert running.end(signal.SIGINT) == 0
+
+
+COUNTER = """
+import flowlog as fl
+
+app = fl.App("counter", version={version})
+
+
+@app.table(app.topic("numbers", value=int))
+def total(total: int, number: int) -> int:
+    return total + {version} * number
+
+
+total.to("totals")
+"""
+
+
+@pytest.mark.parametrize(
+    ("rebuilt", "options"),
+    [
+        pytest.param("counter.py", (), marks=pytest.mark.thorough),
+        pytest.param("counter.py", ("--keep-state",), marks=pytest.mark.slow),
+        pytest.param("other.py", (), marks=pytest.mark.slow),
+    ],
+)
+def test_without_reloading_it_goes_on_after_the_switch_of_a_rebuild(
+    dev: Callable[..., Dev],
+    run: Callable[..., tuple[int, str, str]],
+    tmp_path: Path,
+    rebuilt: str,
+    options: tuple[str, ...],
+) -> None:
+    def add(number: int, total: int) -> None:
+        assert run("-b", bootstrap, "produce", "numbers", "-k", "a", stdin=f"{number}\n")[0] == 0
+        wait_until(
+            lambda: run("-b", bootstrap, "consume", "totals", "-e")[1].split()[-1:] == [str(total)],
+            f"the total is {total}",
+        )
+
+    (tmp_path / "counter.py").write_text(COUNTER.format(version=1))
+    running = dev("counter.py", "--no-reload", "--http", "127.0.0.1:0", *options)
+    bootstrap, _data = running.wait_started()
+    running.wait_line("worker started")
+    add(1, total=1)
+    (tmp_path / rebuilt).write_text(COUNTER.format(version=20))
+    command = sys.executable, "-m", "flowlog", "app", "rebuild", rebuilt, "--yes", "-b", bootstrap
+    with subprocess.Popen(command, cwd=tmp_path) as rebuild:
+        try:
+            running.wait_line("another version of the app is live now")
+            if rebuilt == "counter.py":
+                assert rebuild.wait(WAIT_S) == 0
+            else:  # The command's own worker runs the new version.
+                running.wait_line("the broker keeps running")
+            add(2, total=60)
+        finally:
+            rebuild.kill()
+    assert not [line for line in running.seen if "recomput" in line]
+    assert running.end(signal.SIGINT) == 0

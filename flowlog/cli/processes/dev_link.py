@@ -16,9 +16,14 @@ import msgspec
 from flowlog.base.processes import message_pipe
 
 VARIABLE: Final = "FLOWLOG_DEV_LINK"
+UNDER_DEV: Final = "FLOWLOG_DEV_WORKER"
+"""Set for each worker of `flowlog dev`, also for one without a link."""
+REPLACED: Final = 75
+"""The exit code of such a worker after a rebuild or a rollback has switched to another version."""
 
-Role = Literal["start", "save", "follow"]
-"""The first two compare the code with the state. "follow" only runs the worker after a recompute."""
+Role = Literal["start", "save", "switch", "follow"]
+"""The first two compare the code with the state. After a "switch", the state is the result of the code.
+"follow" only runs the worker after a recompute."""
 Request = Literal["ask", "say", "trial", "stop", "start", "run", "busy"]
 """What a child sends. It gets an answer to each.
 

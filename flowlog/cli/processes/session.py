@@ -19,7 +19,7 @@ from flowlog.cli.http_options import http_arguments
 from flowlog.errors import FlowlogError
 
 from .children import STOP_SECONDS, Child, ChildExited, ChildLine, Event, Events, StopRequested
-from .dev_link import ChildLink, Role
+from .dev_link import UNDER_DEV, ChildLink, Role
 
 READY_SECONDS: Final = 30.0
 QUERY_PORT: Final = 6066
@@ -112,12 +112,13 @@ class DevSession:
         self.http = self.http or f"127.0.0.1:{free_port(QUERY_PORT)}"
         state_dir = str(self.data_dir / "state")
         addresses = ["-b", self.bootstrap, "-X", "security.protocol=plaintext", "--http", self.http]
+        registry = {"FLOWLOG_REGISTRY": self.registry} if self.registry else {}
         return Child(
             "worker",
             ["worker", app, *addresses, "--state-dir", state_dir],
             self.events,
             output=self._output,
-            variables=NO_USERS | ({"FLOWLOG_REGISTRY": self.registry} if self.registry else {}),
+            variables={**NO_USERS, UNDER_DEV: "1", **registry},
             link=link,
         )
 
