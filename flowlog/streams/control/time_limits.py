@@ -18,7 +18,7 @@ from .creating import on_new_topic
 log: Final = logging.getLogger("flowlog.streams.topics")
 
 _LIMITS: Final = (*ANY_TIME, "message.timestamp.difference.max.ms")
-"""Kafka 3 applies the last one wherever the others set no limit. Kafka 4 refuses it."""
+"""Only Kafka 3 has the last one. There it also stands in for the others, so all are set together."""
 
 
 def lift_time_limits(admin: Admin, topology: Topology) -> None:
@@ -26,16 +26,15 @@ def lift_time_limits(admin: Admin, topology: Topology) -> None:
     declared = {one.name for one in topology.external_topics if one.config.keys() & set(_LIMITS)}
     for name in sorted(topology.topics_of_any_time() - declared):
         settings = admin.topic_settings(name)
-        limited = [one for one in _LIMITS if settings.get(one, NO_TIME_LIMIT) != NO_TIME_LIMIT]
+        lifted = {one: NO_TIME_LIMIT for one in _LIMITS if one in settings}
         try:
-            if limited:
-                lifted = dict.fromkeys(limited, NO_TIME_LIMIT)
+            if any(settings[one] != NO_TIME_LIMIT for one in lifted):
                 on_new_topic(admin, partial(admin.alter_topic, name, lifted))
         except ClientError as error:
             log.warning(
                 "%s refuses records whose times are far from now, and that is not changed: %s."
                 " An administrator can change it: flowlog topics alter %s %s%s",
                 *(name, error, name),
-                " ".join(f"-s {one}={NO_TIME_LIMIT}" for one in limited),
+                " ".join(f"-s {one}={NO_TIME_LIMIT}" for one in lifted),
                 admin.settings.option,
             )

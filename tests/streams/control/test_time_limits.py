@@ -64,7 +64,8 @@ def test_new_and_existing_topics_take_records_of_any_time(version, limits, tmp_p
     with limited_broker(version, limits, tmp_path) as bootstrap:
         admin = admin_of(Cluster(ClientSettings(bootstrap)))
         app = shop(name := f"shop{uuid4().hex[:8]}", target := Database(lambda: None))
-        admin.create_topic(NewTopic(f"{name}-orders", 1, 1, dict.fromkeys(limits, NO_TIME_LIMIT)))
+        unlimited = dict.fromkeys((BEFORE, AFTER, *limits), NO_TIME_LIMIT)
+        admin.create_topic(NewTopic(f"{name}-orders", 1, 1, unlimited))
 
         def order(count):
             with producing(bootstrap) as producer:
@@ -95,7 +96,8 @@ def test_a_worker_without_the_right_names_the_command(caplog):
     admin.alter_topic = refuse
     prepare_topics(admin, topology)
     assert caplog.text.count("flowlog topics alter") == 1
-    assert f"topics alter shop-counts-changelog -s {BEFORE}={NO_TIME_LIMIT}" in caplog.text
+    options = f"-s {AFTER}={NO_TIME_LIMIT} -s {BEFORE}={NO_TIME_LIMIT}"
+    assert f"topics alter shop-counts-changelog {options}" in caplog.text
 
 
 def test_events_and_outcomes_may_be_written_long_after_their_commands():
