@@ -6,11 +6,14 @@ import pytest
 from msgspec.structs import replace
 
 import flowlog as fl
+from flowlog.client.cluster import Cluster
+from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.streams import formats
 from flowlog.streams.control.commands.finish_upgrade import finish_upgrade
 from flowlog.streams.runtime import format_gate
 from flowlog.streams.runtime.format_gate import OLD_LAYOUTS
+from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.testing.workers import WorkerSimulation
 from tests.streams.simulation.test_resync import CALM
@@ -136,3 +139,13 @@ def test_a_later_format_waits_too_and_then_locks_this_release_out_for_good(site,
         site.simulation.stop_workers()
     with pytest.raises(formats.NewerFormatError):
         site.admin.positions("app")
+
+
+@pytest.mark.thorough
+def test_a_run_with_a_broker_of_its_own_does_not_wait(tmp_path, monkeypatch):
+    for switch, number in ("1", 2), ("", 5):
+        monkeypatch.setenv(OLD_LAYOUTS, switch)
+        visits().run_once(data_dir=tmp_path)
+        with fl.Broker(data_dir=tmp_path / "broker") as broker:
+            positions = admin_of(Cluster(ClientSettings(broker.bootstrap))).positions("app")
+        assert {one.format for one in positions.values()} == {number}

@@ -165,6 +165,7 @@ def test_a_signal_stops_the_worker(monkeypatch, given, variable, bootstrap):
         access=HttpSettings(),
         transport=None,
         open_pages=ANY,
+        is_alone=False,
     )
     [stop] = mocks.Worker().run.call_args.args
     assert (stop.is_set(), mocks.configure_logging.called) == (True, False)
