@@ -36,7 +36,8 @@ from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer, StoreToRestore
+from flowlog.streams.runtime.restoring.follower import StoreToRestore
+from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
 from flowlog.streams.stored.positions import decode_position

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from heapq import heappop, heappush
@@ -24,6 +25,7 @@ from flowlog.streams.ports import BY_KEY, Admin, CommitRefusedError, OutRow
 from flowlog.streams.queries.local import LocalTables, ReadOptions
 from flowlog.streams.queries.query import Page, Query
 from flowlog.streams.runnable import RunnableApp
+from flowlog.streams.runtime.commit_check import CommitsLostError
 from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.runtime.memory.worker import MemoryWorker
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
@@ -106,8 +108,9 @@ class WorkerSimulation:
         clock: VirtualClock | None = None,
         faults: Faults | None = None,
         runs_connectors: bool = False,
+        keeps_standbys: bool = False,
     ) -> None:
-        """The app's topics exist at once; no worker runs yet."""
+        """The app's topics exist at once; no worker runs yet. `keeps_standbys`: with every seed."""
         self.random = random.Random(seed)
         self.cluster = MemoryCluster(clock, is_incremental=self._chance(0.6))
         self.on_switch: Callable[[MemoryWorker | None], None] = lambda worker: None
@@ -129,7 +132,7 @@ class WorkerSimulation:
         self._fault_rate = 0.0
         self._next_fault: tuple[Point, Fault | None] | None = None
         self._fetch_limit = self.random.choice((2, 10, 1_000))
-        self._keeps_standbys = self._chance(0.25)
+        self._keeps_standbys = self._chance(0.25) or keeps_standbys
         self._warm_up_records = 0 if seed % 2 else WARM_UP_RECORDS
         self._planned: list[tuple[float, int, Callable[[], object]]] = []
         self._numbers = count()
@@ -263,6 +266,29 @@ class WorkerSimulation:
         if self._faults.loses_work:
             self._next_fault = self.random.choice(("flushed", "offsets", "committed")), fault
 
+    @contextmanager
+    def frozen(self, sessions: Collection[Session]) -> Iterator[None]:
+        """The workers of these sessions take no step during the block, and send no heartbeat."""
+        slots = [one for one in self._slots if one.worker and one.worker.session in sessions]
+        for slot in slots:
+            assert slot.worker is not None
+            machine, slot.due_s = slot.worker.machine, inf
+            machine.silent_since_s = min(machine.silent_since_s, self._clock.now_s)
+            self._note(slot, "freezes")
+        yield
+        for slot in slots:
+            slot.due_s = min(slot.due_s, self._clock.now_s)
+            self._note(slot, "thaws")
+
+    def pass_days(self, count: int) -> None:
+        """No worker runs meanwhile. The changelogs are compacted, and lose their deletes."""
+        self.note(f"{count} days pass")
+        self._clock.advance(count * 86_400)
+        self.cluster.expire()
+        for name, logs in self.cluster.topics.items():
+            for log in logs if name.endswith("-changelog") else ():
+                log.compact(deletes_before=log.end_offset)
+
     def settle(self, quiet_s: float = QUIET_S) -> None:
         """Run until all input is processed, and nothing has been written for `quiet_s`.
 
@@ -328,6 +354,10 @@ class WorkerSimulation:
         self.on_switch(slot.worker)
         try:
             action()
+        except CommitsLostError:
+            if self.cluster.away_s == -inf:
+                raise
+            self._note(slot, "starts again after lost commits")
         except FlowlogError as error:
             if error.code not in _LOCKED_OUT and self.exits is None:
                 raise

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.e2e
 def reader_of(cluster: Cluster, rows: global_tables.GlobalRows) -> global_tables.GlobalReader:
     transport = KafkaTransport(cluster.settings)
     admin = transport.open_admin()
-    return global_tables.GlobalReader(transport, admin, admin, rows)
+    return global_tables.GlobalReader(transport, admin, admin, rows, lambda: 0.0)
 
 
 def test_a_global_table_follows_its_topic_when_that_is_deleted_and_made_anew(

@@ -223,6 +223,8 @@ class RoutedTables(LocalTables):
                 page = read_page(store, node, query)
         except (StoreClosedError, IndexBuildingError):  # A store closes when its task moves.
             return None
+        if self._worker.standby_of(query.table, partition) is None:
+            return None  # It may have been emptied during the read.
         return msgspec.structs.replace(page, partition=partition, position=position, lag=lag)
 
     def _query_others(

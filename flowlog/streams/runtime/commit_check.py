@@ -1,13 +1,15 @@
 """Notices that the cluster has lost a worker's commits, as a single broker can in a power cut.
 
 The worker would go on from offsets and tables that nobody else has, and skip the new records at those
-offsets. Its next commit would hide that, so it checks first whenever a broker was away.
+offsets. Its next commit would hide that, so it checks first whenever a broker was away. It may have
+skipped all new records and have nothing to commit, so it also checks once the broker is back.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Collection
+from math import inf
 from typing import Final
 
 from flowlog.base.logs import RARELY
@@ -23,6 +25,8 @@ from .links import Links
 log: Final = logging.getLogger("flowlog.streams.commit")
 
 RETRY_PAUSE_S: Final = 0.2
+BACK_AFTER_S: Final = 3.0
+"""A broker counts as back after so long without an error."""
 
 
 class CommitsLostError(FlowlogError):
@@ -43,12 +47,25 @@ class CommitCheck:
         self._reader = links.input
         self._sender = links.output
         self._clock = links.clock
+        self._failed_s = -inf
         self._checked_error_s: float | None = links.input.last_error_s
         """The time of the reader's last error when the commits were checked; None forces a check."""
 
     def note_refusal(self) -> None:
         """A commit was refused, perhaps by a broker that has just come back."""
         self._checked_error_s = None
+
+    def maybe_check_idle(self, tasks: Collection[Task]) -> None:
+        """Call it if there is nothing to commit. It does not try again, and raises as `maybe_check`."""
+        error_s = self._reader.last_error_s
+        if self._checked_error_s == error_s or not tasks:
+            return
+        if self._clock.monotonic_s() >= max(error_s, self._failed_s) + BACK_AFTER_S:
+            try:
+                self._check(tasks)
+            except ClientError as error:
+                log.debug("cannot read the group's commits: %s", error)
+                self._failed_s = self._clock.monotonic_s()
 
     def maybe_check(self, tasks: Collection[Task], give_up: GiveUp) -> None:
         """Call it before a commit. It waits for a broker that is away, as the commit would.
@@ -58,18 +75,19 @@ class CommitCheck:
             CommitRefusedError: a failed producer cannot be replaced yet.
         """
         while self._checked_error_s != self._reader.last_error_s and not give_up():
-            self._sender.replace_failed_producer()  # Its transaction may hold the offsets.
             try:
-                ahead = commits_ahead(self._reader, tasks)
+                self._check(tasks)
             except ClientError as error:
                 if not is_transient(error):
                     return  # The commit will say why.
                 log.warning("the commit waits: %s; trying again", error, extra=RARELY)
                 self._clock.sleep(RETRY_PAUSE_S)  # Clients are not notified when a broker is back.
-                continue
-            if any(count < 0 for count in ahead.values()):
-                raise CommitsLostError
-            self._checked_error_s = self._reader.last_error_s
+
+    def _check(self, tasks: Collection[Task]) -> None:
+        self._sender.replace_failed_producer()  # Its transaction may hold the offsets.
+        if any(count < 0 for count in commits_ahead(self._reader, tasks).values()):
+            raise CommitsLostError
+        self._checked_error_s = self._reader.last_error_s
 
 
 def commits_ahead(reader: GroupInput, tasks: Collection[Task]) -> dict[TaskId, int]:

@@ -98,7 +98,9 @@ class Committer:
                 task.calls.owes_commit = task.calls.is_waiting
                 if not task.calls.is_waiting or self._may_end_flush(task, released):
                     tasks.append(task)
-        if tasks and not self._commit(tasks, released, end_s):
+        if not tasks:
+            self._check.maybe_check_idle(running)
+        elif not self._commit(tasks, released, end_s):
             return False
         for task in leaving:
             if task.calls.is_waiting:

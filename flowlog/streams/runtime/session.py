@@ -39,7 +39,6 @@ from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.stored.erased_keys import ErasedKeys
 
-from .commit_check import CommitsLostError
 from .committer import Committer
 from .intake import Intake
 from .links import Links
@@ -121,8 +120,6 @@ class Session:
         with self._stack:
             if error is not None:
                 self.committer.drop_work()
-            if isinstance(error, CommitsLostError):
-                self.standbys.close(clears=True)
 
     @property
     def is_over(self) -> bool:
@@ -173,7 +170,13 @@ class Session:
 
     def _start_tasks(self, stack: ExitStack, transport: Transport, options: SessionOptions) -> None:
         links, topology, clock = self.links, self.topology, transport.clock
-        global_reader = GlobalReader(transport, links.admin, links.quick_admin, self.global_rows)
+        global_reader = GlobalReader(
+            transport,
+            links.admin,
+            links.quick_admin,
+            self.global_rows,
+            lambda: links.input.last_error_s,
+        )
         stack.enter_context(closing(global_reader)).start()
         pulse = Pulse()
         runner = self.pool = stack.enter_context(closing(options.open_calls(clock)))
@@ -255,6 +258,7 @@ class Session:
             next_tasks=self._next_tasks if inherits else None,
             member_id=self.links.input.member_id,
             is_running=self.tasks.has,
+            last_error_s=lambda: links.input.last_error_s,
         )
         self.tasks.take_copy = standbys.take
         stack.enter_context(closing(standbys))

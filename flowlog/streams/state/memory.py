@@ -14,6 +14,7 @@ class MemoryStore:
 
     def __init__(self) -> None:
         self.indexes: IndexKeeper | None = None
+        self.damage = ""
         self._values: dict[bytes, bytes] = {}
         self._sorted: list[bytes] | None = None
         """The keys, from the first scan after a change."""

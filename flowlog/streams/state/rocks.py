@@ -59,7 +59,6 @@ class RocksStore:
 
     @property
     def damage(self) -> str:
-        """See `Database.damage`."""
         return self._database.damage
 
     @property

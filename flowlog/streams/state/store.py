@@ -23,6 +23,8 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     commit_number: of the last commit that this worker wrote to the store; see `TaskPosition`.
     cluster_id: a cluster restored from a backup has another, but the same topic ids. "" if not known.
     end_ms: the later time at which the end of the input has closed its windows; -1 before that.
+    logged_number: of the last commit in its changelog that the store has; 0 if not known. See `commit_link`.
+    logged_offset: the record that ended that commit lies here or later.
     """
 
     changelog_offset: int = 0
@@ -33,6 +35,8 @@ class StorePosition(msgspec.Struct, frozen=True, array_like=True):
     commit_number: int = 0
     cluster_id: str = ""
     end_ms: int = -1
+    logged_number: int = 0
+    logged_offset: int = 0
 
     @property
     def closing_ms(self) -> int:
@@ -104,6 +108,11 @@ class Store(StoreReader, Protocol):
 
     indexes: IndexKeeper | None
 
+    @property
+    def damage(self) -> str:
+        """The error, once any thread has met damage. The store is empty when it is opened again."""
+        ...
+
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Like `get` for each, but faster."""
         ...
@@ -129,7 +138,10 @@ class Store(StoreReader, Protocol):
         ...
 
     def begin_load(self) -> None:
-        """Switch to bulk loading: reads are slow until `end_load`. A store with indexes does not."""
+        """Switch to bulk loading: until `end_load`, reads are slow in all stores of its task.
+
+        It does nothing if one of them has indexes.
+        """
         ...
 
     def end_load(self) -> None:

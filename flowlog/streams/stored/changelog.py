@@ -7,7 +7,6 @@ the changelog's format: it is a msgpack map in format 2, and an array that begin
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -20,9 +19,8 @@ from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import DELETES_KEPT_MS
 
-log: Final = logging.getLogger("flowlog.streams.restore")
-
 STALE_AFTER_MS: Final = DELETES_KEPT_MS // 2
+"""Compaction removes a delete after a while. A store that has missed it would keep the key for ever."""
 INPUTS_KEY: Final = b"\x00flowlog.inputs\x00"
 SPLIT_HEADER: Final = "flowlog.split"
 """On the delete of a row that moves to another partition, so that compaction cannot part the two.
@@ -57,30 +55,14 @@ def start_over(store: Store, now_ms: int) -> None:
     store.write((), empty)
 
 
-def start_over_if_stale(store: Store, name: str, now_ms: int) -> None:
-    """Call this for a store that is behind its changelog.
-
-    Compaction removes a delete after a while. A store that has missed it would keep the key for ever.
-    """
-    position = store.position()
-    if now_ms - position.current_ms > STALE_AFTER_MS:
-        if position.changelog_offset:
-            log.info("the local state of %s is too old to update: restoring it from scratch", name)
-        start_over(store, now_ms)
-
-
-def start_over_if_misread(store: Store, node: StoreNode, now_ms: int) -> None:
-    """Call this before a store is restored; see `LogForm.is_misread`."""
-    if node.layout.log_form is not None and node.layout.log_form(store).is_misread:
-        log.info("the local state of %s is of an earlier release: restoring it anew", node.name)
-        start_over(store, now_ms)
-
-
 class Restoring:
     """One store's restore. The records are committed ones, from the store's position on."""
 
     def __init__(self, node: StoreNode, store: Store, stream_time_ms: int) -> None:
         """`stream_time_ms`: the task's stream time at its last commit."""
+        self.logged_number = store.position().logged_number
+        self.logged_offset = store.position().logged_offset
+        """The caller sets both before it applies the end of a commit; see `StorePosition`."""
         self._store = store
         self._stream_time_ms = stream_time_ms
         self._inputs = store.position().inputs
@@ -113,6 +95,8 @@ class Restoring:
             changelog_offset=max(next_offset, self._store.position().changelog_offset),
             stream_time_ms=self._stream_time_ms,
             inputs=self._inputs,
+            logged_number=self.logged_number,
+            logged_offset=self.logged_offset,
         )
 
 

@@ -87,7 +87,7 @@ BUGS = {
         10,
     ),
     "a restore ends after its first batch": Bug(
-        "runtime.restoring.restorer:_Running.apply", "records[-1].offset() + 1", "self._end", 15
+        "runtime.restoring.restorer:_Running.apply", "records[-1].offset() + 1", "end", 15
     ),
     "a task resumes although another worker has run it": Bug(
         "runtime.tasks.task_set:TaskSet._start",

@@ -1,7 +1,6 @@
 """The standby thread and the task thread open the same stores."""
 
 from contextlib import closing
-from unittest.mock import Mock
 
 from flowlog.streams.runtime.restoring.standbys import Standbys
 from flowlog.streams.runtime.tasks.task_set import TaskSet
@@ -15,7 +14,7 @@ def test_no_standby_opens_the_store_of_a_task_that_is_starting(monkeypatch):
     def take_just_before_a_refresh(self, node, partition):
         if store := take(self, node, partition):
             store.close()  # As if the standby had not been opened yet.
-            self._refresh(Mock())
+            self._refresh()
             raced.append(partition)
 
     monkeypatch.setattr(Standbys, "take", take_just_before_a_refresh)

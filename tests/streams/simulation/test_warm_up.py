@@ -53,7 +53,7 @@ def test_little_state_is_not_copied_first(simulation):
 
 
 def test_a_worker_that_cannot_open_its_copies_joins_without_them(simulation, monkeypatch):
-    def refuse(standbys, node, partition, last_commit):
+    def refuse(standbys, node, partition):
         attempts.append(partition)
 
     attempts = []

@@ -17,9 +17,10 @@ from flowlog.registry.errors import RegistryError
 from flowlog.streams.errors import StateError
 from flowlog.streams.key_warnings import MissedKeys, SpellingCheck
 from flowlog.streams.partitioner import partition_of
-from flowlog.streams.ports import Admin, Background, Polled, TopicPart, Transport, Work
+from flowlog.streams.ports import Admin, Background, Clock, Polled, TopicPart, Transport, Work
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.serdes.serde import rewriter_of
+from flowlog.streams.stored.changelog import STALE_AFTER_MS
 from flowlog.streams.topology.nodes import GlobalTableNode
 from flowlog.streams.topology.topics import Topic
 
@@ -162,13 +163,49 @@ class _Newest:
         return True
 
 
+class _Continuity:
+    """Whether the rows that were read may differ from those that a new reader would get.
+
+    A store finds its last commit in its changelog; see `follower`. These topics have other writers and no
+    such numbers, so after a broker was away only reading them again shows what it has lost.
+    """
+
+    def __init__(self, clock: Clock, last_error_s: Callable[[], float]) -> None:
+        self._clock, self._last_error_s = clock, last_error_s
+        self._error_s, self._polled_ms = last_error_s(), clock.now_ms()
+        self._next_offsets: dict[TopicPart, int] = {}
+
+    def doubt(self, polled: Polled) -> str:
+        """The reason not to apply this poll; "" if there is none."""
+        before_ms, self._polled_ms = self._polled_ms, self._clock.now_ms()
+        if self._polled_ms - before_ms > STALE_AFTER_MS:
+            return "the worker was paused for so long that compaction may have removed deletes"
+        for part, batch in polled.batches.items():
+            if batch[0].offset() < self._next_offsets.get(part, 0):
+                return f"{Partition(*part)} has lost records"
+            self._next_offsets[part] = batch[-1].offset() + 1
+        return ""
+
+    @property
+    def is_broker_back(self) -> bool:
+        """Whether one was away, and the errors have ended."""
+        error_s = self._last_error_s()
+        return error_s != self._error_s and self._clock.monotonic_s() > error_s + RECHECK_AFTER_S
+
+
 class GlobalReader:
     """Keeps a worker's global tables up to date between `start` and `close`."""
 
     def __init__(
-        self, transport: Transport, admin: Admin, quick_admin: Admin, rows: GlobalRows
+        self,
+        transport: Transport,
+        admin: Admin,
+        quick_admin: Admin,
+        rows: GlobalRows,
+        last_error_s: Callable[[], float],
     ) -> None:
-        self._transport = transport
+        """`last_error_s`: see `GroupInput`."""
+        self._transport, self._last_error_s = transport, last_error_s
         self._admin, self._quick_admin = admin, quick_admin
         self._reached: dict[Partition, int] = {}
         """How far it has read each partition of the tables that have a history."""
@@ -249,11 +286,12 @@ class GlobalReader:
                 yield POLL_INTERVAL_S
 
     def _read(self) -> Work:
-        """Read the topics from the start until one is deleted, recreated or expanded.
+        """Read the topics from the start until one is deleted, recreated or expanded, or may have changed unseen.
 
         The tables keep their old rows until the new ones are fully loaded.
         """
         names = {table.topic.name: table.name for table in self._rows.tables}
+        continuity = _Continuity(self._transport.clock, self._last_error_s)
         topics, clock = self._admin.describe_topics(names), self._transport.clock
         parts = [
             Partition(name, n) for name, one in topics.items() for n in range(one.partition_count)
@@ -268,6 +306,9 @@ class GlobalReader:
             reader.assign(dict.fromkeys(loading, 0))
             while not self._is_closed:
                 for polled in reader.poll(POLL_S, limit=1), reader.poll(0, limit=BATCH_RECORDS):
+                    if reason := continuity.doubt(polled):
+                        log.warning("reloading the global tables: %s", reason)
+                        return
                     for (topic, _), batch in polled.batches.items():
                         rows.apply(names[topic], batch, newest.takes if loading else None)
                     for part, offset in _offsets_reached(polled):
@@ -288,8 +329,18 @@ class GlobalReader:
                 if clock.monotonic_s() >= next_poll_s:
                     if (yield from self._have_changed(topics)):
                         return
+                    if not loading and continuity.is_broker_back and self._can_read(parts):
+                        log.info("reloading the global tables: a broker was away")
+                        return
                     next_poll_s = clock.monotonic_s() + POLL_INTERVAL_S
                 yield 0
+
+    def _can_read(self, parts: Sequence[Partition]) -> bool:
+        try:
+            self._quick_admin.end_offsets(parts)
+        except ClientError:
+            return False
+        return True
 
     def _have_changed(self, topics: Mapping[str, TopicIdentity]) -> Generator[float, None, bool]:
         """Whether a topic was deleted, recreated or given more partitions; logs the change."""

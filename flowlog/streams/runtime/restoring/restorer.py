@@ -12,21 +12,13 @@ from itertools import pairwise
 from math import inf
 from typing import Any, Final
 
+from flowlog.base.text_values import plural
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.streams.ports import Admin, TopicPart, Transport, Work
-from flowlog.streams.refusals import trimmed_changelog
-from flowlog.streams.state.store import Store
-from flowlog.streams.stored.changelog import (
-    Restoring,
-    start_over,
-    start_over_if_misread,
-    start_over_if_stale,
-)
-from flowlog.streams.stored.restore_start import start_in
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.ports import Admin, PartitionReader, Polled, TopicPart, Transport, Work
 from flowlog.streams.topology.topology import TaskId
 
+from .follower import Follower, StoreToRestore
 from .start_search import last_commits
 
 log: Final = logging.getLogger("flowlog.streams.restore")
@@ -37,17 +29,8 @@ THROTTLED_RECORDS: Final = 1_000  # no other thread runs while the client makes 
 THROTTLED_SLEEP_RATIO: Final = 4.0  # a restore's ratio of sleep to work while tasks are busy
 IN_ORDER: Final = 0.9
 MANY_RECORDS: Final = 50_000  # bulk load threshold; a bulk load reopens the store twice
+PROGRESS_S: Final = 10.0
 _RETRY_PAUSE_S: Final = 0.2
-
-
-@dataclass(frozen=True, slots=True)
-class StoreToRestore:
-    """A store and its changelog partition. `accepts_gap`: the changelog may lack its first records."""
-
-    node: StoreNode
-    store: Store
-    changelog: Partition
-    accepts_gap: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -60,7 +43,7 @@ class RestoreJob:
     restored_count: int = 0
     remaining_count: int = 0
     start_offsets: dict[Partition, int] = field(default_factory=dict)
-    """Of the changelogs that name one; see `restore_start`."""
+    """See `restore_start`."""
     error: Exception | None = None
     cancelled: threading.Event = field(default_factory=threading.Event)
     finished: threading.Event = field(default_factory=threading.Event)
@@ -139,21 +122,16 @@ class Restorer:
 
     def _restore(self, jobs: Sequence[RestoreJob]) -> Work:
         started_s = self._clock.monotonic_s()
+        asked_ms = self._clock.now_ms()
         ranges = yield from self._ranges(jobs)
         jobs = [job for job in jobs if not job.cancelled.is_set() and job.claim()]
-        yield from self._find_starts(jobs, ranges)
-        running: dict[TopicPart, _Running] = {}
-        for job in jobs:
-            for item in job.stores:
-                one = _Running(job, item, ranges[item.changelog], self._clock.now_ms())
-                if one.is_done():
-                    one.finish()
-                else:
-                    running[item.changelog.topic, item.changelog.number] = one
-            job.remaining_count = sum(one.remaining for one in running.values() if one.job is job)
-        for job in jobs:
-            if not any(one.job is job for one in running.values()):
-                self._finish(job)
+        running = {
+            (item.changelog.topic, item.changelog.number): _Running(job, item)
+            for job in jobs
+            for item in job.stores
+        }
+        yield from self._start(running, ranges, asked_ms)
+        self._end_finished(running)
         if running:
             yield from self._read(running)
         seconds = self._clock.monotonic_s() - started_s
@@ -161,112 +139,135 @@ class Restorer:
         if count and seconds:
             log.info("restored %d records in %.2f s (%.0f/s)", count, seconds, count / seconds)
 
-    def _find_starts(
-        self, jobs: Sequence[RestoreJob], ranges: dict[Partition, OffsetRange]
+    def _start(
+        self, running: dict[TopicPart, _Running], ranges: dict[Partition, OffsetRange], now_ms: int
     ) -> Work:
-        owners = {item.changelog: (job, item.store) for job in jobs for item in job.stores}
+        """Start the followers that need it. A cancelled job may have no ranges."""
+        due = {
+            one.part: one
+            for one in running.values()
+            if one.follower.needs_start and not one.job.cancelled.is_set()
+        }
         found = yield from last_commits(
             self._admin,
-            {part: ranges[part] for part in owners},
-            lambda part: owners[part][0].cancelled.is_set(),
+            {part: ranges[part] for part in due},
+            lambda part: due[part].job.cancelled.is_set(),
         )
-        for part, message in found.items():
-            job, store = owners[part]
-            job.start_offsets[part] = start_in(message, store.position().changelog_id, part.number)
+        for part, one in due.items():
+            one.follower.start(ranges[part], found.get(part), now_ms)
+            one.job.start_offsets[part] = one.follower.first_offset
+
+    def _end_finished(self, running: dict[TopicPart, _Running]) -> list[TopicPart]:
+        """Remove the stores that are restored or no longer wanted, and return their partitions."""
+        remaining_counts = dict.fromkeys(_jobs_of(running), 0)
+        ended = [part for part, one in running.items() if one.is_done or one.job.cancelled.is_set()]
+        for one in map(running.pop, ended):
+            if not one.job.cancelled.is_set():
+                one.follower.store.end_load()
+        for one in running.values():
+            remaining_counts[one.job] += one.remaining
+        unfinished = set(_jobs_of(running))
+        for job, count in remaining_counts.items():
+            job.remaining_count = count
+            if job not in unfinished:
+                self._finish(job)
+        return ended
 
     def _read(self, running: dict[TopicPart, _Running]) -> Work:
+        clock = self._clock
+        next_report_s = clock.monotonic_s() + PROGRESS_S
         with closing(self._admin.open_reader(is_strict=True)) as reader:
-            reader.assign({part: one.start_offset for part, one in running.items()})
+            reader.assign(_next_offsets(running))
             while running:
-                started_s = self._clock.thread_time_s()
+                started_s = clock.thread_time_s()
                 limit = THROTTLED_RECORDS if self.has_busy_tasks else BATCH_RECORDS
-                polled = reader.poll(POLL_S, limit=limit)
-                for part, one in list(running.items()):
-                    one.apply(polled.batches.get(part, []), polled.ends.get(part))
-                    if one.is_done() or one.job.cancelled.is_set():
-                        reader.unassign(part)
-                        del running[part]
-                        if not one.job.cancelled.is_set():
-                            one.finish()
-                        if not any(other.job is one.job for other in running.values()):
-                            self._finish(one.job)
+                self._apply(running, reader.poll(POLL_S, limit=limit))
+                if is_due := clock.monotonic_s() >= next_report_s:
+                    next_report_s = clock.monotonic_s() + PROGRESS_S
+                    _log_progress(_jobs_of(running))
+                if is_due or any(one.follower.needs_start for one in running.values()):
+                    yield from self._check(running, reader)
+                for part in self._end_finished(running):
+                    reader.unassign(part)
                 # Leave the interpreter lock to the running tasks.
                 ratio = THROTTLED_SLEEP_RATIO if self.has_busy_tasks else 0
-                yield (self._clock.thread_time_s() - started_s) * ratio
+                yield (clock.thread_time_s() - started_s) * ratio
+
+    def _apply(self, running: dict[TopicPart, _Running], polled: Polled) -> None:
+        """The stores of a task share a database, so none is loaded in bulk while another reads."""
+        reading = {one.job for one in running.values() if one.reads_store}
+        for part, one in running.items():
+            records, stable_offset = polled.batches.get(part, []), polled.ends.get(part)
+            if records and one.job not in reading:
+                one.maybe_begin_load(records)
+            if records or stable_offset is not None:
+                one.apply(records, stable_offset, self._clock.now_ms())
+
+    def _check(self, running: dict[TopicPart, _Running], reader: PartitionReader) -> Work:
+        """Compare the stores with their changelogs again."""
+        asked_ms = self._clock.now_ms()
+        ranges = yield from self._ranges(_jobs_of(running))
+        for one in running.values():
+            if one.part in ranges:
+                one.follower.watch(ranges[one.part], asked_ms)
+        if any(one.follower.needs_start for one in running.values()):
+            yield from self._start(running, ranges, asked_ms)
+            reader.assign(_next_offsets(running))
 
 
 class _Running:
-    """One store's restore in progress."""
+    """One store's restore in progress. It ends where the changelog ended at its start."""
 
-    def __init__(
-        self, job: RestoreJob, item: StoreToRestore, log_range: OffsetRange, now_ms: int
-    ) -> None:
-        self.job = job
-        self._item = item
-        self._end = log_range.end
-        self._started_ms = now_ms
-        start_over_if_misread(item.store, item.node, now_ms)
-        missing_count = log_range.end - item.store.position().changelog_offset
-        if missing_count < 0:
-            log.warning("%s ends before its store's offset: rebuilding the store", item.changelog)
-            start_over(item.store, self._started_ms)
-        elif missing_count > 1:  # A commit writes at least two rows, so one is its marker.
-            start_over_if_stale(item.store, item.node.name, self._started_ms)
-        first_offset = job.start_offsets.get(item.changelog, 0)
-        if first_offset > item.store.position().changelog_offset:
-            start_over(item.store, self._started_ms)  # It would miss the deletes in between.
-        if log_range.start > max(item.store.position().changelog_offset, first_offset):
-            reason = (
-                f"{item.changelog} starts at offset {log_range.start}, so table {item.node.name}"
-                " lacks the rows that were last written before that"
-            )
-            if not item.accepts_gap:
-                raise trimmed_changelog(item.changelog.topic, reason)
-            log.warning("%s", reason)
-        self._at = max(item.store.position().changelog_offset, log_range.start, first_offset)
-        self.start_offset = self._at
-        self._restoring = Restoring(item.node, item.store, job.stream_time_ms)
-        self._may_load = self.remaining >= MANY_RECORDS and item.node.layout.log_form is None
+    def __init__(self, job: RestoreJob, item: StoreToRestore) -> None:
+        self.job, self.part = job, item.changelog
+        self.follower = Follower(item, job.stream_time_ms)
+        self.reads_store = item.node.layout.log_form is not None
+        self._may_load = True
 
     @property
     def remaining(self) -> int:
         """How many records are left, at most."""
-        return max(0, self._end - self._at)
+        return max(0, self.follower.end_offset - self.follower.next_offset)
 
+    @property
     def is_done(self) -> bool:
-        """Whether the end is reached."""
-        return self._at >= self._end
+        return not (self.remaining or self.follower.needs_start)
 
-    def apply(self, records: list[Any], stable_offset: int | None) -> None:
-        """Apply changelog records. `stable_offset`: the reader has reported this end."""
-        if records:
-            self._at = max(self._at, records[-1].offset() + 1)
-            if self._at > self._end:
-                records = [message for message in records if message.offset() < self._end]
-        if self._may_load and records:
+    def maybe_begin_load(self, records: Sequence[Any]) -> None:
+        if self._may_load and self.remaining >= MANY_RECORDS:
             self._may_load = False
             if not are_in_order([record.key() for record in records]):
-                self._item.store.begin_load()
-        self._restoring.apply(records)
-        self.job.restored_count += len(records)
-        self.job.remaining_count = max(0, self.job.remaining_count - len(records))
-        if stable_offset is not None:
-            self._note_end(stable_offset)
+                self.follower.store.begin_load()
 
-    def finish(self) -> None:
-        """Note the store as complete."""
-        self._restoring.finish(self._end, self._started_ms)
-        self._item.store.end_load()
-
-    def _note_end(self, stable_offset: int) -> None:
-        """Committed rows may follow the last stable offset."""
-        self._at = max(self._at, stable_offset)  # past markers and compacted records
-        if not self.is_done():
+    def apply(self, records: list[Any], stable_offset: int | None, now_ms: int) -> None:
+        """`stable_offset`: the reader has reported this end. Committed rows may follow it."""
+        end = self.follower.end_offset
+        if max(records[-1].offset() + 1 if records else 0, stable_offset or 0) >= end:
+            records, stable_offset = [one for one in records if one.offset() < end], end
+        self.job.restored_count += self.follower.take(records, stable_offset, now_ms)
+        if stable_offset is not None and self.remaining and not self.follower.needs_start:
             log.warning(
                 "restore of %s waits for an open transaction at offset %d; see flowlog txn list",
-                self._item.changelog,
-                self._at,
+                self.part,
+                self.follower.next_offset,
             )
+
+
+def _jobs_of(running: dict[TopicPart, _Running]) -> list[RestoreJob]:
+    return list(dict.fromkeys(one.job for one in running.values()))
+
+
+def _next_offsets(running: dict[TopicPart, _Running]) -> dict[TopicPart, int]:
+    return {part: one.follower.next_offset for part, one in running.items()}
+
+
+def _log_progress(jobs: Sequence[RestoreJob]) -> None:
+    log.info(
+        "restoring the tables of %s: %d records are done, and at most %d are left",
+        plural(len(jobs), "task"),
+        sum(job.restored_count for job in jobs),
+        sum(job.remaining_count for job in jobs),
+    )
 
 
 def are_in_order(keys: Sequence[bytes | None]) -> bool:

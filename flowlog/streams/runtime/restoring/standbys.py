@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Collection, Generator, Mapping
-from contextlib import closing
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from math import inf
 from typing import Any, Final
 
-from flowlog.client.offsets import Partition
+from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.checks.state_changes import is_migrating
 from flowlog.streams.errors import StateError
@@ -30,17 +30,11 @@ from flowlog.streams.ports import (
     Work,
 )
 from flowlog.streams.state.store import Store
-from flowlog.streams.stored.changelog import (
-    Restoring,
-    start_over,
-    start_over_if_misread,
-    start_over_if_stale,
-)
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.stored.restore_start import start_in
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId, Topology
 
+from .follower import Follower, StoreToRestore
 from .next_tasks import NextTasks
 from .start_search import last_commits
 
@@ -55,13 +49,8 @@ OpenStandby = Callable[[StoreNode, int], Store]
 
 @dataclass(slots=True)
 class _Standby:
-    """A standby. `is_complete`: it has caught up once; until then its state is inconsistent."""
-
-    store: Store
-    restoring: Restoring
-    next_offset: int
+    follower: Follower
     end_offset: int = 0
-    is_complete: bool = False
     migrated_offset: int = 0
     """From this offset on, it has all rows of the last migration."""
 
@@ -79,8 +68,12 @@ class Standbys:
         next_tasks: NextTasks | None,
         member_id: Callable[[], str],
         is_running: Callable[[TaskId], bool],
+        last_error_s: Callable[[], float],
     ) -> None:
-        """Without `next_tasks` it keeps only those of `expect`, and ends when they are over."""
+        """Without `next_tasks` it keeps only those of `expect`, and ends when they are over.
+
+        `last_error_s`: see `GroupInput`.
+        """
         self.has_failed = False
         """Whether an expected standby cannot be kept."""
         self._expected: frozenset[TaskId] = frozenset()
@@ -93,9 +86,13 @@ class Standbys:
         self._member_id = member_id
         self._is_running = is_running
         self._next_tasks = next_tasks
+        self._last_error_s, self._checked_error_s = last_error_s, last_error_s()
         self._lock = threading.Lock()
         self._standbys: dict[tuple[str, int], _Standby] = {}
         self._by_changelog: dict[TopicPart, tuple[str, int]] = {}
+        self._refused: set[tuple[str, int]] = set()
+        """The stores that their changelogs cannot update. Their next owner reports that."""
+        self._assigned: set[TopicPart] = set()
         self._is_closed = False
         self._is_migrating = False
         """Whether stores may hold rows of an earlier type. No standby answers queries then."""
@@ -116,28 +113,22 @@ class Standbys:
     def has_expected(self) -> bool:
         """Whether the standbys of `expect` have caught up with their changelogs."""
         found = map(self._standbys.get, self._stores_of(self._expected))
-        return all(one is not None and one.is_complete for one in found)
+        return all(one is not None and one.follower.is_complete for one in found)
 
-    def close(self, *, clears: bool = False) -> None:
-        """Stop the thread and close all standby stores; `clears`: empty them first."""
+    def close(self) -> None:
+        """Stop the thread and close all standby stores."""
         self._is_closed = True
         if self._background is not None:
             self._background.join()
         for standby in self._standbys.values():
-            if clears:
-                standby.store.clear()
-            standby.store.close()
+            standby.follower.store.close()
         self._standbys.clear()
         self._by_changelog.clear()
 
     def take(self, node: StoreNode, partition: int) -> Store | None:
         """Remove and return the standby store of a table partition, if there is one."""
         with self._lock:
-            standby = self._standbys.pop((node.name, partition), None)
-            if standby is None:
-                return None
-            self._by_changelog.pop((self._topology.changelog_of(node), partition), None)
-            return standby.store
+            return self._remove((node.name, partition))
 
     def standby_of(self, table: str, partition: int) -> tuple[Store, int] | None:
         """A standby store to read from, and its lag in changelog records.
@@ -146,17 +137,19 @@ class Standbys:
         reading it raises a store error.
         """
         standby = self._standbys.get((table, partition))
-        if standby is None or self._is_migrating or not standby.is_complete:
+        if standby is None or self._is_migrating or not standby.follower.is_complete:
             return None
-        if standby.next_offset < standby.migrated_offset:
+        store = standby.follower.store
+        offset = store.position().changelog_offset
+        if offset < standby.migrated_offset or store.damage:
             return None
-        return standby.store, max(0, standby.end_offset - standby.next_offset)
+        return store, max(0, standby.end_offset - offset)
 
     def offsets(self) -> dict[Partition, int]:
         """Each standby's next offset, by changelog partition."""
         with self._lock:
             return {
-                Partition(*part): self._standbys[key].next_offset
+                Partition(*part): self._standbys[key].follower.store.position().changelog_offset
                 for part, key in self._by_changelog.items()
             }
 
@@ -176,18 +169,23 @@ class Standbys:
                 while not self._is_closed:
                     if self._clock.monotonic_s() >= self._next_poll_s:
                         self._next_poll_s = self._clock.monotonic_s() + POLL_INTERVAL_S
-                        yield from self._refresh(reader)
+                        self._refresh()
+                        self._watch()
                     if not (self._next_tasks or self._expected or self._standbys):
                         return
-                    if self._by_changelog:
+                    if self._by_changelog or self._assigned:
+                        yield from self._start_followers(reader)
+                    if self._assigned:
                         self._apply(reader.poll(POLL_S, limit=BATCH_RECORDS))
                         self._note_ends(reader)
-                    yield 0 if self._by_changelog else POLL_S
+                    yield 0 if self._assigned else POLL_S
         except Exception:
             self.has_failed = True
+            for standby in list(self._standbys.values()):
+                standby.follower.is_complete = False  # Its lag would be wrong.
             log.exception("%s: the standby thread failed; standbys are no longer updated", app)
 
-    def _refresh(self, reader: PartitionReader) -> Work:
+    def _refresh(self) -> None:
         """Open and close standbys to match the current assignment."""
         try:
             positions = self._admin.positions(self._topology.app)
@@ -199,26 +197,22 @@ class Standbys:
         if inherited is None and not expected:
             return
         tasks = {*(inherited or ()), *expected}
-        new = yield from self._openable(tasks)
         with self._lock:  # A task that starts from now on waits in `take`, and gets its standby.
             wanted = self._stores_of([task for task in tasks if not self._is_running(task)])
             awaited = self._stores_of(expected)
-            before = set(self._by_changelog)
-            for key in [key for key in self._standbys if key not in wanted]:
-                self._standbys.pop(key).store.close()
+            self._refused &= wanted.keys()
+            for key, standby in list(self._standbys.items()):
+                if key not in wanted or standby.follower.store.damage:
+                    self._close(key)
             for (name, partition), node in wanted.items():
-                if (name, partition) in new:
-                    self._open(node, partition, new[name, partition])
+                if (name, partition) not in self._standbys and (
+                    name,
+                    partition,
+                ) not in self._refused:
+                    self._open(node, partition)
                 if (name, partition) in awaited and (name, partition) not in self._standbys:
                     self.has_failed = True
                     break  # Each further one might wait for another process, too.
-            self._by_changelog = {
-                (self._topology.changelog_of(node), partition): (name, partition)
-                for (name, partition), node in wanted.items()
-                if (name, partition) in self._standbys
-            }
-            if set(self._by_changelog) != before:
-                self._assign(reader)
 
     def _inherited(self, positions: Mapping[TopicPart, TaskPosition]) -> set[TaskId] | None:
         """None if they are not known yet."""
@@ -235,30 +229,6 @@ class Standbys:
             for node in self._topology.sub_topologies[task.sub_topology].stores
         }
 
-    def _openable(self, tasks: set[TaskId]) -> Generator[float, None, dict[tuple[str, int], Any]]:
-        """The stores without a standby, unless that would skip deleted records of their changelog.
-
-        Each has the record that ended its last commit, or None.
-        """
-        topology = self._topology
-        parts = {
-            key: Partition(topology.changelog_of(node), key[1])
-            for key, node in self._stores_of(tasks).items()
-            if key not in self._standbys
-        }
-        try:
-            ranges = self._admin.offset_ranges(list(parts.values())) if parts else {}
-            last = yield from last_commits(self._admin, ranges, lambda _: self._is_closed)
-        except FlowlogError as error:
-            log.debug("cannot read the offsets of the changelogs: %s", error)
-            return {}
-        accepted = topology.accepted_missing
-        return {
-            key: last.get(one)
-            for key, one in parts.items()
-            if not ranges[one].start or one.topic in accepted
-        }
-
     def _follow_migration(self, *, is_running: bool) -> None:
         if self._is_migrating and not is_running and (keys := dict(self._by_changelog)):
             for part, end in self._admin.end_offsets([Partition(*one) for one in keys]).items():
@@ -266,26 +236,93 @@ class Standbys:
                     standby.migrated_offset = end
         self._is_migrating = is_running
 
-    def _open(self, node: StoreNode, partition: int, last_commit: Any) -> None:
+    def _open(self, node: StoreNode, partition: int) -> None:
         try:
             store = self._open_standby(node, partition)
         except StateError as error:
             # For example, two workers share a folder: the active store is already there.
             log.debug("cannot open a standby of %s, partition %d: %s", node.name, partition, error)
             return
-        start_over_if_misread(store, node, self._clock.now_ms())
-        start_over_if_stale(store, node.name, self._clock.now_ms())
-        changelog_id = store.position().changelog_id
-        first = 0 if last_commit is None else start_in(last_commit, changelog_id, partition)
-        if first > store.position().changelog_offset:
-            start_over(store, self._clock.now_ms())  # It would miss the deletes in between.
-        restoring = Restoring(node, store, store.position().stream_time_ms)
-        offset = max(store.position().changelog_offset, first)
-        self._standbys[node.name, partition] = _Standby(store, restoring, offset)
+        item = StoreToRestore.of(self._topology, node, partition, store)
+        self._standbys[node.name, partition] = _Standby(
+            Follower(item, store.position().stream_time_ms)
+        )
+        self._by_changelog[item.changelog.topic, partition] = node.name, partition
 
-    def _assign(self, reader: PartitionReader) -> None:
-        reader.assign({p: self._standbys[key].next_offset for p, key in self._by_changelog.items()})
-        log.info("%s: keeping standbys of %d partitions", self._topology.app, len(self._standbys))
+    def _remove(self, key: tuple[str, int]) -> Store | None:
+        if (standby := self._standbys.pop(key, None)) is None:
+            return None
+        del self._by_changelog[standby.follower.item.changelog.topic, key[1]]
+        return standby.follower.store
+
+    def _close(self, key: tuple[str, int]) -> None:
+        if (store := self._remove(key)) is not None:
+            store.close()
+
+    def _followers(self) -> dict[TopicPart, Follower]:
+        """Those that may be used while the lock is held."""
+        return {part: self._standbys[key].follower for part, key in self._by_changelog.items()}
+
+    @contextmanager
+    def _unless_damaged(self, part: TopicPart) -> Iterator[None]:
+        """Close a store that turns out to be damaged. The next refresh opens it again, empty."""
+        key = self._by_changelog[part]
+        try:
+            yield
+        except StateError as error:
+            if not self._standbys[key].follower.store.damage:
+                raise
+            log.warning("%s", error)
+            self._close(key)
+
+    def _watch(self) -> None:
+        """Compare the standbys with their changelogs, as they may get no record that shows a change."""
+        error_s, asked_ms = self._last_error_s(), self._clock.now_ms()
+        try:
+            parts = list(self.offsets())
+            ranges = self._admin.offset_ranges(parts) if parts else {}
+        except FlowlogError as error:
+            log.debug("cannot read the offsets of the changelogs: %s", error)
+            return
+        was_away, self._checked_error_s = error_s != self._checked_error_s, error_s
+        with self._lock:
+            for part, follower in self._followers().items():
+                follower.needs_start |= was_away
+                with self._unless_damaged(part):
+                    follower.watch(ranges[follower.item.changelog], asked_ms)
+
+    def _start_followers(self, reader: PartitionReader) -> Work:
+        """Start those that need it, and have the reader fetch what the started ones want."""
+        with self._lock:
+            due = [one.item.changelog for one in self._followers().values() if one.needs_start]
+        asked_ms = self._clock.now_ms()
+        try:
+            ranges = self._admin.offset_ranges(due) if due else {}
+            last = yield from last_commits(self._admin, ranges, lambda _: self._is_closed)
+        except FlowlogError as error:
+            log.debug("cannot read the offsets of the changelogs: %s", error)
+            ranges, last = {}, {}
+            yield POLL_S
+        with self._lock:
+            for part, follower in self._followers().items():
+                if (held := ranges.get(changelog := follower.item.changelog)) is not None:
+                    self._start_one(part, held, last.get(changelog), asked_ms)
+            started = {p: one for p, one in self._followers().items() if not one.needs_start}
+        if started.keys() != self._assigned:
+            log.info("%s: keeping standbys of %d partitions", self._topology.app, len(started))
+        if ranges or started.keys() != self._assigned:
+            self._assigned = set(started)
+            reader.assign({part: one.next_offset for part, one in started.items()})
+
+    def _start_one(self, part: TopicPart, held: OffsetRange, last_commit: Any, now_ms: int) -> None:
+        key = self._by_changelog[part]
+        try:
+            with self._unless_damaged(part):
+                self._standbys[key].follower.start(held, last_commit, now_ms)
+        except StateError as error:
+            log.warning("no standby of %s, partition %d: %s", *key, error)
+            self._refused.add(key)
+            self._close(key)
 
     def _note_ends(self, reader: PartitionReader) -> None:
         """Record the changelog end offsets from the latest fetches."""
@@ -296,18 +333,10 @@ class Standbys:
 
     def _apply(self, polled: Polled) -> None:
         with self._lock:
-            for part, batch in polled.batches.items():
-                key = self._by_changelog.get(part)
-                if key is not None:
-                    standby = self._standbys[key]
-                    standby.restoring.apply(batch)
-                    standby.next_offset = batch[-1].offset() + 1
-            for part, end in polled.ends.items():
-                key = self._by_changelog.get(part)
-                if key is not None:
-                    self._standbys[key].next_offset = end
-                    self._standbys[key].is_complete = True
-                    self._standbys[key].restoring.finish(end, self._clock.now_ms())
-            for standby in self._standbys.values():
-                if standby.store.indexes:
-                    standby.store.indexes.build(self._clock.monotonic_s())
+            for part, follower in self._followers().items():
+                records, end = polled.batches.get(part, []), polled.ends.get(part)
+                if records or end is not None or follower.store.indexes:
+                    with self._unless_damaged(part):
+                        follower.take(records, end, self._clock.now_ms())
+                        if follower.store.indexes:
+                            follower.store.indexes.build(self._clock.monotonic_s())

@@ -20,6 +20,7 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
+from flowlog.streams.stored.commit_link import link_header
 from flowlog.streams.topology.batch_plan import plan_batches
 from flowlog.streams.topology.nodes import GlobalTableNode, MapNode, Node, OperatorNode
 from flowlog.streams.topology.segment import Segment
@@ -37,6 +38,8 @@ from .task_calls import TaskCalls
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 InputsRead = dict[str, tuple[str, int]]
+COMMIT_END_OFFSETS = 16
+"""The record that has ended a commit is among the last so many offsets. A marker follows it."""
 """By topic: its id, and the next offset to read."""
 
 TimeArguments = Callable[[Segment, str], Mapping[str, Any]]
@@ -84,6 +87,8 @@ class Pipeline:
         self._ids = self.writer.inputs.ids
         self._drops = Drops(self.tally)
         self._written_changelogs: set[str] = set()
+        self._logged_numbers: dict[str, int] = {}
+        """By store, the last commit that this task has written to its changelog."""
         for name in stores:
             if rewrite := around.rewrites.get((name, partition)):
                 rewrite.cancel()  # Its last rows may have been rolled back.
@@ -272,7 +277,7 @@ class Pipeline:
         for stage in self.operator_stages:
             stage.operator.releases_updates = releases
 
-    def flush(self, inputs: InputsRead) -> bool:
+    def flush(self, inputs: InputsRead, commit_number: int) -> bool:
         """Encode what changed: changelog rows and updates go to the outputs.
 
         Returns False if it has to wait for async calls; call it again then.
@@ -281,7 +286,7 @@ class Pipeline:
             while self.migrated:
                 name, flushed = self.migrated.popitem()
                 next(x for x in self.operator_stages if x.node.name == name).to_log_form(flushed)
-                self._add_flushed(name, flushed, inputs)
+                self._add_flushed(name, flushed, inputs, commit_number)
             return True
         first, self._flush_at = self._flush_at or 0, None
         for at, stage in enumerate(self._in_order[first:], first):
@@ -290,22 +295,24 @@ class Pipeline:
                 self._flush_at = at
                 return False
             if isinstance(stage, OperatorStage):
-                self._add_flushed(stage.node.name, stage.flush(self.stream_time_ms), inputs)
+                flushed = stage.flush(self.stream_time_ms)
+                self._add_flushed(stage.node.name, flushed, inputs, commit_number)
         return True
 
-    def _add_flushed(self, name: str, flushed: Flushed, inputs: InputsRead) -> None:
+    def _add_flushed(self, name: str, flushed: Flushed, inputs: InputsRead, number: int) -> None:
         self._flushed[name] = flushed
         if flushed.changelog:
             self._written_changelogs.add(name)
             topic, partition = self.changelog_of(name), self.id.partition
             rewrite = self._around.rewrites.get((name, partition))
             repeated = rewrite.step(flushed.changelog, self._around.wall_clock()) if rewrite else []
-            if rewrite and (repeated or rewrite.headers):
-                repeated.append((INPUTS_KEY, encode_inputs(inputs), 0, rewrite.headers, None))
-                self.outputs.add_with_headers(topic, partition, repeated, rewrite.cancel)
-            else:
-                flushed.changelog.append((INPUTS_KEY, encode_inputs(inputs), 0))
+            headers: list[tuple[str, bytes | None]] = list(rewrite.headers or ()) if rewrite else []
+            headers.append(link_header(number, self._logged_numbers.get(name, 0)))
+            self._logged_numbers[name] = number
+            repeated.append((INPUTS_KEY, encode_inputs(inputs), 0, headers, None))
             self.outputs.add_to(topic, partition, flushed.changelog)
+            on_refused = rewrite.cancel if rewrite else lambda: None
+            self.outputs.add_with_headers(topic, partition, repeated, on_refused)
 
     def written(self, inputs: InputsRead, commit_number: int) -> None:
         """The commit is durable: write the stores, and publish the counts."""
@@ -319,6 +326,10 @@ class Pipeline:
                 if stage.end_ms is not None:
                     expiry_ms = stage.expiry_ms(self.stream_time_ms)
                     position = structs.replace(position, stream_time_ms=expiry_ms, end_ms=time_ms)
+                if self._logged_numbers.get(stage.node.name) == commit_number:
+                    position = structs.replace(
+                        position, logged_number=commit_number, logged_offset=before.changelog_offset
+                    )
                 if changes or position != before:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
             if not (self.is_migrating or self.is_converting):
@@ -349,6 +360,7 @@ class Pipeline:
         position = structs.replace(
             self.stores[store].position(),
             changelog_offset=end_offset,
+            logged_offset=max(0, end_offset - COMMIT_END_OFFSETS),
             current_ms=self._around.wall_clock(),
         )
         self.stores[store].write((), position)

@@ -240,7 +240,7 @@ class Task:
         for name, merged in self._merged.items():
             before = self.next_offsets.get(name, 0)  # it may count markers at the end
             self.next_offsets[name] = max(before, merged.next_offset)
-        if not self.pipeline.flush(self._inputs_read()):
+        if not self.pipeline.flush(self._inputs_read(), self._stamp.number):
             return False
         self.progress.write_marks(joint_marks)
         return True

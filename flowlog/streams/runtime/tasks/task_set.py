@@ -15,14 +15,13 @@ from typing import Any, Final
 
 from msgspec import structs
 
-from flowlog.client.offsets import Partition
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Committed, TopicPart
-from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer, StoreToRestore
+from flowlog.streams.runtime.restoring.follower import StoreToRestore
+from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer
 from flowlog.streams.runtime.steps.rewrite import Rewrite
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.state.indexing import attach_indexes
-from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.start_position import start_position
@@ -47,9 +46,9 @@ TakeCopy = Callable[[StoreNode, int], Store | None]
 class DamagedStoreError(StateError):
     """A query has met damage in a store. It is restored when the worker starts its tasks again."""
 
-    def __init__(self, store: RocksStore) -> None:
+    def __init__(self, name: str, store: Store) -> None:
         super().__init__(
-            f"store {store.path} is damaged ({store.damage}); restoring it from its changelog",
+            f"the store of {name} is damaged ({store.damage}); restoring it from its changelog",
             code="STATE_DAMAGED",
         )
 
@@ -245,9 +244,9 @@ class TaskSet:
             DamagedStoreError: a running task needs a restore.
         """
         for task in self.running.values():
-            for store in task.stores.values():
-                if isinstance(store, RocksStore) and store.damage:
-                    raise DamagedStoreError(store)
+            for name, store in task.stores.items():
+                if store.damage:
+                    raise DamagedStoreError(name, store)
         ready = []
         for job in self._restorer.finished_jobs():
             restoring = self._restoring.get(job.task_id)
@@ -316,12 +315,7 @@ class TaskSet:
             return None
         stream_time_ms = -1 if position is None else position.stream_time_ms
         items = [
-            StoreToRestore(
-                node,
-                stores[node.name],
-                Partition(self._topology.changelog_of(node), task_id.partition),
-                self._topology.changelog_of(node) in self._topology.accepted_missing,
-            )
+            StoreToRestore.of(self._topology, node, task_id.partition, stores[node.name])
             for node in sub_topology.stores
         ]
         job = RestoreJob(task_id, stream_time_ms, items)

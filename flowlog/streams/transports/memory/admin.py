@@ -110,7 +110,8 @@ class MemoryAdmin(Admin):
         return found
 
     def is_compacted(self, part: Partition, start_offset: int, end_offset: int) -> bool:
-        return False
+        removed = self._cluster.log(part.topic, part.number).compacted
+        return any(start_offset <= offset < end_offset for offset in removed)
 
     def writers(self, topic: str) -> set[str]:
         return {one for log in self._cluster.topics.get(topic, ()) for one in log.writers}

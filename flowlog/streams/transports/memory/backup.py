@@ -1,4 +1,4 @@
-"""A backup of a cluster in memory, with what `flowlog backup` keeps of a real one."""
+"""A cluster in memory as it was: what `flowlog backup` keeps of a real one, or a power cut leaves."""
 
 from __future__ import annotations
 
@@ -22,9 +22,21 @@ class MemoryBackup:
     def restore(self, cluster: MemoryCluster) -> None:
         """Stop its clients first. The cluster gets a new id, and the topics keep theirs."""
         cluster.id = cluster.new_id("cluster")
+        cluster.producers, cluster.groups = {}, {}
+        self._put_back(cluster)
+
+    def lose_later_writes(self, cluster: MemoryCluster) -> None:
+        """The broker loses power, and comes back with its id and this data. Its clients may run."""
+        for transactional_id in cluster.producers:
+            cluster.fence(transactional_id)
+        for group in cluster.groups.values():
+            group.offsets = {}
+        cluster.away_s = cluster.clock.now_s
+        self._put_back(cluster)
+
+    def _put_back(self, cluster: MemoryCluster) -> None:
         cluster.topics = {name: [log.copy() for log in logs] for name, logs in self._topics.items()}
         cluster.topic_ids, cluster.settings = dict(self._topic_ids), deepcopy(self._settings)
-        cluster.producers, cluster.groups = {}, {}
         for name, (is_incremental, offsets) in self._groups.items():
-            cluster.groups[name] = Group(cluster.clock.monotonic_s, is_incremental=is_incremental)
-            cluster.groups[name].offsets = dict(offsets)
+            new = Group(cluster.clock.monotonic_s, is_incremental=is_incremental)
+            cluster.groups.setdefault(name, new).offsets = dict(offsets)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
+from math import inf
 from typing import Final
 
 from flowlog.client.errors import topic_not_found
@@ -67,6 +68,8 @@ class MemoryCluster:
         self.settings: dict[str, dict[str, str]] = {}
         self.trims = False
         """Whether it deletes records on request. Otherwise tests can read all that was written."""
+        self.away_s = -inf
+        """When its broker was last away."""
         self.change_count = 0
         """Grows with every write and commit."""
         self._is_incremental = is_incremental

@@ -66,6 +66,8 @@ class Log:
         self.start_offset = 0
         self.writers: set[str] = set()
         """See `Admin.writers`."""
+        self.compacted: set[int] = set()
+        """The offsets of the records that compaction has removed."""
         self._entries: list[tuple[OutRow, Transaction | None] | None] = []
         self._open: dict[Transaction, int] = {}
         """The first offset of each open transaction, oldest first."""
@@ -100,8 +102,19 @@ class Log:
         copy = Log(self.topic, self.partition)
         copy.start_offset, copy.writers = self.start_offset, set(self.writers)
         copy._entries = [None if one and one[1] in self._open else one for one in self._entries]
+        copy.compacted = set(self.compacted)
         copy._entries += [None] * len(self._open)
         return copy
+
+    def compact(self, deletes_before: int = 0) -> None:
+        """Keep each key's last record. Deletes below an offset are old enough to go too."""
+        seen: set[bytes | None] = set()
+        for message in reversed(self.read()[0]):
+            offset = message.offset()
+            if message.key() in seen or (message.value() is None and offset < deletes_before):
+                self._entries[offset] = None
+                self.compacted.add(offset)
+            seen.add(message.key())
 
     def read(self, offset: int = 0, limit: int = 2**31) -> tuple[list[Message], int]:
         """At most `limit` committed records from an offset on, and the offset to read next."""

@@ -64,7 +64,8 @@ class MemoryReader:
         self._turn = (self._turn + 1) % (len(parts) or 1)
         for part in parts[self._turn :] + parts[: self._turn]:
             log, offset = topics[part[0]][part[1]], self._positions[part]
-            offset = offset if offset <= log.end_offset else 0  # out of range
+            if offset > log.end_offset:  # out of range
+                offset = self._positions[part] = 0
             self._seen_ends[part], stable_offset = log.end_offset, log.stable_offset
             if offset < stable_offset:
                 messages, offset = log.read(offset, self._machine.fetch_limit(limit))
@@ -98,7 +99,7 @@ class MemoryInput:
         self.group = cluster.group(terms.group)
         self.is_incremental, self.assignor = self.group.is_incremental, self.group.assignor
         self.is_assigned = not terms.topics
-        self.last_error_s = -inf
+        self._error_s = -inf
         interval_ms = settings.properties.get("max.poll.interval.ms", POLL_INTERVAL_MS)
         self.poll_interval_s = int(interval_ms) / 1000
         self.cut_off: set[TopicPart] = set()
@@ -115,6 +116,14 @@ class MemoryInput:
         self._listener: GroupListener | None = None
         self.member = self._new_member()
         self.next_member_id = self.member.id if self.is_incremental else ""
+
+    @property
+    def last_error_s(self) -> float:
+        return max(self._error_s, self._cluster.away_s)
+
+    @last_error_s.setter
+    def last_error_s(self, time_s: float) -> None:
+        self._error_s = time_s
 
     def subscribe(self, listener: GroupListener) -> None:
         self._listener = listener
