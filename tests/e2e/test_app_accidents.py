@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import signal
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from os import kill
 from pathlib import Path
 from uuid import uuid4
@@ -44,8 +44,8 @@ class Counter:
         source = self._app.topic(self.name, value=int)
         (source.repartition(name="again") if repartitions else source).count(name="seen")
 
-    def worker(self, disk: str = "first") -> RunningWorker:
-        return RunningWorker(self._app, self.bootstrap, self._folder / disk, **WORKER)  # type: ignore[arg-type]  # only client settings
+    def worker(self, disk: str = "first", **options: bool) -> RunningWorker:
+        return RunningWorker(self._app, self.bootstrap, self._folder / disk, **WORKER, **options)  # type: ignore[arg-type]  # only client settings
 
     def count(self, running: RunningWorker, key: str) -> dict[str, int]:
         """Send the key twice; the table once it has it."""
@@ -209,6 +209,50 @@ def test_a_worker_gives_up_the_commits_that_the_broker_has_lost(
             with app.worker() as running:
                 assert running.table("seen") == table
     assert "commits that the cluster has lost" in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("transport", ["direct", "librdkafka"])
+def test_a_standby_gives_up_the_commits_that_the_broker_has_lost(
+    tmp_path: Path, transport: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FLOWLOG_TRANSPORT", transport)
+    data, backup = tmp_path / "broker", tmp_path / "backup"
+
+    def send(key: str) -> None:
+        with producing(broker.bootstrap) as producer:
+            producer.produce(app.name, "1", key)
+
+    def copied(running: RunningWorker) -> set[bytes]:
+        found = running.worker.standby_of("seen", 0)
+        return {key for key, _ in found[0].scan(b"", None)} if found else set()
+
+    with BrokerProcess(data, dict(BROKER)) as broker, ExitStack() as stack:
+        app = Counter(broker.bootstrap, tmp_path)
+        stops = {name: stack.enter_context(ExitStack()) for name in "ab"}
+        workers = {
+            name: stops[name].enter_context(app.worker(name, standbys=True)) for name in "ab"
+        }
+        first = workers["a"]
+        send("old")
+        first.wait_until(lambda: {b"old"} in map(copied, workers.values()), "copied")
+        kill(broker.pid, signal.SIGSTOP)
+        shutil.copytree(data, backup)
+        kill(broker.pid, signal.SIGCONT)
+        send("lost")
+        first.wait_until(lambda: any(b"lost" in copied(x) for x in workers.values()), "copied")
+        broker.kill()
+        shutil.rmtree(data)
+        backup.rename(data)
+        broker.properties["log.dirs.start.anew"] = "true"
+        broker.start()
+        for key in "xyz":
+            send(key)
+        keys = {b"old", b"x", b"y", b"z"}
+        first.wait_until(lambda: keys in map(copied, workers.values()), "copied again")
+        owner, standby = sorted(workers, key=lambda name: len(copied(workers[name])))
+        stops[owner].close()
+        assert app.count(workers[standby], "new") == {"old": 1, "x": 1, "y": 1, "z": 1, "new": 2}
 
 
 def test_results_that_their_topics_refuse_become_dead_letters(

@@ -512,6 +512,8 @@ class TransactionalSender(KafkaSender):
             except KafkaException as error:
                 problem = error.args[0]
             self._note_refusal(problem)
+            # The broker has forgotten the producer. librdkafka would abort, and use the same id again.
+            self._is_broken |= problem.name() == "INVALID_PRODUCER_ID_MAPPING"
             if not problem.retriable() or problem.txn_requires_abort() or problem.fatal():
                 raise CommitRefusedError(problem.str())
             log.warning("commit delayed: %s", problem.str())
