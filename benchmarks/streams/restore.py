@@ -3,7 +3,8 @@
 Each program says itself how long its stores took, for every framework has its own start-up; that
 they came back right is checked by counting once more.
 
-`python -m benchmarks.streams.restore` compares a migration of such a table with its restore.
+`python -m benchmarks.streams.restore` compares a migration of such a table with its restore. With `--shared` it
+restores two stores of one task, in each pair of kinds; see `shared_stores`.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from benchmarks.streams.events import distinct_bids
 from benchmarks.streams.frameworks import Framework
 from benchmarks.streams.jobs import RESTORE
 from benchmarks.streams.program import Program
+from benchmarks.streams.shared_stores import compare_pairs
 from benchmarks.streams.topics import Output, create_topics, publish, wait_coordinator
 from benchmarks.streams.usage import Usage
 
@@ -94,14 +96,20 @@ def compare_migration(bootstrap: str, keys: int, job: str, *, deadline_s: float)
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Compare flowlog's migration with its restore.")
-    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--keys", type=int, help="a million, or 60,000 with --shared")
+    parser.add_argument("--shared", action="store_true", help="restore pairs of stores instead")
     parser.add_argument("--output", action="store_true", help="the table also writes a topic")
     options = parser.parse_args()
+    if options.shared:
+        compare_pairs(options.keys or 60_000)
+        return
     job = "migrate-and-write" if options.output else "migrate"
     server = FlowlogServer()
     server.start()
     try:
-        compare_migration(f"127.0.0.1:{server.port}", options.keys, job, deadline_s=600)
+        compare_migration(
+            f"127.0.0.1:{server.port}", options.keys or 1_000_000, job, deadline_s=600
+        )
     finally:
         server.discard()
 

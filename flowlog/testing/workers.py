@@ -108,9 +108,8 @@ class WorkerSimulation:
         clock: VirtualClock | None = None,
         faults: Faults | None = None,
         runs_connectors: bool = False,
-        keeps_standbys: bool = False,
     ) -> None:
-        """The app's topics exist at once; no worker runs yet. `keeps_standbys`: with every seed."""
+        """The app's topics exist at once; no worker runs yet."""
         self.random = random.Random(seed)
         self.cluster = MemoryCluster(clock, is_incremental=self._chance(0.6))
         self.on_switch: Callable[[MemoryWorker | None], None] = lambda worker: None
@@ -132,7 +131,7 @@ class WorkerSimulation:
         self._fault_rate = 0.0
         self._next_fault: tuple[Point, Fault | None] | None = None
         self._fetch_limit = self.random.choice((2, 10, 1_000))
-        self._keeps_standbys = self._chance(0.25) or keeps_standbys
+        self._keeps_standbys = self._chance(0.25)
         self._warm_up_records = 0 if seed % 2 else WARM_UP_RECORDS
         self._planned: list[tuple[float, int, Callable[[], object]]] = []
         self._numbers = count()
