@@ -22,7 +22,7 @@ def check_stores(simulation):
 
 def _check_store(store, node):
     rows = read_page(store, node, Query(node.name)).rows
-    for index in node.indexes.values():
+    for index in _indexes_of(node):
         with closing(store.snapshot()) as snapshot:
             found = read_index_page(snapshot, node, Query(node.name, index=index.name)).rows
         _compare(node, index, found, _in_order(node, index, rows))
@@ -33,7 +33,7 @@ def check_queries(tables, topology):
     options = ReadOptions()
     for node in (node for _, node in topology.tables() if node.indexes):
         rows = list(tables.scan(Query(node.name), options))
-        for index in node.indexes.values():
+        for index in _indexes_of(node):
             wanted = _in_order(node, index, rows)
             if index.top:
                 found = islice(ranked_rows(tables, node, index, (), None, options), index.top)
@@ -41,6 +41,11 @@ def check_queries(tables, topology):
             else:
                 found = tables.scan(Query(node.name, index=index.name, limit=3), options)
             _compare(node, index, found, wanted)
+
+
+def _indexes_of(node):
+    """Not the ranking by fields, whose table is compared with DuckDB."""
+    return [one for one in node.indexes.values() if one.functions]
 
 
 def _in_order(node, index, rows):

@@ -12,17 +12,19 @@ from flowlog.streams.control.planning.change_survey import survey_change
 from flowlog.streams.control.resources.letters import open_letters
 from flowlog.streams.queries.local import ReadOptions
 from flowlog.streams.queries.query import Query
+from flowlog.streams.runtime.restoring.standbys import POLL_INTERVAL_S
 from flowlog.streams.transports.memory.backup import MemoryBackup
 from flowlog.streams.transports.memory.group import SESSION_TIMEOUT_S
 from flowlog.streams.transports.memory.machine import Killed
 from flowlog.testing.workers import WorkerSimulation
 from tests.streams.life import indexes, records
 from tests.streams.life.advice import follow
+from tests.streams.life.copies import check_copies
 from tests.streams.life.histories import HistoryCheck
 from tests.streams.life.model import BrokenRuleError, Seen, ShopModel
 from tests.streams.life.outside import Outside
 from tests.streams.life.program import DERIVED, FOLDS, SINKS, Program
-from tests.streams.life.views import VIEWS
+from tests.streams.life.views import VIEWS, row_of
 
 QUIET_S = 0.75
 PATIENCE_S = 12.0
@@ -132,6 +134,15 @@ class Life:
         self.simulation.start_workers(self.random.choice((1, 1, 1, 2)))
         self.is_running = True
 
+    def run_with_standbys(self):
+        """Start several workers that keep standbys, and wait until they have them."""
+        self.simulation._keeps_standbys = True
+        self.deploy()
+        self.simulation.start_workers(self.random.choice((2, 2, 3)))
+        self.settle()
+        self.simulation.run_for(POLL_INTERVAL_S + 1)
+        self.check()
+
     def finish(self, command, *, steps=12, after_kill=lambda: None):
         """Run a command to its end. It may first be killed after one of so many changes."""
         simulation = self.simulation
@@ -174,9 +185,11 @@ class Life:
         self.settle()
         try:
             deepcopy(self.model).check(self.look())
+            check_copies(self.simulation)
         except (BrokenRuleError, FlowlogError):
             self.settle(PATIENCE_S)
         self.model.check(self.look())
+        check_copies(self.simulation)
         indexes.check_queries(self.simulation.tables, self.load(self.model.program).topology())
         if "accounts" in self.model.program.parts:
             self._histories.check(dict(self._query("accounts")))
@@ -198,7 +211,7 @@ class Life:
         for table in program.having((*FOLDS, *DERIVED)):
             rows[table] = [(key, sorted(*row.values())) for key, row in self._query(table)]
         for view in program.having(VIEWS):
-            rows[view] = [tuple(row.values()) for _, row in self._query(view)]
+            rows[view] = [row_of(view, *one) for one in self._query(view)]
         if "accounts" in program.parts:
             accounts = [(key, row["state"]) for key, row in self._query("accounts")]
             rows["accounts"] = [(key, row["paid"]) for key, row in accounts]
@@ -209,7 +222,7 @@ class Life:
 
     def _query(self, table):
         for row in self.simulation.tables.scan(Query(table), ReadOptions()):
-            key = row.key.decode()
+            key = row.key.decode(errors="replace")
             yield key if row.start_ms < 0 else (key, row.start_ms), json.loads(row.value)
 
 

@@ -21,6 +21,7 @@ PATHS = {
     "totals": ("checked", "totals"),
     "minutes": ("checked",),
     "visits": (),
+    "queued": (),
     "merged": (),
     "imported": (),
     "turnover": ("turnover",),
@@ -69,6 +70,8 @@ class ShopModel:
         self.may_remind_again = set()
         self.not_reminded = set()
         """The records that waited in the state of `remind` at the last check."""
+        self.not_sorted = set()
+        """Likewise in the sorter. The code that is deployed when they leave it processes them."""
         self.dropped = set()
         """The records whose letters the user has dropped. They need no new letter."""
         self.forked = set()
@@ -103,7 +106,7 @@ class ShopModel:
                         fates[number] = kept | {ABSENT}
                     else:
                         fates[number] = kept | self._read_again(result, number, may_lack=True)
-                if number in self.in_flight:
+                if number in self.in_flight or (result == "queued" and number in self.not_sorted):
                     fates[number].add(self._fate(result, number))
 
     def recompute(self, results, *, may_lack=False):
@@ -257,7 +260,7 @@ class ShopModel:
 
     def check(self, seen):
         """Call it when the app is at rest. Raises BrokenRuleError."""
-        self.not_reminded = set()
+        self.not_reminded, self.not_sorted = set(), set()
         for result in self.program.having(PATHS):
             self._check_records(result, seen)
         spent = dict(seen.rows.get("spent", ()))
@@ -281,7 +284,7 @@ class ShopModel:
         rule, what = (2, "a table") if result in FOLDS else (3, "a stream's sink")
         if result in ("accounts", "forward"):
             rule, what = 1, "an aggregate"
-        found = {}
+        found, waiting = {}, {"reminders": self.not_reminded, "queued": self.not_sorted}
         for key, marks in seen.rows[result]:
             for number, revision in (divmod(one, 100) for one in marks):
                 may_repeat = result == "reminders" and number in self.may_remind_again
@@ -296,8 +299,8 @@ class ShopModel:
         for number, fates in self.fates[result].items():
             has_letter = any((step, number) in seen.letters for step in PATHS[result])
             fate = found.get(number, LETTER if has_letter and LETTER in fates else ABSENT)
-            if fate == ABSENT and result == "reminders" and not self._is_due(number):
-                self.not_reminded.add(number)
+            if fate == ABSENT and result in waiting and not self._is_due(number):
+                waiting[result].add(number)
                 continue
             if fate == ABSENT and result in STREAM_SINKS and self._is_of_forgotten(number):
                 fates.add(ABSENT)  # A restored target does not get it again.
@@ -316,7 +319,7 @@ class ShopModel:
             self.fates[result][number] = {fate}
 
     def _is_due(self, number):
-        """Whether a later order of its user must have fired its timer."""
+        """Whether a later order of its user must have fired its timer, or released it."""
         return any(
             records.user_of(later) == records.user_of(number)
             and records.time_of(later) > records.time_of(number) + records.TIMER_MS

@@ -361,3 +361,38 @@ def restore_broker(life):
         for sink, dump in life.snapshots[at].dumps.items():
             life.outside.targets[sink].restore(dump)
     life.sell(life.random.choice((0, 10)))
+
+
+def some_workers(life):
+    sessions = life.simulation.sessions()
+    return life.random.sample(sessions, life.random.randint(0, len(sessions)))
+
+
+@operation(is_quiet=True)
+def lose_commits(life):
+    """The broker loses power, and the commits since a check. The workers go on, or are frozen."""
+    life.run_with_standbys()
+    before = life.snapshots[-1]
+    life.sell(life.random.randint(1, 4))
+    life.check()
+    life.snapshots.pop()
+    with life.simulation.frozen(some_workers(life)):
+        life.tell("the broker loses its last commits")
+        before.broker.lose_later_writes(life.cluster)
+        life.model = life.model.go_back_to(deepcopy(before.model))
+        life.sell(life.random.choice((0, 4, 10)))
+        life.simulation.run_for(life.random.choice((0, 2, 8)))
+    life.check()
+
+
+@operation(is_quiet=True)
+def freeze_for_days(life):
+    """The other workers go on for a while, and compaction removes the deletes that they write."""
+    life.run_with_standbys()
+    with life.simulation.frozen(some_workers(life)):
+        life.sell(8, within_s=8)
+        life.simulation.run_for(12)
+        life.tell("days pass")
+        life.simulation.pass_days(life.random.choice((2, 10)))
+        life.sell(life.random.choice((0, 4)))
+        life.simulation.run_for(life.random.choice((0, 8)))

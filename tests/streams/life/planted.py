@@ -50,6 +50,10 @@ BUGS = {
             "{}",
         ),
     ),
+    "a standby keeps the commits that the broker has lost": (
+        "lose_commits",
+        Bug("runtime.restoring.follower:Follower.start", "bool(position.logged_number)", "False"),
+    ),
     "reading the input again brings a forgotten key back": (
         "forget",
         Bug("stored.erased_keys:ErasedKeys.is_old", "return True", "return False"),

@@ -56,6 +56,13 @@ STEPS = {
         def visits(row: {form}, order: Order) -> {form}:
             return {form}([*marks_of(row), mark(order.number, {revision})])
     """,
+    "queued": """
+        in_order = orders.in_order(grace=f"{{TIMER_MS}}ms", name="in_order")
+
+        @app.table(in_order{backfill})
+        def queued(row: {form}, order: Order) -> {form}:
+            return {form}([*marks_of(row), mark(order.number, {revision})])
+    """,
     "imported": """
         attic = app.source("attic", outside.archive, history=True)
 
@@ -156,7 +163,7 @@ RANKING = '{table}.top(2, by=lambda row: weight_of(row) % 7, name="best")\n'
 INDEX = '{table}.index(lambda row: weight_of(row) % {modulus}, name="weight")\n'
 WINDOWS = "minutes", "visits"
 HISTORIES = "merged", "imported"
-FOLDS = "spent", "counted", "totals", "turnover", *WINDOWS, *HISTORIES
+FOLDS = "spent", "counted", "totals", "turnover", "queued", *WINDOWS, *HISTORIES
 DERIVED = "odd", "named", "overall"
 TABLE_SINKS = {f"{table}-copy": table for table in ("spent", "totals", "minutes", "odd")}
 STREAM_SINKS = {

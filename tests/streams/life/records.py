@@ -8,6 +8,7 @@ USERS = "ada", "bob", "cy", "eve"
 GAP_MS = 20_000
 """The event time between two orders."""
 TIMER_MS = 90_000
+"""How long a reminder waits, and the sorter too."""
 ARCHIVED = -2, -30, -7, -41, -1, -16, -55, -4
 """The orders from before the app's time, as they come from its archive."""
 FAILING = "checked", "spent", "totals", "forward", "turnover", "counted", "notify"
@@ -64,6 +65,12 @@ def is_odd(marks):
 class Size:
     kind: int
     weight: int
+
+
+@dataclass
+class Match:
+    weight: int | None
+    kind: int | None
 
 
 def size_of(row) -> Size:
