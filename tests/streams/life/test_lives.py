@@ -26,6 +26,8 @@ RARE_STORIES = {
     "rollback to plain events": ("forward", "", "rebuild forget rollback"),
     "an event's letter outlives its command": ("turnover", "turnover", "expire_input reset"),
     "backfilled twice": ("", "", "backfill_table bring_table_back"),
+    "changing rows lose commits": ("matches extremes podium queued", "", "lose_commits"),
+    "changing rows freeze": ("loners matches podium queued", "", "freeze_for_days"),
 }
 """Few random lives have these."""
 BUGS = {
@@ -99,3 +101,11 @@ def test_a_bug_can_still_be_planted(name):
 
 def test_random_lives_find_a_planted_bug():
     assert planted.search("windows close before a history has ended", range(1_000))
+
+
+def test_lives_find_a_standby_that_keeps_lost_commits():
+    operation, bug = planted.BUGS["a standby keeps the commits that the broker has lost"]
+    program = Program(with_needs(["odd"]))
+    with bug.planted():
+        kinds = (live(seed, program, [operation]).kind for seed in range(30))
+        assert "differs from its changelog" in next(filter(None, kinds))

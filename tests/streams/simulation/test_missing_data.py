@@ -45,6 +45,12 @@ def test_a_table_is_not_restored_from_a_changelog_that_has_lost_records(remedy):
 
 
 def test_no_standby_is_made_from_such_a_changelog():
+    """One that is past the gap goes on, as its owner does."""
+
+    def kept():
+        simulation.run_for(10)
+        return {x.number: one for one in simulation.sessions() for x in one.standbys.offsets()}
+
     with closing(Story(lists())) as story:
         simulation = story.simulation
         simulation._keeps_standbys = True
@@ -53,9 +59,11 @@ def test_no_standby_is_made_from_such_a_changelog():
         simulation.deploy(lists())  # on the same disks
         story.cluster.log("a-seen-changelog", 0).start_offset = 1
         story.settle()
-        simulation.run_for(10)
-        kept = [part.number for one in simulation.sessions() for part in one.standbys.offsets()]
-        assert kept == [1]
+        session = kept()[0]
+        [(_, node)] = session.topology.stores()
+        with closing(session.standbys.take(node, 0)) as store:
+            store.clear()
+        assert list(kept()) == [1]
 
 
 @pytest.mark.parametrize(
