@@ -285,7 +285,8 @@ class WorkerSimulation:
         self._clock.advance(count * 86_400)
         self.cluster.expire()
         for name, logs in self.cluster.topics.items():
-            for log in logs if name.endswith("-changelog") else ():
+            is_compacted = self.cluster.settings[name].get("cleanup.policy") == "compact"
+            for log in logs if is_compacted and name.endswith("-changelog") else ():
                 log.compact(deletes_before=log.end_offset)
 
     def settle(self, quiet_s: float = QUIET_S) -> None:
