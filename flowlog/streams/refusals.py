@@ -133,7 +133,8 @@ def state_type_changed(app: str, table: str, change: str) -> StateError:
 def unknown_migration(table: str) -> StateError:
     """Only a task's commit says which type its rows have."""
     return StateError(
-        f"it is unknown whether {table} is migrated: the app's commits or its definition are lost",
+        f"it is unknown whether {table} is migrated: the app's commits or its definition are lost,"
+        " or the app has run without it",
         code="CANNOT_MIGRATE",
         hint="run the app once without the migration: with the old type if the migration has not"
         " begun, and with the new type if it was complete. If it was interrupted,"

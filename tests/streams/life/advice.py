@@ -120,7 +120,13 @@ def give_up_backfill(life):
         life.model.resync(sink, accepts_gap=True)
 
 
+def leave_out_migrations(life):
+    """Each has ended before its table was removed."""
+    life.edit(replace(life.program, migrated=life.program.migrated & life.model.program.parts))
+
+
 REMEDIES = {
+    "run the app once without the migration": leave_out_migrations,
     "run the newer code": undo_deploy,
     "leave out backfill=True": give_up_backfill,
     "declare it with erasable=True": make_erasable,

@@ -7,7 +7,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.runtime import committer
-from flowlog.streams.runtime.restoring import restorer, standbys, start_search
+from flowlog.streams.runtime.restoring import follower, start_search
 from flowlog.streams.runtime.steps import rewrite
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.restore_start import REPEAT_HEADER, start_in
@@ -26,8 +26,7 @@ def starts(monkeypatch):
     monkeypatch.setattr(start_search, "OFFSETS_MIN", 1)
     monkeypatch.setattr(committer, "STORE_FLUSH_S", 0.2)
     found = []
-    for module in restorer, standbys:
-        monkeypatch.setattr(module, "start_in", lambda *x: found.append(start_in(*x)) or found[-1])
+    monkeypatch.setattr(follower, "start_in", lambda *x: found.append(start_in(*x)) or found[-1])
     return found
 
 

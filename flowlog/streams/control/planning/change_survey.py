@@ -15,8 +15,9 @@ from flowlog.streams.control.resources.changelog_reading import row_messages
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory, version_inventory
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.ports import Admin
-from flowlog.streams.refusals import cannot_backfill, missed_erasure
+from flowlog.streams.refusals import cannot_backfill, missed_erasure, unknown_migration
 from flowlog.streams.topology.backfill import is_backfilled
+from flowlog.streams.topology.definition import define
 from flowlog.streams.topology.names import application_id, name_and_version
 from flowlog.streams.topology.topology import Topology
 
@@ -77,7 +78,9 @@ def _returned_rows(
         changelog = topology.changelog_of(node)
         if node.name in inventory.tables or not _has_had_rows(admin, changelog):
             continue
-        if has_erased:
+        if define(topology, {}).stores[node.name].migrations:
+            yield unknown_migration(node.name)
+        elif has_erased:
             yield missed_erasure(topology.app, node.name, changelog)
         elif is_backfilled(node):
             yield cannot_backfill(node.name, "it has rows of an earlier run", [changelog])
