@@ -22,7 +22,7 @@ def comparable(table: str) -> list[str]:
 
 
 def wait_for_the_readmes_table(terminal: Terminal, scan: str) -> None:
-    *_, block = blocks(ROOT / "README.md", "console")
+    [block] = (one for one in blocks(ROOT / "README.md", "console") if one.heading == "A live app")
     shown = comparable(block.text.rpartition("-o table\n")[2])
     assert len(shown) == 3
     wait_until(lambda: comparable(terminal.run(f"{scan}; true")) == shown, what=scan)
@@ -30,7 +30,7 @@ def wait_for_the_readmes_table(terminal: Terminal, scan: str) -> None:
 
 @pytest.mark.thorough
 def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> None:
-    terminal.save("shop.py", "../README", block=1)
+    terminal.save("shop.py", "../README")
     dev, produce, scan = commands("../README", "A live app")
     terminal.start(terminal.with_free_ports(dev), until="worker started")
     terminal.run(produce)
@@ -54,7 +54,7 @@ def test_a_first_app_runs_and_moves_to_another_cluster(terminal: Terminal) -> No
 
 def test_the_readmes_view_ranks_the_customers() -> None:
     names: dict[str, Any] = {}
-    for block in list(blocks(ROOT / "README.md", "python"))[1:]:
+    for block in list(blocks(ROOT / "README.md", "python"))[:2]:
         exec(block.text, names)
     with names["app"].test() as t:
         for customer, amount in ("ada", 30), ("bob", 5), ("cy", 1), ("di", 6), ("ada", 12):

@@ -291,9 +291,10 @@ def test_a_join_finds_the_rows_of_a_file_that_is_read_later():
 
 
 @pytest.mark.thorough
-def test_the_first_screen_of_the_readme_runs(capsys):
+def test_the_readmes_app_for_a_file_runs(capsys):
     readme = Path(__file__).parents[2] / "README.md"
-    code, page = next(iter(blocks(readme, "python"))).text, readme.read_text()
+    [code] = (one.text for one in blocks(readme, "python") if one.heading == "Run a file")
+    page = readme.read_text()
     Path("daily.py").write_text(code)
     printf, _, *shown = page[page.index("printf 'at,") :].split("```")[0].splitlines()
     subprocess.run(printf, shell=True, check=True)
