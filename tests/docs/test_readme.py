@@ -21,7 +21,7 @@ def comparable(table):
 
 
 def wait_for_the_readmes_table(terminal, scan):
-    *_, block = blocks(README, "console")
+    [block] = (one for one in blocks(README, "console") if one.heading == "A live app")
     shown = comparable(block.text.rpartition("-o table\n")[2])
     assert len(shown) == 3
     wait_until(lambda: comparable(terminal.run(f"{scan}; true")) == shown, what=scan)
@@ -29,7 +29,7 @@ def wait_for_the_readmes_table(terminal, scan):
 
 def follow_the_live_app(terminal):
     """Leave the app running; return its process, and the command that shows its table."""
-    terminal.save("shop.py", "../README", block=1)
+    terminal.save("shop.py", "../README")
     dev, produce, scan = commands("../README", "A live app")
     process = terminal.start(terminal.with_free_ports(dev), until="worker started")
     terminal.run(produce)
@@ -45,7 +45,7 @@ def test_the_commands_come_from_the_installation_under_test(terminal):
 @pytest.mark.thorough
 def test_the_first_screen_runs(terminal):
     terminal.unset("FLOWLOG_BOOTSTRAP")  # Then the run has a broker of its own.
-    terminal.save("daily.py", "../README")
+    terminal.save("daily.py", "../README", block=2)
     Walkthrough(terminal).follow(README, "Run a file")
     days = duckdb.sql(f"select key, value from '{terminal.folder}/days/*.parquet'")
     assert days.fetchall() == [("north", 42)]
@@ -54,7 +54,7 @@ def test_the_first_screen_runs(terminal):
 @pytest.mark.thorough
 def test_the_live_app_gets_its_view_when_it_is_saved(terminal):
     dev, _ = follow_the_live_app(terminal)
-    *_, view = blocks(README, "python")
+    _, view, _ = blocks(README, "python")
     with (terminal.folder / "shop.py").open("a") as program:
         program.write(f"\n\n{view.text}")
     terminal.run("python shop.py")  # If the view cannot be built, this says why.
@@ -66,7 +66,7 @@ def test_the_live_app_gets_its_view_when_it_is_saved(terminal):
 
 def test_the_view_ranks_the_customers():
     names = {}
-    for block in list(blocks(README, "python"))[1:]:
+    for block in list(blocks(README, "python"))[:2]:
         exec(block.text, names)
     with names["app"].test() as t:
         for customer, amount in ("ada", 30), ("bob", 5), ("cy", 1), ("di", 6), ("ada", 12):
