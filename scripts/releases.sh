@@ -11,7 +11,7 @@ choose_release_python() {
   minor=$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
   fits="import sys; v = sys.version_info
 sys.exit('%d.%d' % v[:2] != '$minor' or v < (3, 11, 9) or (3, 12) <= v < (3, 12, 3))"
-  for release_python in "$python" "${PYTHON:-python3}" "$PWD/.venv-python/bin/python3"; do
+  for release_python in "$python" "${PYTHON:-python3}" "$PWD/.venv-python-$minor/bin/python3"; do
     "$release_python" -c "$fits" 2> /dev/null && return
   done
   echo "the views of 0.3.0 fail on $("$python" -V), so the releases need a later $minor:" \
