@@ -400,8 +400,8 @@ def test_a_statement_that_reaches_past_the_retention_is_told(game, condition, ga
     """Stream time is 69 s. The window from 40 s on has expired."""
     game.ask(f"select sum(value) from game.brief where {condition}")
     watch = game.ask.query.watch
-    assert list(watch.gaps.values()) == gaps
-    assert set(watch.gaps) <= set(watch.warnings.values())
+    assert [gap.is_sure for gap in watch.gaps] == gaps
+    assert {gap.text for gap in watch.gaps} <= set(watch.warnings.values())
 
 
 def test_a_statement_fails_if_all_its_windows_have_expired(game):
