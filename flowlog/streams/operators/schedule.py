@@ -44,7 +44,7 @@ class Schedule(Operator):
         self._unwritten: dict[bytes, bytes] = {}
         self._due_ms: dict[bytes, int] = {}
         self._heap: list[tuple[int, bytes]] = []  # with stale entries of notes that were moved
-        self._spilled = SpilledTimes(store)
+        self._spilled = SpilledTimes(store, b"t")
         """The stored notes that are not in `_due_ms`, unless they are `_removed`."""
         self._removed: set[bytes] = set()
         for key, stored in store.scan(b"", end):
@@ -153,11 +153,11 @@ class Schedule(Operator):
         """Keep the earliest notes, so many that half of the cache is free. All must be stored."""
         entries = sorted((due_ms, key) for key, due_ms in self._due_ms.items())
         kept_count = self.cache_entries // 2
-        self._spilled.add(entries[kept_count:])
+        self._spilled.add((entry, b"") for entry in entries[kept_count:])
         self._due_ms = {key: due_ms for due_ms, key in entries[:kept_count]}
 
     def _take_spilled(self) -> None:
-        for entry in self._spilled.take(max(1, min(self.step_rows, self.cache_entries // 2))):
+        for entry, _ in self._spilled.take(max(1, min(self.step_rows, self.cache_entries // 2))):
             self._due_ms[entry[1]] = entry[0]
             heappush(self._heap, entry)
 

@@ -21,6 +21,7 @@ from typing import Final, Protocol
 import msgspec
 
 from .index_values import END
+from .spilled_times import clear_spilled
 from .store import Change, Store, StorePosition, StoreSnapshot, prefix_end
 
 CATALOG_KEY: Final = b""
@@ -90,6 +91,7 @@ def failed_rows(snapshot: StoreSnapshot, index_id: bytes, limit: int) -> dict[by
 
 def attach_indexes(store: Store, indexers: Mapping[str, RowIndexer]) -> None:
     """Call this before an opened store is written. It deletes the entries of all other indexes."""
+    clear_spilled(store)
     [stored] = store.read_index([CATALOG_KEY])
     store.indexes = None
     if indexers:

@@ -19,6 +19,8 @@ class MemoryStore:
         self._sorted: list[bytes] | None = None
         """The keys, from the first scan after a change."""
         self._index_values: dict[bytes, bytes] = {}
+        self._sorted_index: list[bytes] | None = None
+        """Like `_sorted`. It may still have deleted keys."""
         self._position = StorePosition()
         self._lock = threading.Lock()
 
@@ -50,9 +52,14 @@ class MemoryStore:
     def scan_index(
         self, begin: bytes, end: bytes | None, is_descending: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        items = self._index_values.items()
-        found = (item for item in items if begin <= item[0] and (end is None or item[0] < end))
-        return iter(sorted(found, reverse=is_descending))
+        with self._lock:
+            keys = self._sorted_index = self._sorted_index or sorted(self._index_values)
+        places = range(
+            bisect_left(keys, begin), len(keys) if end is None else bisect_left(keys, end)
+        )
+        for key in map(keys.__getitem__, reversed(places) if is_descending else places):
+            if (value := self._index_values.get(key)) is not None:
+                yield key, value
 
     def write_index(self, changes: Collection[Change], cleared: Collection[bytes] = ()) -> None:
         gone = [(key, None) for one in cleared for key in self._index_values if key.startswith(one)]
@@ -61,6 +68,8 @@ class MemoryStore:
 
     def _change_index(self, changes: Collection[Change]) -> None:
         _apply(changes, self._index_values)
+        if any(value is not None for _, value in changes):
+            self._sorted_index = None
 
     def snapshot(self) -> MemoryStore:
         copy = MemoryStore()

@@ -115,6 +115,10 @@ class RocksStore:
     def read_index(self, keys: list[bytes], prefix: bytes = b"") -> list[bytes | None]:
         return self._read_all(self._space.index + prefix, keys)
 
+    def scan_index(self, begin: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        head = self._space.index
+        return self._scan(head + begin, self._space.end if end is None else head + end, len(head))
+
     def _read_all(self, head: bytes, keys: list[bytes]) -> list[bytes | None]:
         try:
             values: list[bytes | None] = self._reader.db.get([head + key for key in keys])

@@ -2,70 +2,107 @@
 
 They lie in the key space of a store's indexes, so they are no part of a commit. The next opening of the
 store deletes them, and their operator finds them again in its rows.
+
+    SPILLED | name, one byte | time ms + 2**63, uint64 | key …  ->  value …
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import closing
 from itertools import islice
 from typing import Final
 
-from .indexing import CATALOG_KEY
-from .store import Store
+from .store import Change, Store, prefix_end
 
-_PREFIX: Final = b"t"
-_END: Final = b"u"
+SPILLED: Final = b"\xffspilled"
 _TIME_BYTES: Final = 8
 _ZERO_MS: Final = 2**63
-_EMPTY_CATALOG: Final = b"\x80"
+_WRITTEN_ROWS: Final = 5_000
 
 Timed = tuple[int, bytes]
 """A time in ms, and a key."""
 
 
-class SpilledTimes:
-    """For a store without indexes. It begins empty."""
+def clear_spilled(store: Store, prefix: bytes = SPILLED) -> None:
+    """Delete what an earlier operator has left."""
+    if next(store.scan_index(prefix, prefix_end(prefix)), None):
+        store.write_index((), cleared=[prefix])
 
-    def __init__(self, store: Store) -> None:
+
+def write_spilled(store: Store, changes: Iterable[Change]) -> None:
+    """Write a few at a time, so that it takes little memory."""
+    rest = iter(changes)
+    while some := list(islice(rest, _WRITTEN_ROWS)):
+        store.write_index(some)
+
+
+class SpilledTimes:
+    """It begins empty. Those of one store have different names."""
+
+    def __init__(self, store: Store, name: bytes) -> None:
         self.first: Timed | None = None
         """No entry is earlier; None if there are none."""
-        self._store = store
-        self._removed: list[Timed] = []
-        if store.read_index([CATALOG_KEY]) != [None]:
-            store.write_index((), cleared=[b""])
+        self.last: Timed = (-_ZERO_MS, b"")
+        """No entry is later."""
+        self._has_last = False
+        self._store, self._prefix = store, SPILLED + name
+        self._removed: set[Timed] = set()
+        clear_spilled(store, self._prefix)
 
-    def add(self, entries: list[Timed]) -> None:
-        """`entries` are sorted."""
+    def __contains__(self, entry: Timed) -> bool:
+        if self.first is None or not self.first <= entry <= self.last or entry in self._removed:
+            return False
+        return self._store.read_index([self._pack(entry)]) != [None]
+
+    def last_ms(self) -> int | None:
+        """The time of the last entry; None if there are none."""
+        if self.first is not None and not self._has_last:
+            self.write()
+            begin, end = self._pack(self.first), self._pack(self.last) + b"\0"
+            with closing(self._store.snapshot()) as snapshot:
+                found = next(snapshot.scan_index(begin, end, is_descending=True), None)
+            if found is None:
+                self.first = None
+            else:
+                self.last, self._has_last = self._unpack(found[0]), True
+        return None if self.first is None else self.last[0]
+
+    def add(self, entries: Iterable[tuple[Timed, bytes]]) -> None:
+        """Add entries, each with a value. It is faster if they are sorted."""
         self.write()
-        rows = [(_pack(one), b"") for one in entries]
-        self._store.write_index([(CATALOG_KEY, _EMPTY_CATALOG), *rows])
-        self.first = min(entries[0], self.first or entries[0])
+        write_spilled(self._store, ((self._added(entry), value) for entry, value in entries))
 
     def remove(self, entry: Timed) -> None:
         """It stays on the disk until the next `write`."""
-        self._removed.append(entry)
+        self._removed.add(entry)
+        self._has_last &= entry != self.last
 
-    def take(self, limit: int) -> list[Timed]:
+    def take(self, limit: int) -> list[tuple[Timed, bytes]]:
         """Remove the first entries."""
         assert self.first is not None, "there may be entries"
         self.write()
-        with closing(self._store.snapshot()) as snapshot:
-            rows = islice(snapshot.scan_index(_pack(self.first), _END), limit + 1)
-            found = [_unpack(key) for key, _ in rows]
-        self.first = found.pop() if len(found) > limit else None
-        self._removed += found
+        rows = self._store.scan_index(self._pack(self.first), self._pack(self.last) + b"\0")
+        found = [(self._unpack(key), value) for key, value in islice(rows, limit + 1)]
+        self.first = found.pop()[0] if len(found) > limit else None
+        self._removed.update(entry for entry, _ in found)
         return found
 
     def write(self) -> None:
         if self._removed:
-            self._store.write_index([(_pack(one), None) for one in self._removed])
+            write_spilled(self._store, ((self._pack(one), None) for one in sorted(self._removed)))
             self._removed.clear()
 
+    def _added(self, entry: Timed) -> bytes:
+        if self.first is None or entry >= self.last:
+            self.last, self._has_last = entry, True
+        if self.first is None or entry < self.first:
+            self.first = entry
+        return self._pack(entry)
 
-def _pack(entry: Timed) -> bytes:
-    return _PREFIX + (entry[0] + _ZERO_MS).to_bytes(_TIME_BYTES) + entry[1]
+    def _pack(self, entry: Timed) -> bytes:
+        return self._prefix + (entry[0] + _ZERO_MS).to_bytes(_TIME_BYTES) + entry[1]
 
-
-def _unpack(key: bytes) -> Timed:
-    key_at = len(_PREFIX) + _TIME_BYTES
-    return int.from_bytes(key[len(_PREFIX) : key_at]) - _ZERO_MS, key[key_at:]
+    def _unpack(self, key: bytes) -> Timed:
+        key_at = len(self._prefix) + _TIME_BYTES
+        return int.from_bytes(key[len(self._prefix) : key_at]) - _ZERO_MS, key[key_at:]

@@ -125,6 +125,10 @@ class Store(StoreReader, Protocol):
         """The value of each `prefix + key` in the indexes' key space, which `scan` does not see."""
         ...
 
+    def scan_index(self, begin: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        """Like `scan`, in that key space."""
+        ...
+
     def write_index(self, changes: Collection[Change], cleared: Collection[bytes] = ()) -> None:
         """In that key space, delete the keys with the `cleared` prefixes, and apply the changes."""
         ...

@@ -46,7 +46,7 @@ def test_entries_fall_due_by_time_and_then_by_key(
                 assert size(store) == len(model)
                 assert len(schedule._heap) + len(schedule._unwritten) <= 2 * len(model)
                 assert schedule.cached_count() <= cache_entries
-                spilled = list(store.scan_index(b"t", b"u"))
+                spilled = list(store.scan_index(b"", None))
                 assert len(spilled) == len(model) - schedule.cached_count()
                 schedule = Schedule(store, None, cache_entries) if action == "restart" else schedule
         if cache_entries > len(KEYS) or step % 3 == 0:  # These bring spilled entries back.
