@@ -147,6 +147,17 @@ class JoinBuffer:
                 if row[1] not in self._taken and row[1] not in self._taken_before_flush:
                     yield row
 
+    def rows(self) -> Iterator[Buffered]:
+        """All rows, right after `restore`."""
+        yield from chain.from_iterable(self.by_key.values())
+        if self.cold_until_ms > -inf:
+            yield from (row for _, row in self._single_rows() if not self._is_hot(*row[:3]))
+
+    def _single_rows(self) -> Iterator[tuple[bytes, Buffered]]:
+        for row_key, stored in self._store.scan(b"", _PACKS):
+            if row_key[-_PLACE.size] == self._side:
+                yield row_key, _single_row(row_key, stored)
+
     def _row_key(self, key: bytes, timestamp_ms: int, sequence: int) -> bytes:
         return _LENGTH.pack(len(key)) + key + _PLACE.pack(self._side, timestamp_ms, sequence)
 
@@ -381,8 +392,8 @@ class JoinBuffer:
 
     # Restoring
 
-    def restore(self, kept_rows: int) -> Iterator[Buffered]:
-        """Yield all its stored rows. Its single rows stay cold unless all of them fit the memory."""
+    def restore(self, kept_rows: int) -> int:
+        """Return the last sequence. Its single rows stay cold unless all of them fit the memory."""
         slots: dict[int, int] = {}
         hot: list[Buffered] = []
         packs = _SLOT.pack(_PACKS, self._side, 0), _SLOT.pack(_PACKS, self._side + 1, 0)
@@ -390,20 +401,18 @@ class JoinBuffer:
             rows = _decode_pack(unpack_value(stored)[1])
             slots.update(dict.fromkeys(map(_SEQUENCE, rows), _SLOT.unpack(row_key)[2]))
             hot += rows
-        yield from hot
-        packed_count = len(hot)
-        for row_key, stored in self._store.scan(b"", _PACKS):
-            if row_key[-_PLACE.size] != self._side:
-                continue
-            if (row := _single_row(row_key, stored))[1] in slots:
+        packed_count, last_sequence = len(hot), max(slots, default=0)
+        for row_key, row in self._single_rows():
+            if row[1] in slots:
                 self._deletes[row_key] = row[0]  # Without a transaction, a commit was cut short.
                 continue
             hot.append(row)
             while len(hot) > packed_count and (self._cold_keys or len(hot) > kept_rows):
                 self._note_cold(hot.pop(), kept_rows)
-            yield row
+            last_sequence = max(last_sequence, row[1])
         self._next_sweep_ms = -inf
         self._restore_batches(hot, slots)
+        return last_sequence
 
     def _restore_batches(self, rows: list[Buffered], slots: dict[int, int]) -> None:
         """`slots`: by the sequence of a row."""

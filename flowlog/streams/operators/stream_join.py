@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from heapq import heapify, heappop, heappush
+from heapq import heappop, heappush
 from itertools import islice
 from typing import Any, Final
 
@@ -29,6 +29,7 @@ from .fold import inlined
 from .join_buffer import Buffered, JoinBuffer
 from .operator import Operator
 from .rows import LEFT, RIGHT, How, Joined, OnFailure, Row
+from .unmatched_rows import Unmatched, UnmatchedRows
 
 _WAITING_BYTES: Final = 250  # a row without a partner, in its queue and its set
 
@@ -78,13 +79,11 @@ class StreamJoin(Operator):
             JoinBuffer(store, LEFT, self._late_ms + after_ms),
             JoinBuffer(store, RIGHT, self._late_ms + before_ms),
         )
-        # By side: the sequences of rows that have no partner yet, and a heap by time that has them.
-        self._alone: tuple[set[int], set[int]] = (set(), set())
-        self._queues: tuple[list[tuple[int, int, bytes]], list[tuple[int, int, bytes]]] = ([], [])
-        self._sequence = 0
+        self._queues = UnmatchedRows(store, LEFT), UnmatchedRows(store, RIGHT)
+        self._sequence = max(buffer.restore(cache_entries // 2) for buffer in self._buffers)
         self._settled_ms = stream_time_ms
         """A new operator would be built with this time, if the task ended while results are due."""
-        self._restore(stream_time_ms)
+        self._find_unmatched(stream_time_ms)
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Joined]:
         """Join the rows of one side with the other side's buffered rows, and buffer them.
@@ -100,8 +99,10 @@ class StreamJoin(Operator):
         decode, decode_other = self._readers[side], self._readers[other]
         before_ms, after_ms = self._reach[side]
         late_ms, other_wait_ms = self._late_ms, self._wait_ms[other]
-        may_be_alone, alone, queue = self._may_be_alone[side], self._alone[side], self._queues[side]
-        other_alone = self._alone[other]
+        may_be_alone = self._may_be_alone[side]
+        alone, queue = self._queues[side].sequences, self._queues[side].heap
+        other_alone = self._queues[other].sequences
+        recall = self._queues[other].recall if self._queues[other].spilled.first else None
         own_rows, add_new = self._buffers[side].by_key, self._buffers[side].new.append
         others = self._buffers[other]
         rows_of, cold_until_ms = others.by_key.get, others.cold_until_ms
@@ -128,7 +129,9 @@ class StreamJoin(Operator):
                 for partner_ms, partner_sequence, _, partner in partners:
                     if partner_ms > to_ms:
                         break
-                    if partner_sequence in other_alone:
+                    if partner_sequence in other_alone or (
+                        recall and recall((partner_ms, partner_sequence, key))
+                    ):
                         if partner_ms + other_wait_ms < stream_time_ms:
                             continue  # The next `advance` emits it unmatched.
                         matches.append(partner_sequence)
@@ -185,21 +188,21 @@ class StreamJoin(Operator):
     def _unmatched(self, stream_time_ms: int) -> Iterator[Joined]:
         while due := self._heads_due(stream_time_ms):
             (timestamp_ms, sequence, key), side = min(due)
-            heappop(self._queues[side])
-            if sequence in self._alone[side]:
-                self._alone[side].discard(sequence)
-                encoded = self._buffers[side].take(timestamp_ms, sequence, key)
-                row = key, self._serdes[side].decode(encoded), timestamp_ms, None, stream_time_ms
-                results: list[Joined] = []
-                self._emit_unmatched(side, row, results)
-                yield from results
+            heappop(self._queues[side].heap)
+            self._queues[side].sequences.discard(sequence)
+            encoded = self._buffers[side].take(timestamp_ms, sequence, key)
+            row = key, self._serdes[side].decode(encoded), timestamp_ms, None, stream_time_ms
+            results: list[Joined] = []
+            self._emit_unmatched(side, row, results)
+            yield from results
 
-    def _heads_due(self, stream_time_ms: int) -> list[tuple[tuple[int, int, bytes], int]]:
+    def _heads_due(self, stream_time_ms: int) -> list[tuple[Unmatched, int]]:
         """The first row of each side's queue and that side, if the row's wait is over."""
         return [
-            (queue[0], side)
+            (first, side)
             for side, queue in enumerate(self._queues)
-            if queue and queue[0][0] + self._wait_ms[side] < stream_time_ms
+            if (queue.heap or queue.spilled.first)
+            and (first := queue.first_due(stream_time_ms - self._wait_ms[side] - 1))
         ]
 
     def _take_overdue(self) -> list[Joined]:
@@ -213,19 +216,21 @@ class StreamJoin(Operator):
         """The stream time at which no row waits for a partner any more; None if none does."""
         return max(
             (
-                timestamp_ms + self._wait_ms[side] + 1
-                for side in (LEFT, RIGHT)
-                for timestamp_ms, sequence, _ in self._queues[side]
-                if sequence in self._alone[side]
+                last_ms + wait_ms + 1
+                for queue, wait_ms in zip(self._queues, self._wait_ms, strict=True)
+                if (last_ms := queue.last_ms()) is not None
             ),
             default=None,
         )
+
+    def is_holding(self) -> bool:
+        return not all(queue.is_empty() for queue in self._queues)
 
     def cached_count(self) -> int:
         return sum(map(len, self._buffers))
 
     def pinned_bytes(self) -> int:
-        return _WAITING_BYTES * sum(map(len, self._queues))
+        return _WAITING_BYTES * sum(len(queue.heap) for queue in self._queues)
 
     def row_bytes(self, changes: Sequence[Change]) -> int:
         return max(self._buffers, key=len).row_bytes
@@ -252,8 +257,9 @@ class StreamJoin(Operator):
 
     def written(self, stream_time_ms: int) -> None:
         """Called once the flushed changes are stored: evict rows if there are too many."""
-        for buffer, kept_rows in zip(self._buffers, self._kept_rows(), strict=True):
-            buffer.written(kept_rows=kept_rows, step_rows=self.step_rows)
+        for side, kept_rows in enumerate(self._kept_rows()):
+            self._buffers[side].written(kept_rows=kept_rows, step_rows=self.step_rows)
+            self._queues[side].trim(kept_rows)
         packs = self.may_use_new_layout
         self.is_expiring = any(buffer.has_work_left(packs=packs) for buffer in self._buffers)
 
@@ -282,20 +288,17 @@ class StreamJoin(Operator):
         else:
             results.append((key, result, timestamp_ms, message, stream_time_ms, None))
 
-    def _restore(self, stream_time_ms: int) -> None:
-        """Read the whole store: the buffered rows, and which are unmatched."""
-        for side, buffer in enumerate(self._buffers):
-            for timestamp_ms, sequence, key, _ in buffer.restore(self.cache_entries // 2):
-                self._sequence = max(self._sequence, sequence)
-                if (
-                    self._may_be_alone[side]
-                    and timestamp_ms + self._wait_ms[side] >= stream_time_ms
-                ):
-                    self._queues[side].append((timestamp_ms, sequence, key))
-        for side, queue in enumerate(self._queues):
-            queue[:] = [row for row in queue if not self._has_partner(side, row[0], row[2])]
-            heapify(queue)
-            self._alone[side].update(sequence for _, sequence, _ in queue)
+    def _find_unmatched(self, stream_time_ms: int) -> None:
+        """Fill the queues from the restored buffers."""
+        for side, limit in enumerate(self._kept_rows()):
+            queue, from_ms = self._queues[side], stream_time_ms - self._wait_ms[side]
+            rows = self._buffers[side].rows() if self._may_be_alone[side] else ()
+            for timestamp_ms, sequence, key, _ in rows:
+                if timestamp_ms >= from_ms and not self._has_partner(side, timestamp_ms, key):
+                    queue.sequences.add(sequence)
+                    heappush(queue.heap, (timestamp_ms, sequence, key))
+                    if len(queue.heap) > limit:
+                        queue.trim(limit)
 
     def _has_partner(self, side: int, timestamp_ms: int, key: bytes) -> bool:
         """Whether a waiting row has a match; any match is still buffered, as it is kept longer."""
