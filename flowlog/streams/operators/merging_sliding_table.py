@@ -166,6 +166,10 @@ class MergingSlidingTable(SlidingTable):
                 if span.is_dirty and span not in gathered.before:
                     gathered.merge_into(span, self._state_of(span))
 
+    def _list_again(self, span: Span) -> None:
+        self._merge_all(span.key)  # What has gathered does not know this window's records.
+        super()._list_again(span)
+
     def _last(self, span: Span) -> Update:
         if (gathered := self._gathered.get(span.key)) is not None:
             gathered.merge_into(span, self._state_of(span))

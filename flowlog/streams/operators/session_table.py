@@ -48,7 +48,7 @@ class SessionTable(SpanTable):
         spans_of = (self._spans if is_plain else {}).get
         fold, pulse = inlined(self._fold.function)
         clock_ms, open_from_ms = 0, -wait_ms
-        for row in rows:
+        for row in self._with_near_windows(rows):
             key, value, timestamp_ms, _, stream_time_ms = row
             if key is None:
                 self.dropped_count += 1
@@ -87,6 +87,10 @@ class SessionTable(SpanTable):
                 self._end(last)
             else:
                 last.value = state
+
+    def _near_bounds(self, timestamp_ms: int, open_from_ms: int) -> tuple[int, int]:
+        first_end_ms = max(timestamp_ms - self._gap_ms, open_from_ms - self._needed_ms)
+        return first_end_ms, timestamp_ms + self._gap_ms
 
     def _place(self, key: bytes, row: Row, open_from_ms: int) -> None:
         """Add a row to whichever sessions are near it, unless it is late."""

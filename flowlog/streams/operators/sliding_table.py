@@ -41,7 +41,7 @@ class SlidingTable(SpanTable):
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
-        for row in rows:
+        for row in self._with_near_windows(rows):
             key, _, timestamp_ms, _, stream_time_ms = row
             if key is None:
                 self.dropped_count += 1
@@ -51,6 +51,9 @@ class SlidingTable(SpanTable):
                 if max(timestamp_ms, self._size_ms) < stream_time_ms - self._wait_ms:
                     self.partly_late.append(row)
                 self._add(key, row, stream_time_ms - self._wait_ms)
+
+    def _near_bounds(self, timestamp_ms: int, open_from_ms: int) -> tuple[int, int]:
+        return timestamp_ms - self._size_ms - 1, timestamp_ms + 1
 
     def _add(self, key: bytes, row: Row, open_from_ms: int) -> None:
         """Fold a row into the windows it falls into, including those that it creates."""

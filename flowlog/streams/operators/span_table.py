@@ -2,6 +2,7 @@
 
 The windows of a key that may still change, or that others may be built from, are listed in memory,
 as a start and an end each. Their states are in a bounded cache, and in the store when they are not.
+If too many are open, those that end first go to `spilled_spans`, until a record comes near them or they close.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import heapq
 from bisect import insort
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import count
 from operator import attrgetter
 from typing import Any, Final
@@ -25,6 +26,7 @@ from flowlog.streams.state.entry import (
     unpack_value,
 )
 from flowlog.streams.state.store import Store
+from flowlog.streams.state.time_queue import loaded_count
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
 from flowlog.streams.windows.keys import (
     HIDDEN,
@@ -43,10 +45,12 @@ from flowlog.streams.windows.keys import (
 from flowlog.streams.windows.kinds import SpanWindow
 
 from .fold import Fold
-from .rows import OnFailure
+from .rows import OnFailure, Row
+from .spilled_spans import SpilledSpans
 from .windowed import Waiting, WindowedFold
 
 _START: Final = attrgetter("start_ms")
+_END: Final = attrgetter("end_ms")
 _SPAN_BYTES: Final = 500  # a listed window without its state
 IN_STORE: Final = Unset()
 """The state of a window that is not in the cache."""
@@ -115,9 +119,31 @@ class SpanTable(WindowedFold):
         self._open: list[tuple[int, int, Span]] = []  # a heap, by an end that may have moved since
         self._closed: deque[Span] = deque()
         self._waiting: Waiting[Span] = Waiting(emit.every_ms)
+        self._spilled = SpilledSpans(store)
         self._restore(stream_time_ms - self._wait_ms)
 
     # For the subclasses
+
+    def _with_near_windows(self, rows: Iterable[Row]) -> Iterable[Row]:
+        """The same rows. When one is taken, all windows that it may need are listed."""
+        return rows if self._spilled.by_end.first is None else self._listing_near(rows)
+
+    def _listing_near(self, rows: Iterable[Row]) -> Iterator[Row]:
+        for row in rows:
+            if (key := row[0]) is not None:
+                bounds = self._near_bounds(row[2], row[4] - self._wait_ms)
+                for timestamp_ms, stored_key in self._spilled.take_near(key, *bounds):
+                    self._list_again(self._stored_span(stored_key, timestamp_ms))
+            yield row
+
+    def _near_bounds(self, timestamp_ms: int, open_from_ms: int) -> tuple[int, int]:
+        """The first end and the last start of the windows that a record may need."""
+        raise NotImplementedError
+
+    def _list_again(self, span: Span) -> None:
+        """List an open window that was spilled."""
+        insort(self._spans.setdefault(span.key, []), span, key=_START)
+        heapq.heappush(self._open, (span.end_ms, next(self._number), span))
 
     def _state_of(self, span: Span) -> Any:
         """The window's state, from the store if need be."""
@@ -158,19 +184,26 @@ class SpanTable(WindowedFold):
         """Return the updates to emit at this stream time, ordered by window end, then by key."""
         if self._emit.when is When.CLOSE:
             return self._first_step(self._final_updates(stream_time_ms))
-        closed = list(self._close(stream_time_ms - self._wait_ms))
+        closed = self._close(stream_time_ms - self._wait_ms)
         if self._emit.when is When.TIME:
-            due = {*self._waiting.due(stream_time_ms, takes_all=self.releases_updates)}
-            due.update(span for span in closed if self._waiting.forget(span) is not None)
+            due = {span for span in closed if self._waiting.forget(span) is not None}
+            due.update(self._waiting.due(stream_time_ms, takes_all=self.releases_updates))
             return [
                 update for span in sorted(due, key=_by_end) for update in self._updates_of(span)
             ]
+        deque(closed, maxlen=0)
         return self._take_changes()
 
     def held_until_ms(self) -> int | None:
         """The stream time at which all open windows are closed; None if there are none."""
         ends = [span.end_ms for _, _, span in self._open if not span.is_gone]
+        if (last_ms := self._spilled.by_end.last_ms()) is not None:
+            ends.append(last_ms)
         return max(ends) + self._wait_ms + 1 if ends else None
+
+    def is_holding(self) -> bool:
+        is_listed = any(not span.is_gone for _, _, span in self._open)
+        return is_listed or self._spilled.by_end.last_ms() is not None
 
     def _final_updates(self, stream_time_ms: int) -> Iterator[Update]:
         closed = self._close(stream_time_ms - self._wait_ms)
@@ -181,8 +214,14 @@ class SpanTable(WindowedFold):
 
     def _close(self, before_ms: int) -> Iterator[Span]:
         """Close and yield the open windows that end before `before_ms`, by end and then by key."""
-        heap = self._open
-        while heap and (end_ms := heap[0][0]) < before_ms:
+        heap, spilled = self._open, self._spilled.by_end
+        while True:
+            end_ms = heap[0][0] if heap else before_ms
+            if spilled.first and spilled.first[0] <= min(end_ms, before_ms - 1):
+                self._list_first_spilled(before_ms)
+                continue
+            if end_ms >= before_ms:
+                return
             closed = []
             while heap and heap[0][0] == end_ms:
                 _, _, span = heapq.heappop(heap)
@@ -196,6 +235,19 @@ class SpanTable(WindowedFold):
                 closed.sort(key=_by_end)
             self._closed += closed
             yield from closed
+
+    def _list_first_spilled(self, open_from_ms: int) -> None:
+        """Closed windows make room for them, since any number may close before the next commit."""
+        needed_from_ms = open_from_ms - self._needed_ms
+        for _ in range(len(self._closed)):
+            if (span := self._closed.popleft()).is_gone:
+                continue
+            if span.end_ms >= needed_from_ms or span.is_dirty:
+                self._closed.append(span)
+            else:
+                self._remove(span)
+        for timestamp_ms, stored_key in self._spilled.take_first(loaded_count(self.cache_entries)):
+            self._list_again(self._stored_span(stored_key, timestamp_ms))
 
     def _updates_of(self, span: Span) -> Iterator[Update]:
         """Yield tombstones for the emitted windows that this one replaces, then its update."""
@@ -240,6 +292,9 @@ class SpanTable(WindowedFold):
             span = closed.popleft()
             if not span.is_gone:
                 self._remove(span)
+        if len(self._open) > self.cache_entries:
+            self._spill()
+        self._spilled.write()
         self._cached_count = self.cached_count()
         if self._cached_count > self.cache_entries:
             self._cached_count = len(self._dirty)
@@ -248,6 +303,23 @@ class SpanTable(WindowedFold):
                     if not span.is_dirty:
                         span.value = IN_STORE
         self._expire(stream_time_ms)
+
+    def _spill(self) -> None:
+        """Keep the open windows that end last, so that half of the room is free."""
+        kept: list[Span] = []
+        stored: list[Span] = []
+        for _, _, span in self._open:
+            if not span.is_gone:
+                (kept if span.is_dirty or span in self._waiting else stored).append(span)
+        stored.sort(key=_END)
+        spilled_count = max(0, len(stored) - self.cache_entries // 2)
+        kept += stored[spilled_count:]
+        del stored[spilled_count:]
+        for span in stored:
+            self._remove(span)
+        self._spilled.add([(span.timestamp_ms, span.stored[0]) for span in stored])
+        self._open[:] = [(span.end_ms, next(self._number), span) for span in kept]
+        heapq.heapify(self._open)
 
     def cached_count(self) -> int:
         return min(self._cached_count, len(self._open) + len(self._closed))
@@ -298,43 +370,42 @@ class SpanTable(WindowedFold):
     def _restore(self, open_from_ms: int) -> None:
         """List the windows of the store that are open or needed."""
         begin = pack_start(max(0, open_from_ms - self._needed_ms))
-        found: dict[bytes, Span] = {}
+        unlisted, limit = dict(self._noted), self.cache_entries + len(self._noted)
         for first, end in ((begin, WINDOWS_END), (flagged(begin, HIDDEN), HIDDEN_END)):
             for stored_key, stored in self._store.scan(first, end):
-                start_ms, end_ms, key = split_span_store_key(unflagged(stored_key))
-                span = found[stored_key] = Span(key, start_ms, end_ms, IN_STORE)
-                span.timestamp_ms, _ = unpack_value(stored)
-                span.stored = (stored_key,)
-                span.is_hidden = first != begin
-                if not span.is_hidden and self._emit.when in (When.COMMIT, When.TIME):
-                    span.emitted_before = (self._readers_key(span),)
-                self._spans.setdefault(key, []).append(span)
-                if end_ms < open_from_ms:
+                span = self._stored_span(stored_key, unpack_value(stored)[0])
+                if unlisted and (noted := unlisted.pop(flagged(stored_key, WAITING), None)):
+                    self._wait_again(span, *noted)
+                insort(self._spans.setdefault(span.key, []), span, key=_START)
+                if span.end_ms < open_from_ms:
                     self._closed.append(span)
-                else:
-                    self._open.append((end_ms, next(self._number), span))
-        for spans in self._spans.values():
-            spans.sort(key=lambda span: span.start_ms)
-        heapq.heapify(self._open)
+                    continue
+                heapq.heappush(self._open, (span.end_ms, next(self._number), span))
+                if len(self._open) > limit:
+                    self._spill()
         self._closed = deque(sorted(self._closed, key=_by_end))
-        for noted_key, (since_ms, note) in self._noted.items():
-            span = found.get(unflagged(noted_key)) or self._unlisted(unflagged(noted_key))
-            span.emitted_before = tuple(emitted_keys_in(note))
-            self._waiting.note(span, since_ms)
+        for noted_key, noted in unlisted.items():
+            self._wait_again(self._unlisted(unflagged(noted_key)), *noted)
+
+    def _wait_again(self, span: Span, since_ms: int, note: bytes) -> None:
+        span.emitted_before = tuple(emitted_keys_in(note))
+        self._waiting.note(span, since_ms)
+
+    def _stored_span(self, stored_key: bytes, timestamp_ms: int) -> Span:
+        """A window whose latest change is stored and emitted."""
+        start_ms, end_ms, key = split_span_store_key(unflagged(stored_key))
+        span = Span(key, start_ms, end_ms, IN_STORE)
+        span.timestamp_ms, span.stored = timestamp_ms, (stored_key,)
+        span.is_hidden = stored_key >= WINDOWS_END
+        if not span.is_hidden and self._emit.when in (When.COMMIT, When.TIME):
+            span.emitted_before = (self._readers_key(span),)
+        return span
 
     def _unlisted(self, stored_key: bytes) -> Span:
         """Load a window that is not listed in memory: closed and no longer needed, or deleted."""
-        start_ms, end_ms, key = split_span_store_key(unflagged(stored_key))
-        span = Span(key, start_ms, end_ms, IN_STORE)
-        span.stored = (stored_key,)
-        span.is_hidden = stored_key >= WINDOWS_END
         stored = self._store.get(stored_key)
-        if stored is None:
-            span.is_gone = True
-        else:
-            span.timestamp_ms, _ = unpack_value(stored)
-        if not span.is_hidden:
-            span.emitted_before = (self._readers_key(span),)
+        span = self._stored_span(stored_key, -1 if stored is None else unpack_value(stored)[0])
+        span.is_gone = stored is None
         return span
 
 

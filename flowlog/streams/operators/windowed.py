@@ -171,6 +171,9 @@ class Waiting(Generic[W]):
         self._heap: list[tuple[int, int, W]] = []
         self._number = count()
 
+    def __contains__(self, window: W) -> bool:
+        return window in self._since
+
     def note(self, window: W, stream_time_ms: int) -> None:
         """Record a change; this does not extend the wait of a window that is already waiting."""
         known = self._since.get(window)

@@ -1,0 +1,86 @@
+"""The open sessions or sliding windows that do not fit the memory, found by their end or by their key.
+
+Each is in `SpilledTimes`, and beside it once more by key:
+
+    SPILLED | b"k" | key length, uint32 | key … | end ms, int64 | start ms, int64  ->  timestamp ms, int64 | store key …
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from flowlog.streams.state.entry import pack_timestamp, pack_value, unpack_value
+from flowlog.streams.state.spilled_times import (
+    SPILLED,
+    SpilledTimes,
+    clear_spilled,
+    write_spilled,
+)
+from flowlog.streams.state.store import Store
+from flowlog.streams.windows.keys import SPAN_BYTES, pack_start, split_span_store_key, unflagged
+
+_BY_KEY: Final = SPILLED + b"k"
+
+StoredSpan = tuple[int, bytes]
+"""A window's timestamp in ms, and its key in the store."""
+
+
+class SpilledSpans:
+    """It begins empty."""
+
+    def __init__(self, store: Store) -> None:
+        self.by_end = SpilledTimes(store, b"e")
+        self._store = store
+        self._removed: set[bytes] = set()
+        clear_spilled(store, _BY_KEY)
+
+    def add(self, spans: Sequence[StoredSpan]) -> None:
+        self.write()
+        self.by_end.add(((_end_ms(at), at), pack_timestamp(ms)) for ms, at in spans)
+        write_spilled(self._store, ((_place(at), pack_value(ms, at)) for ms, at in spans))
+
+    def take_first(self, limit: int) -> list[StoredSpan]:
+        """Remove those that end first."""
+        self.write()
+        found = [(unpack_value(value)[0], at) for (_, at), value in self.by_end.take(limit)]
+        self._removed.update(_place(at) for _, at in found)
+        return found
+
+    def take_near(self, key: bytes, first_end_ms: int, last_start_ms: int) -> list[StoredSpan]:
+        """Remove a key's windows within these bounds. Of those from `first_end_ms` on, none may lie within another."""
+        found: list[StoredSpan] = []
+        if self.by_end.first is None or first_end_ms > self.by_end.last[0]:
+            return found
+        head = _head(key)
+        begin = head + pack_start(max(0, first_end_ms))
+        for place, value in self._store.scan_index(begin, head + b"\x80"):
+            if place in self._removed:
+                continue
+            timestamp_ms, stored_key = unpack_value(value)
+            start_ms, end_ms, _ = split_span_store_key(unflagged(stored_key))
+            if start_ms > last_start_ms:
+                break
+            self._removed.add(place)
+            self.by_end.remove((end_ms, stored_key))
+            found.append((timestamp_ms, stored_key))
+        return found
+
+    def write(self) -> None:
+        """Delete from the disk what was taken."""
+        self.by_end.write()
+        if self._removed:
+            write_spilled(self._store, ((place, None) for place in sorted(self._removed)))
+            self._removed.clear()
+
+
+def _end_ms(stored_key: bytes) -> int:
+    return split_span_store_key(unflagged(stored_key))[1]
+
+
+def _head(key: bytes) -> bytes:
+    return _BY_KEY + len(key).to_bytes(4) + key
+
+
+def _place(stored_key: bytes) -> bytes:
+    return _head(stored_key[SPAN_BYTES:]) + unflagged(stored_key[:SPAN_BYTES])
