@@ -36,10 +36,13 @@ from flowlog.streams.losses import note_loss
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, PendingWrites, unpack_value
 from flowlog.streams.state.layout import Expiry, KeyAfter, RowKind, StoreLayout
+from flowlog.streams.state.spilled_times import Timed
 from flowlog.streams.state.store import Store, prefix_end
+from flowlog.streams.state.time_queue import TimeQueue
 
 from .operator import Operator
 from .rows import LEFT, Joined, OnFailure, Row
+from .waiting_records import WaitingRecords
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -51,7 +54,6 @@ _UNSORTED: Final = (
     "%s: the table is folded from records that are out of order, so its earlier rows are wrong. Put"
     " .in_order(...) before the fold"
 )
-_WAITING_BYTES: Final = 400  # a record that waits, beside its value and its message's
 _RECORD: Final = struct.Struct(">cqQ")
 _VERSIONS: Final = struct.Struct(">BI")
 _TIME: Final = struct.Struct(">q")
@@ -69,12 +71,11 @@ Version = tuple[int, bytes]
 RowReader = Callable[[Callable[[int], bytes | None]], Any]
 """Returns the row to join, or None. It gets a function from a table's number to its stored row."""
 
-Waiting = tuple[int, int, bytes, bytes, Any]
-"""Timestamp in ms, sequence, key, encoded value, and the message (None after a restart)."""
-
 
 class AsOfJoin(Operator):
     """One partition of an as-of join. The values of right rows are bytes; None deletes."""
+
+    cache_scale = 10
 
     def __init__(
         self,
@@ -110,13 +111,16 @@ class AsOfJoin(Operator):
         self._joined_ms: dict[bytes, int] = {}  # the latest record of each cached key
         self._cached_count = 0
         self._now_ms = -1
-        self._used: list[tuple[int, bytes]] = []  # a heap: when to look for old versions of a key
-        self._waiting: list[Waiting] = []  # a heap; the store gives them in order
+        self._used = TimeQueue[Timed](store, b"u")  # when to look for old versions of a key
+        self._waiting = WaitingRecords(store, may_split_causes)
+        self._sequence = 0
         for stored_key, stored in store.scan(b"r", b"s"):
             _, timestamp_ms, sequence = _RECORD.unpack_from(stored_key)
             key, encoded = stored_key[_RECORD.size :], unpack_value(stored)[1]
-            self._waiting.append((timestamp_ms, sequence, key, encoded, None))
-        self._sequence = max((waiting[1] for waiting in self._waiting), default=0)
+            self._sequence = max(self._sequence, sequence)
+            heappush(self._waiting.heap, (timestamp_ms, sequence, key, encoded, None))
+            if len(self._waiting.heap) > cache_entries // 2:
+                self._trim()
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Joined]:
         """Take records (side 0) or the versions of a table; late records are added to `late`."""
@@ -168,23 +172,28 @@ class AsOfJoin(Operator):
         results: list[Joined] = []
         self._now_ms = stream_time_ms
         until_ms = input_ms - self._grace_ms if self._grace_ms else inf
-        while self._waiting and self._waiting[0][0] <= until_ms:
-            timestamp_ms, sequence, key, encoded, message = heappop(self._waiting)
+        queue, heap = self._waiting, self._waiting.heap
+        while queue.has_due(until_ms) if queue.spilled.first else heap and heap[0][0] <= until_ms:
+            timestamp_ms, sequence, key, encoded, message = heappop(heap)
             self._writes.delete(_RECORD.pack(b"r", timestamp_ms, sequence) + key, timestamp_ms)
             row = key, self._left.decode(encoded), timestamp_ms, message, stream_time_ms
             self._emit(row, partial(self._row_at, key, timestamp_ms), results)
             if self._grace_ms:
                 self._released[id(message)] = message
             self._joined_ms[key] = max(timestamp_ms, self._joined_ms.get(key, -1))
-            heappush(self._used, (timestamp_ms, key))
-        while self._used and self._used[0][0] <= stream_time_ms:
-            timestamp_ms, key = heappop(self._used)
+            heappush(self._used.heap, (timestamp_ms, key))
+        while self._used.has_due(stream_time_ms):
+            timestamp_ms, key = heappop(self._used.heap)
             self._drop_versions(key, before_ms=min(timestamp_ms, stream_time_ms - self._history_ms))
         return results
 
     def held_until_ms(self) -> int | None:
         """The stream time at which no record waits any more; None if none does."""
-        return max(map(_time_of, self._waiting)) + self._grace_ms if self._waiting else None
+        last_ms = self._waiting.last_ms()
+        return None if last_ms is None else last_ms + self._grace_ms
+
+    def is_holding(self) -> bool:
+        return not self._waiting.is_empty()
 
     def dirty_count(self) -> int:
         return len(self._writes)
@@ -194,22 +203,24 @@ class AsOfJoin(Operator):
         released, self._released = self._released, {}
         if released and not self._may_split_causes():
             # `ctx.id` counts a message's results within a commit, so the rest would repeat its ids.
-            self._waiting = [(*x[:4], None) if id(x[4]) in released else x for x in self._waiting]
+            heap = self._waiting.heap
+            heap[:] = [(*x[:4], None) if id(x[4]) in released else x for x in heap]
         return self._writes.flush()
 
     def cached_count(self) -> int:
-        return self._cached_count
-
-    def pinned_bytes(self) -> int:
-        waiting = self._waiting
-        return len(waiting) and len(waiting) * (_WAITING_BYTES + 2 * len(waiting[0][3]))
+        return self._cached_count + len(self._waiting.heap) + len(self._used.heap)
 
     def written(self, stream_time_ms: int) -> None:
         """Called once the flushed changes are stored: empty the cache if it is too large."""
-        if self._cached_count > self.cache_entries and not self._writes:
+        self._trim()
+        if self.cached_count() > self.cache_entries and not self._writes:
             self._versions = [{} for _ in self._versions]
             self._joined_ms.clear()
             self._cached_count = 0
+
+    def _trim(self) -> None:
+        self._waiting.trim(self.cache_entries // 2)
+        self._used.trim(self.cache_entries // 4)
 
     def _add_record(self, key: bytes, row: Row) -> None:
         _, value, timestamp_ms, message, _ = row
@@ -220,7 +231,7 @@ class AsOfJoin(Operator):
             self._on_failure(error, row)
             return
         self._sequence += 1
-        heappush(self._waiting, (timestamp_ms, self._sequence, key, encoded, message))
+        heappush(self._waiting.heap, (timestamp_ms, self._sequence, key, encoded, message))
         stored_key = _RECORD.pack(b"r", timestamp_ms, self._sequence) + key
         self._writes.put(stored_key, encoded, timestamp_ms, is_new=True)
 
