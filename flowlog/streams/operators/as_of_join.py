@@ -54,6 +54,7 @@ _UNSORTED: Final = (
     "%s: the table is folded from records that are out of order, so its earlier rows are wrong. Put"
     " .in_order(...) before the fold"
 )
+_READ_AHEAD: Final = 64  # how many more versions of a key are read than are needed
 _RECORD: Final = struct.Struct(">cqQ")
 _VERSIONS: Final = struct.Struct(">BI")
 _TIME: Final = struct.Struct(">q")
@@ -108,6 +109,8 @@ class AsOfJoin(Operator):
         self._on_failure = on_failure
         self._writes = PendingWrites()
         self._versions: list[dict[bytes, list[Version]]] = [{} for _ in range(table_count)]
+        self._unread_ms: dict[tuple[int, bytes], int] = {}
+        """By table and cached key: from this time on, the store may have versions that the cache lacks."""
         self._joined_ms: dict[bytes, int] = {}  # the latest record of each cached key
         self._cached_count = 0
         self._now_ms = -1
@@ -152,7 +155,8 @@ class AsOfJoin(Operator):
         self, table: int, key: bytes, timestamp_ms: int, value: bytes | None, *, is_sum: bool
     ) -> None:
         """Take a row that a fold has just computed. `is_sum`: it includes the fold's earlier records."""
-        versions, timestamp_ms = self._versions_of(table, key), max(0, timestamp_ms)
+        versions = self._versions_of(table, key, inf if is_sum else -1)
+        timestamp_ms = max(0, timestamp_ms)
         if is_sum and versions and timestamp_ms < versions[-1][0]:
             note_loss("joined_rows")
             log.warning(_UNSORTED, self._name, extra=RARELY)
@@ -162,7 +166,7 @@ class AsOfJoin(Operator):
 
     def version_of(self, table: int, key: bytes, timestamp_ms: int) -> tuple[bool, bytes | None]:
         """Whether the key has a version of exactly this time, and its row; None for a delete."""
-        versions = self._versions_of(table, key)
+        versions = self._versions_of(table, key, timestamp_ms)
         at = bisect_right(versions, timestamp_ms, key=_time_of)
         return bool(at) and versions[at - 1][0] == timestamp_ms, self._row_at(
             key, timestamp_ms, table
@@ -215,6 +219,7 @@ class AsOfJoin(Operator):
         self._trim()
         if self.cached_count() > self.cache_entries and not self._writes:
             self._versions = [{} for _ in self._versions]
+            self._unread_ms.clear()
             self._joined_ms.clear()
             self._cached_count = 0
 
@@ -236,7 +241,7 @@ class AsOfJoin(Operator):
         self._writes.put(stored_key, encoded, timestamp_ms, is_new=True)
 
     def _row_at(self, key: bytes, timestamp_ms: int, table: int) -> bytes | None:
-        versions = self._versions_of(table, key)
+        versions = self._versions_of(table, key, timestamp_ms)
         at = bisect_right(versions, timestamp_ms, key=_time_of)
         return versions[at - 1][1][1:] if at and versions[at - 1][1] != _DELETED else None
 
@@ -257,40 +262,59 @@ class AsOfJoin(Operator):
 
     def _add_version(self, table: int, key: bytes, timestamp_ms: int, value: bytes | None) -> None:
         """Add a version, replacing any with the same timestamp."""
-        versions = self._versions_of(table, key)
+        late_ms = self._joined_ms.get(key, -1) - timestamp_ms
+        versions = self._versions_of(table, key, timestamp_ms if late_ms > 0 else -1)
         stored = _DELETED if value is None else b"+" + value
         at = bisect_right(versions, timestamp_ms, key=_time_of)
         is_new = not at or versions[at - 1][0] != timestamp_ms
-        late_ms = self._joined_ms.get(key, -1) - timestamp_ms
         if late_ms > 0 and stored != (versions[at - 1][1] if at else _DELETED):
             note_loss("joined_rows")
             log.warning(MISSED_VERSION, self._name, key, late_ms, _MORE_GRACE, extra=RARELY)
         versions[at if is_new else at - 1 : at] = [(timestamp_ms, stored)]
         self._cached_count += is_new
+        if self._unread_ms and timestamp_ms >= self._unread_ms.get((table, key), inf):
+            is_new = False  # The store may have it.
         stored_key = _version_key(table, key, timestamp_ms)
         self._writes.put(stored_key, stored, timestamp_ms, is_new=is_new)
 
     def _drop_versions(self, key: bytes, *, before_ms: int) -> None:
         """Drop the versions that had been superseded by `before_ms`."""
         for table in range(len(self._versions)):
-            versions = self._versions_of(table, key)
+            versions = self._versions_of(table, key, before_ms)
             count = max(0, bisect_right(versions, before_ms, key=_time_of) - 1)
             for timestamp_ms, _ in versions[:count]:
                 self._writes.delete(_version_key(table, key, timestamp_ms), timestamp_ms)
             del versions[:count]
             self._cached_count -= count
 
-    def _versions_of(self, table: int, key: bytes) -> list[Version]:
-        """The key's versions, oldest first."""
+    def _versions_of(self, table: int, key: bytes, until_ms: float) -> list[Version]:
+        """The key's versions, oldest first. Some that are later than `until_ms` may be missing."""
         versions = self._versions[table].get(key)
         if versions is None:
-            prefix = _version_key(table, key, 0)[: -_TIME.size]
-            versions = self._versions[table][key] = [
-                (_TIME.unpack_from(stored_key, len(prefix))[0], unpack_value(stored)[1])
-                for stored_key, stored in self._store.scan(prefix, prefix_end(prefix))
-            ]
-            self._cached_count += 1 + len(versions)
+            versions = self._versions[table][key] = []
+            self._cached_count += 1
+            self._read_versions(table, key, 0, until_ms)
+        elif (
+            self._unread_ms
+            and (table, key) in self._unread_ms
+            and self._unread_ms[table, key] <= until_ms
+        ):
+            self._read_versions(table, key, self._unread_ms.pop((table, key)), until_ms)
         return versions
+
+    def _read_versions(self, table: int, key: bytes, from_ms: int, until_ms: float) -> None:
+        """A table that is far ahead of the records has more versions than fit the memory."""
+        versions, begin = self._versions[table][key], _version_key(table, key, from_ms)
+        left = min(_READ_AHEAD, self.cache_entries)
+        for stored_key, stored in self._store.scan(begin, prefix_end(begin[: -_TIME.size])):
+            [timestamp_ms] = _TIME.unpack(stored_key[-_TIME.size :])
+            if timestamp_ms > until_ms and (left := left - 1) < 0:
+                self._unread_ms[table, key] = timestamp_ms
+                return
+            at = bisect_right(versions, timestamp_ms, key=_time_of)
+            if not at or versions[at - 1][0] != timestamp_ms:  # Otherwise the cached one is newer.
+                versions.insert(at, (timestamp_ms, unpack_value(stored)[1]))
+                self._cached_count += 1
 
 
 def _version_key(table: int, key: bytes, timestamp_ms: int) -> bytes:

@@ -160,6 +160,8 @@ def history(build, store, seed, limit):
             seen.append((operator.held_until_ms(), operator.is_holding(), operator.late[:]))
         if rng.random() < 0.6:
             seen.append(commit(operator, store, until_ms))
+            if isinstance(operator, AsOfJoin):
+                seen.append(list(store.scan(b"", None)))
             if rng.random() < 0.15:
                 was_due, operator = operator.due is not None, build(store, advanced_ms, limit)
                 if was_due:
@@ -229,6 +231,20 @@ def test_sessions_that_close_together_are_not_listed_together(emit):
     feed(table := windows(SessionWindow(3), emit)(store, 0, 20), store, range(500))
     assert len(table.advance(10_000)) == (500 if emit is ON_CLOSE else 0)
     assert table.pinned_bytes() <= 20 * USUAL_ROW_BYTES
+
+
+def test_a_table_that_is_far_ahead_is_not_read_whole():
+    store = MemoryStore()
+    operator = as_of(0)(store, 0, 20)
+    for at_ms in range(500):
+        operator.process([(b"k", b"%d" % at_ms, at_ms, None, 0)], RIGHT)
+        assert operator.cached_count() <= 50
+        commit(operator, store, 0)
+    for at_ms in range(500):
+        [result] = operator.process([(b"k", 1, at_ms, None, at_ms)])
+        assert result[1] == (1, b"%d" % at_ms)
+        assert operator.cached_count() <= 50
+        commit(operator, store, at_ms)
 
 
 def test_a_spilled_record_keeps_its_cause():
