@@ -141,7 +141,7 @@ def history(build, store, seed, limit):
         operator.step_rows = 4
         now_ms += rng.choice([0, 0, 1, 2, 3, 25]) if turn < 60 else 30
         side, rows = rng.choice([LEFT, RIGHT]) if has_sides else LEFT, []
-        for _ in range(rng.randrange(8) if turn < 60 and operator.due is None else 0):
+        for _ in range(rng.randrange(8) if turn < 60 else 0):
             number += 1
             ahead_ms = rng.choice([rng.randrange(-12, 5), rng.randrange(90), rng.randrange(80, 90)])
             is_version = side == RIGHT and isinstance(operator, AsOfJoin)
