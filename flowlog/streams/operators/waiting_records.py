@@ -19,10 +19,14 @@ _SEQUENCE_BYTES: Final = 8
 Waiting = tuple[int, int, bytes, bytes, Any]
 """Timestamp in ms, sequence, key, encoded value, and the message (None after a restart)."""
 
+
+class _Message(ParkedMessage, array_like=True):
+    header_pairs: list[tuple[str, Any]]
+    """A cluster in memory passes on headers of any type."""
+
+
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(
-    tuple[bytes, ParkedMessage | None, TimerCause | None]
-).decode
+_decode: Final = msgspec.msgpack.Decoder(tuple[bytes, _Message | None, TimerCause | None]).decode
 
 
 class WaitingRecords(TimeQueue[Waiting]):

@@ -7,7 +7,9 @@ import random
 import tracemalloc
 from contextlib import closing
 
+import msgspec
 import pytest
+from msgspec.structs import astuple
 
 from flowlog.streams.operators.as_of_join import AsOfJoin
 from flowlog.streams.operators.fold import Fold
@@ -122,7 +124,9 @@ def commit(operator, store, now_ms):
 
 
 def message(offset):
-    return ParkedMessage(("orders", 0, offset), b"k", b"v", (1, offset), [("h", b"1")], 3)
+    return ParkedMessage(
+        ("orders", 0, offset), b"k", b"v", (1, offset), [("a", b"1"), ("b", "text")], 3
+    )
 
 
 def history(build, store, seed, limit):
@@ -166,7 +170,7 @@ def history(build, store, seed, limit):
                 was_due, operator = operator.due is not None, build(store, advanced_ms, limit)
                 if was_due:
                     operator.resume_due(until_ms, due_count)
-    return seen
+    return msgspec.to_builtins(seen, enc_hook=repr)
 
 
 @pytest.mark.parametrize(
@@ -254,7 +258,8 @@ def test_a_spilled_record_keeps_its_cause():
     commit(operator, store, 0)
     assert operator.cached_count() == 0
     first, second = (result[3] for result in operator.advance(100))
-    assert (first, type(second), repr(second)) == (message(1), TimerCause, repr(timer))
+    assert astuple(first) == astuple(message(1))
+    assert (type(second), repr(second)) == (TimerCause, repr(timer))
 
 
 def test_records_that_would_repeat_an_id_are_not_spilled():
@@ -264,7 +269,7 @@ def test_records_that_would_repeat_an_id_are_not_spilled():
     operator.process([(b"k", 1, at_ms, cause, 0) for at_ms, cause in causes])
     commit(operator, store, 0)
     assert operator.cached_count() == 2
-    assert [result[3] for result in operator.advance(16)] == [together, together, apart]
+    assert [result[3].offset() for result in operator.advance(16)] == [1, 1, 2]
     commit(operator, store, 16)
     assert [result[3] for result in operator.advance(25)] == [None]
 
