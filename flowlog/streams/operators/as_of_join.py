@@ -36,10 +36,13 @@ from flowlog.streams.losses import note_loss
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, PendingWrites, unpack_value
 from flowlog.streams.state.layout import Expiry, KeyAfter, RowKind, StoreLayout
+from flowlog.streams.state.spilled_times import Timed
 from flowlog.streams.state.store import Store, prefix_end
+from flowlog.streams.state.time_queue import TimeQueue
 
 from .operator import Operator
 from .rows import LEFT, Joined, OnFailure, Row
+from .waiting_records import WaitingRecords
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -51,7 +54,7 @@ _UNSORTED: Final = (
     "%s: the table is folded from records that are out of order, so its earlier rows are wrong. Put"
     " .in_order(...) before the fold"
 )
-_WAITING_BYTES: Final = 400  # a record that waits, beside its value and its message's
+_READ_AHEAD: Final = 64  # how many more versions of a key are read than are needed
 _RECORD: Final = struct.Struct(">cqQ")
 _VERSIONS: Final = struct.Struct(">BI")
 _TIME: Final = struct.Struct(">q")
@@ -69,12 +72,11 @@ Version = tuple[int, bytes]
 RowReader = Callable[[Callable[[int], bytes | None]], Any]
 """Returns the row to join, or None. It gets a function from a table's number to its stored row."""
 
-Waiting = tuple[int, int, bytes, bytes, Any]
-"""Timestamp in ms, sequence, key, encoded value, and the message (None after a restart)."""
-
 
 class AsOfJoin(Operator):
     """One partition of an as-of join. The values of right rows are bytes; None deletes."""
+
+    cache_scale = 10
 
     def __init__(
         self,
@@ -107,16 +109,21 @@ class AsOfJoin(Operator):
         self._on_failure = on_failure
         self._writes = PendingWrites()
         self._versions: list[dict[bytes, list[Version]]] = [{} for _ in range(table_count)]
+        self._unread_ms: dict[tuple[int, bytes], int] = {}
+        """By table and cached key: from this time on, the store may have versions that the cache lacks."""
         self._joined_ms: dict[bytes, int] = {}  # the latest record of each cached key
         self._cached_count = 0
         self._now_ms = -1
-        self._used: list[tuple[int, bytes]] = []  # a heap: when to look for old versions of a key
-        self._waiting: list[Waiting] = []  # a heap; the store gives them in order
+        self._used = TimeQueue[Timed](store, b"u")  # when to look for old versions of a key
+        self._waiting = WaitingRecords(store, may_split_causes)
+        self._sequence = 0
         for stored_key, stored in store.scan(b"r", b"s"):
             _, timestamp_ms, sequence = _RECORD.unpack_from(stored_key)
             key, encoded = stored_key[_RECORD.size :], unpack_value(stored)[1]
-            self._waiting.append((timestamp_ms, sequence, key, encoded, None))
-        self._sequence = max((waiting[1] for waiting in self._waiting), default=0)
+            self._sequence = max(self._sequence, sequence)
+            heappush(self._waiting.heap, (timestamp_ms, sequence, key, encoded, None))
+            if len(self._waiting.heap) > cache_entries // 2:
+                self._trim()
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Joined]:
         """Take records (side 0) or the versions of a table; late records are added to `late`."""
@@ -148,7 +155,8 @@ class AsOfJoin(Operator):
         self, table: int, key: bytes, timestamp_ms: int, value: bytes | None, *, is_sum: bool
     ) -> None:
         """Take a row that a fold has just computed. `is_sum`: it includes the fold's earlier records."""
-        versions, timestamp_ms = self._versions_of(table, key), max(0, timestamp_ms)
+        versions = self._versions_of(table, key, inf if is_sum else -1)
+        timestamp_ms = max(0, timestamp_ms)
         if is_sum and versions and timestamp_ms < versions[-1][0]:
             note_loss("joined_rows")
             log.warning(_UNSORTED, self._name, extra=RARELY)
@@ -158,7 +166,7 @@ class AsOfJoin(Operator):
 
     def version_of(self, table: int, key: bytes, timestamp_ms: int) -> tuple[bool, bytes | None]:
         """Whether the key has a version of exactly this time, and its row; None for a delete."""
-        versions = self._versions_of(table, key)
+        versions = self._versions_of(table, key, timestamp_ms)
         at = bisect_right(versions, timestamp_ms, key=_time_of)
         return bool(at) and versions[at - 1][0] == timestamp_ms, self._row_at(
             key, timestamp_ms, table
@@ -168,23 +176,28 @@ class AsOfJoin(Operator):
         results: list[Joined] = []
         self._now_ms = stream_time_ms
         until_ms = input_ms - self._grace_ms if self._grace_ms else inf
-        while self._waiting and self._waiting[0][0] <= until_ms:
-            timestamp_ms, sequence, key, encoded, message = heappop(self._waiting)
+        queue, heap = self._waiting, self._waiting.heap
+        while queue.has_due(until_ms) if queue.spilled.first else heap and heap[0][0] <= until_ms:
+            timestamp_ms, sequence, key, encoded, message = heappop(heap)
             self._writes.delete(_RECORD.pack(b"r", timestamp_ms, sequence) + key, timestamp_ms)
             row = key, self._left.decode(encoded), timestamp_ms, message, stream_time_ms
             self._emit(row, partial(self._row_at, key, timestamp_ms), results)
             if self._grace_ms:
                 self._released[id(message)] = message
             self._joined_ms[key] = max(timestamp_ms, self._joined_ms.get(key, -1))
-            heappush(self._used, (timestamp_ms, key))
-        while self._used and self._used[0][0] <= stream_time_ms:
-            timestamp_ms, key = heappop(self._used)
+            heappush(self._used.heap, (timestamp_ms, key))
+        while self._used.has_due(stream_time_ms):
+            timestamp_ms, key = heappop(self._used.heap)
             self._drop_versions(key, before_ms=min(timestamp_ms, stream_time_ms - self._history_ms))
         return results
 
     def held_until_ms(self) -> int | None:
         """The stream time at which no record waits any more; None if none does."""
-        return max(map(_time_of, self._waiting)) + self._grace_ms if self._waiting else None
+        last_ms = self._waiting.last_ms()
+        return None if last_ms is None else last_ms + self._grace_ms
+
+    def is_holding(self) -> bool:
+        return not self._waiting.is_empty()
 
     def dirty_count(self) -> int:
         return len(self._writes)
@@ -194,22 +207,25 @@ class AsOfJoin(Operator):
         released, self._released = self._released, {}
         if released and not self._may_split_causes():
             # `ctx.id` counts a message's results within a commit, so the rest would repeat its ids.
-            self._waiting = [(*x[:4], None) if id(x[4]) in released else x for x in self._waiting]
+            heap = self._waiting.heap
+            heap[:] = [(*x[:4], None) if id(x[4]) in released else x for x in heap]
         return self._writes.flush()
 
     def cached_count(self) -> int:
-        return self._cached_count
-
-    def pinned_bytes(self) -> int:
-        waiting = self._waiting
-        return len(waiting) and len(waiting) * (_WAITING_BYTES + 2 * len(waiting[0][3]))
+        return self._cached_count + len(self._waiting.heap) + len(self._used.heap)
 
     def written(self, stream_time_ms: int) -> None:
         """Called once the flushed changes are stored: empty the cache if it is too large."""
-        if self._cached_count > self.cache_entries and not self._writes:
+        self._trim()
+        if self.cached_count() > self.cache_entries and not self._writes:
             self._versions = [{} for _ in self._versions]
+            self._unread_ms.clear()
             self._joined_ms.clear()
             self._cached_count = 0
+
+    def _trim(self) -> None:
+        self._waiting.trim(self.cache_entries // 2)
+        self._used.trim(self.cache_entries // 4)
 
     def _add_record(self, key: bytes, row: Row) -> None:
         _, value, timestamp_ms, message, _ = row
@@ -220,12 +236,12 @@ class AsOfJoin(Operator):
             self._on_failure(error, row)
             return
         self._sequence += 1
-        heappush(self._waiting, (timestamp_ms, self._sequence, key, encoded, message))
+        heappush(self._waiting.heap, (timestamp_ms, self._sequence, key, encoded, message))
         stored_key = _RECORD.pack(b"r", timestamp_ms, self._sequence) + key
         self._writes.put(stored_key, encoded, timestamp_ms, is_new=True)
 
     def _row_at(self, key: bytes, timestamp_ms: int, table: int) -> bytes | None:
-        versions = self._versions_of(table, key)
+        versions = self._versions_of(table, key, timestamp_ms)
         at = bisect_right(versions, timestamp_ms, key=_time_of)
         return versions[at - 1][1][1:] if at and versions[at - 1][1] != _DELETED else None
 
@@ -246,40 +262,59 @@ class AsOfJoin(Operator):
 
     def _add_version(self, table: int, key: bytes, timestamp_ms: int, value: bytes | None) -> None:
         """Add a version, replacing any with the same timestamp."""
-        versions = self._versions_of(table, key)
+        late_ms = self._joined_ms.get(key, -1) - timestamp_ms
+        versions = self._versions_of(table, key, timestamp_ms if late_ms > 0 else -1)
         stored = _DELETED if value is None else b"+" + value
         at = bisect_right(versions, timestamp_ms, key=_time_of)
         is_new = not at or versions[at - 1][0] != timestamp_ms
-        late_ms = self._joined_ms.get(key, -1) - timestamp_ms
         if late_ms > 0 and stored != (versions[at - 1][1] if at else _DELETED):
             note_loss("joined_rows")
             log.warning(MISSED_VERSION, self._name, key, late_ms, _MORE_GRACE, extra=RARELY)
         versions[at if is_new else at - 1 : at] = [(timestamp_ms, stored)]
         self._cached_count += is_new
+        if self._unread_ms and timestamp_ms >= self._unread_ms.get((table, key), inf):
+            is_new = False  # The store may have it.
         stored_key = _version_key(table, key, timestamp_ms)
         self._writes.put(stored_key, stored, timestamp_ms, is_new=is_new)
 
     def _drop_versions(self, key: bytes, *, before_ms: int) -> None:
         """Drop the versions that had been superseded by `before_ms`."""
         for table in range(len(self._versions)):
-            versions = self._versions_of(table, key)
+            versions = self._versions_of(table, key, before_ms)
             count = max(0, bisect_right(versions, before_ms, key=_time_of) - 1)
             for timestamp_ms, _ in versions[:count]:
                 self._writes.delete(_version_key(table, key, timestamp_ms), timestamp_ms)
             del versions[:count]
             self._cached_count -= count
 
-    def _versions_of(self, table: int, key: bytes) -> list[Version]:
-        """The key's versions, oldest first."""
+    def _versions_of(self, table: int, key: bytes, until_ms: float) -> list[Version]:
+        """The key's versions, oldest first. Some that are later than `until_ms` may be missing."""
         versions = self._versions[table].get(key)
         if versions is None:
-            prefix = _version_key(table, key, 0)[: -_TIME.size]
-            versions = self._versions[table][key] = [
-                (_TIME.unpack_from(stored_key, len(prefix))[0], unpack_value(stored)[1])
-                for stored_key, stored in self._store.scan(prefix, prefix_end(prefix))
-            ]
-            self._cached_count += 1 + len(versions)
+            versions = self._versions[table][key] = []
+            self._cached_count += 1
+            self._read_versions(table, key, 0, until_ms)
+        elif (
+            self._unread_ms
+            and (table, key) in self._unread_ms
+            and self._unread_ms[table, key] <= until_ms
+        ):
+            self._read_versions(table, key, self._unread_ms.pop((table, key)), until_ms)
         return versions
+
+    def _read_versions(self, table: int, key: bytes, from_ms: int, until_ms: float) -> None:
+        """A table that is far ahead of the records has more versions than fit the memory."""
+        versions, begin = self._versions[table][key], _version_key(table, key, from_ms)
+        left = min(_READ_AHEAD, self.cache_entries)
+        for stored_key, stored in self._store.scan(begin, prefix_end(begin[: -_TIME.size])):
+            [timestamp_ms] = _TIME.unpack(stored_key[-_TIME.size :])
+            if timestamp_ms > until_ms and (left := left - 1) < 0:
+                self._unread_ms[table, key] = timestamp_ms
+                return
+            at = bisect_right(versions, timestamp_ms, key=_time_of)
+            if not at or versions[at - 1][0] != timestamp_ms:  # Otherwise the cached one is newer.
+                versions.insert(at, (timestamp_ms, unpack_value(stored)[1]))
+                self._cached_count += 1
 
 
 def _version_key(table: int, key: bytes, timestamp_ms: int) -> bytes:
