@@ -37,6 +37,8 @@ class App(DeclaredApp):
         partitions: the default partition count of new topics; the broker's default if None.
         version: each version has its own tables; `flowlog app rebuild` computes those of a higher
             version while the current one runs.
+        wait: windows, joins and timers wait so long for a partition whose producers are silent. "10s"
+            unless given. It delays no update.
         max_ahead: a record further ahead of both the clock and its stream does not move time, and
             is set aside. "1d" unless given; in `app.test()`, whose clock stands still, "180d".
         future_start: whether a stream may begin further ahead of the clock than that.

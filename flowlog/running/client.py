@@ -13,6 +13,7 @@ from flowlog.streams.api.indexes import Index, Ranking
 from flowlog.streams.api.stream import Topic
 from flowlog.streams.api.table import Table, WindowedTable
 from flowlog.streams.connection.calls import catching_up
+from flowlog.streams.connection.catching_up import CatchUp
 from flowlog.streams.connection.commands import Outcome, commands_of
 from flowlog.streams.connection.connection import Connection
 from flowlog.streams.connection.feeds import BlockingFeed
@@ -85,8 +86,9 @@ class Client:
         self._connection.check_open()
         timeout_s = to_ms(timeout) / 1000
         if isinstance(self._connection, KafkaConnection):
-            with catching_up(self._connection, self._queries(), timeout_s, sinks=sinks) as done:
-                done.result(timeout_s)
+            wait = CatchUp(self._connection, self._queries(), timeout_s, sinks=sinks)
+            with catching_up(wait) as done:
+                done.result()
 
     @overload
     def get(

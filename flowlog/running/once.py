@@ -167,8 +167,9 @@ class Run:
             watch = _Watch(worker, stop)
             watch.until(watch.unfinished_source)
             watch.until(lambda: "" if worker.is_ready() else "the tasks to start")
+            worker.input_end.closes_steps = self._is_whole
+            worker.input_end.is_requested = self._cluster is None  # Nobody else has its broker.
             if self._is_whole:
-                worker.input_end.is_requested = True
                 watch.until(lambda: "" if worker.input_end.is_reached else "the steps to finish")
             if stop.is_set():
                 return False

@@ -51,7 +51,6 @@ class Trial:
                 worker.start()
                 assert worker.session is not None, "it has started"
                 worker.session.steps.pace = Pace()
-                worker.detect_backlogs()
                 worker.run()
                 self._check_failures(worker.counters)
             finally:

@@ -257,6 +257,7 @@ class ReadyAggregation:
     formula: a text that changes when `result` gives other rows for the same states.
     merges_exactly: merging in any order gives the same result as updating.
     needs_time: a column is `earliest` or `latest`, so an update takes the record's time in ms too.
+    keeps_latest: a column is `latest`.
     needs_order: a column is `first`, `last` or `collect`.
     cannot_undo: the columns from which `undo` cannot subtract a value.
     needs_a_value: the columns that the result class cannot hold once all values are subtracted.
@@ -276,6 +277,7 @@ class ReadyAggregation:
     formula: str
     merges_exactly: bool
     needs_time: bool
+    keeps_latest: bool
     needs_order: bool
     cannot_undo: tuple[str, ...]
     needs_a_value: tuple[str, ...]
@@ -372,6 +374,7 @@ class _Generator:
             formula=repr((literal, [(one.level, one.size, one.scale) for one in columns.values()])),
             merges_exactly=all(part.is_exact for _, part, _ in self._parts.values()),
             needs_time=self._needs_time,
+            keeps_latest=any(column.kind == "latest" for column in columns.values()),
             needs_order=any(column.kind in _ORDERED for column in columns.values()),
             cannot_undo=tuple(
                 f"{name}=fl.{column.kind}()"

@@ -225,7 +225,6 @@ class TopologyTestDriver:
             yield
         finally:
             self._waits = False
-        self._worker.detect_backlogs()
         if self._sent_count - before >= COLUMN_ROWS_MIN:
             self._worker.run_in_batches(commit=not self._holds)
         else:
@@ -521,7 +520,6 @@ class TopologyTestDriver:
     def _switch(self, app: DeclaredApp, worker: LockstepWorker, **options: Any) -> None:
         if self._worker.session is None:
             self._worker.start()
-        self._worker.detect_backlogs()
         self._worker.run()
         switch = LockstepSwitch(self._worker, worker, **options)
         app.set_query_service(worker.tables)

@@ -27,10 +27,10 @@ from flowlog.streams.queries.query import Page, Query
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.commit_check import CommitsLostError
 from flowlog.streams.runtime.memory.disk import Disk
-from flowlog.streams.runtime.memory.worker import MemoryWorker
+from flowlog.streams.runtime.memory.worker import WAIT_S, MemoryWorker
+from flowlog.streams.runtime.pacing import IDLE_POLL_S
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.session import Session
-from flowlog.streams.runtime.task_loop import IDLE_POLL_S
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.warm_up import WARM_UP_RECORDS
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
@@ -46,8 +46,8 @@ STEPS_S: Final = (0.002, 0.002, 0.03, 0.12)
 """How long the steps of a worker take. On a slow one, commits and faults fall into a backlog."""
 CALLS_S: Final = (0.0, 0.02, 0.4)
 """The longest that a worker's async calls take."""
-QUIET_S: Final = 1.5
-"""An app that has written nothing for this long is done: its tasks are idle, and time has settled."""
+QUIET_S: Final = WAIT_S + 0.5
+"""An app that has written nothing for this long is done, unless it has a longer `wait`."""
 SETTLE_MAX_S: Final = 300.0
 FREEZES_S: Final = (0.3, 2.0, 6.0)
 """Shorter than any wait of a task, shorter than a session's timeout, and longer."""
@@ -289,13 +289,18 @@ class WorkerSimulation:
             for log in logs if is_compacted and name.endswith("-changelog") else ():
                 log.compact(deletes_before=log.end_offset)
 
-    def settle(self, quiet_s: float = QUIET_S) -> None:
+    def settle(self, quiet_s: float | None = None) -> None:
         """Run until all input is processed, and nothing has been written for `quiet_s`.
+
+        By default that is long enough for all partitions to fall silent, and for time to pass them.
 
         Raises:
             NotSettledError: that does not happen.
             FlowlogError: a worker has ended with it.
         """
+        if quiet_s is None:
+            wait_ms = self._apps[-1].topology().time_rules.wait_ms
+            quiet_s = QUIET_S + (0 if wait_ms is None else max(0, wait_ms / 1000 - WAIT_S))
         end_s, left_s = self._clock.now_s + SETTLE_MAX_S, quiet_s
         while left_s > 0:
             change_count = self.cluster.change_count

@@ -13,7 +13,8 @@ from uuid import uuid4
 import pytest
 
 import flowlog as fl
-from flowlog.streams.progress.timing import Timing
+from flowlog.streams.progress.marks import EVERYTHING
+from flowlog.streams.progress.merged_input import MergedInput
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
@@ -86,7 +87,6 @@ def test_a_backlog_is_folded_in_order(
 def test_live_records_are_folded_in_order_while_a_worker_dies(
     flowlog_broker: Any, name: str, tmp_path: Path
 ) -> None:
-    """Needs a machine that is not overloaded: live records wait for each other only briefly."""
     bootstrap = str(flowlog_broker.bootstrap)
     workers = [
         WorkerProcess("tests.e2e.test_order_after_by:app", bootstrap, tmp_path, n, {}) for n in "ab"
@@ -110,7 +110,7 @@ def test_a_topic_stays_sorted_when_the_fold_is_removed_with_records_in_flight(
 ) -> None:
     bootstrap = str(flowlog_broker.bootstrap)
     with monkeypatch.context() as patch:
-        patch.setattr("flowlog.streams.progress.order.TIMING", Timing(delay_commits=10**9))
+        patch.setattr(MergedInput, "until_ms", lambda *_: -EVERYTHING)
         with RunningWorker(make_app(name), bootstrap, tmp_path) as old:
             list(sending(bootstrap, name, range(100)))
             writers = [task for task in old.worker.running().values() if task.progress.marks.sent]

@@ -358,10 +358,10 @@ import os, signal
 from flowlog.streams.runtime.tasks.task import Task
 from tests.e2e.test_run import shop
 written = Task.written
-def dying(task, position):
+def dying(task, *arguments):
     if task.record_count:
         os.kill(os.getpid(), signal.SIGKILL)
-    written(task, position)
+    written(task, *arguments)
 Task.written = dying
 shop().run_once(data_dir="data")
 """

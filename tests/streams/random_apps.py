@@ -117,13 +117,14 @@ class RandomApp:
         step_count: int | None = None,
         promises: Promises | None = None,
         version: int = 1,
+        wait: str | None = None,
     ) -> None:
         """`step_count`: draw from so many steps only, to get the app from before more were added."""
         self.seed = seed
         self.promises = promises or Promises()
         self.random = random.Random(seed)
         self.partitions = self.random.choice((1, 2, 2, 3))
-        self.app = fl.App(f"random{seed}", partitions=self.partitions, version=version)
+        self.app = fl.App(f"random{seed}", partitions=self.partitions, version=version, wait=wait)
         self.late = self.app.topic("late", value=int)
         self.lines: list[str] = []
         self.inputs: list[Input] = []

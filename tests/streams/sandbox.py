@@ -20,7 +20,6 @@ class Sandbox(LockstepWorker):
         for task in self.running().values():
             task.progress.start_marks()
             task._is_dirty = task.progress.needs_commit = False
-        self.detect_backlogs()
 
     def topic(self, name):
         """Its records by partition."""

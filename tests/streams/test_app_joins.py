@@ -603,10 +603,8 @@ def test_the_first_record_of_each_input_decides_the_order() -> None:
         assert t.table(seen)["k"] == [1, 2, 4, 5, 3, 6]
 
 
-@pytest.mark.parametrize(("history", "joined"), [(None, b"k+new"), ("1h", b"k+old")])
-def test_a_record_whose_worker_is_away_meets_its_row_only_with_history(
-    history: Any, joined: bytes
-) -> None:
+@pytest.mark.parametrize("history", [None, "1h"])
+def test_a_record_whose_worker_is_away_meets_the_row_of_its_time(history: Any) -> None:
     app = fl.App("shop")
     left, rows = app.topic("left", value=str), app.table("rows", value=str)
     app.join(left.by(str.lower, name="keyed"), rows, history=history, to="out")(pair)
@@ -619,9 +617,8 @@ def test_a_record_whose_worker_is_away_meets_its_row_only_with_history(
             if task.stores:  # Only the joining tasks have a worker.
                 sandbox.process(task, limit=10)
         sandbox.commit()
-        sandbox.detect_backlogs()
         sandbox.run()
-        assert values(t.read_raw("out")) == [joined]
+        assert values(t.read_raw("out")) == [b"k+old"]
 
 
 def test_a_table_is_not_joined_with_a_global_table() -> None:

@@ -183,8 +183,6 @@ def test_a_table_behind_a_loop_is_read_while_the_loop_is_never_idle() -> None:
         for second in range(10):
             sandbox.write("last" if second == 1 else "first", (b"1", b"3", second, None, None))
             sandbox.run(commit=False)
-            for task in sandbox.running().values():
-                task.progress.note_time(second, is_restoring=False)
             sandbox.commit()
         assert len(sandbox.topic("out")[0]) == 1
 

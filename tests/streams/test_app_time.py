@@ -103,7 +103,7 @@ def test_late_records_are_not_dropped_in_silence(caplog: pytest.LogCaptureFixtur
     with app.test() as t:
         for at in 9_000, 0, 0, 0, 0, 0:
             t.send(clicks, "", key="k", timestamp=at)
-    assert [record.args for record in caplog.records] == [("counts", 0, n, 9.0) for n in (1, 2, 4)]
+    assert [record.args[:3] for record in caplog.records] == [("counts", 0, n) for n in (1, 2, 4)]
 
 
 # KI/SuppressScenarioTest#shouldSuppressIntermediateEventsWithTimeLimit

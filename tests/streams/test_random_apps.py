@@ -59,8 +59,8 @@ def backlog(sandbox: Sandbox, app: RandomApp, rebalance_rate: float = 0) -> None
     for _ in range(15 * len(sandbox.running())):
         task = pick.choice(list(sandbox.running().values()))
         if not sandbox.process(task, limit=pick.choice((1, 3, 100))):
-            task.progress.note_idle()
-        task.progress.settle()
+            task.progress.note_silence()
+        task.progress.follow()
         if pick.random() < commit_rate:
             sandbox.commit()
         elif pick.random() < 0.02:

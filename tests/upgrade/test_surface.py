@@ -22,9 +22,11 @@ HARMLESS = {
     r"Table\w*\.scan: limit has the default None": "a scan was cut off without a word",
     r"Cluster\.wait: (doing|action)": "only flowlog.client has the futures that it takes",
     r"flowlog topics .*: is at most 10000": "no cluster has that many brokers or new partitions",
+    r"Topology\.hop_counts: is gone": "an undocumented step of planning a task's waits",
 }
 """Differences that break no program, with the reason."""
 
+_LATE_WARNING = {"test_late_records_are_not_dropped_in_silence": "asserts a warning's arguments"}
 OUTDATED_TESTS = {
     "f987fd9": {
         "test_a_topic_is_a_table_of_its_latest_values": "asserts that there is no changelog",
@@ -32,6 +34,7 @@ OUTDATED_TESTS = {
         "test_dead_letters_say_what_where_and_why": "retention deleted dead letters with old times",
     },
     "b95a1ce7": {
+        **_LATE_WARNING,
         "(test_async_functions_keep_the_order and partition)": "its calls overlapped; see the changelog",
         "(test_idle_close_does_not_move_the_time_of_steps_beside_it and other1)": "asserts a refusal",
         "test_a_fold_of_rows_without_undo_is_refused": "it is refused at its first row",
@@ -40,9 +43,9 @@ OUTDATED_TESTS = {
         "(test_a_key_that_is_spelled_differently and UUID and key1)": "asserts a warning's words",
         "test_a_computed_table_has_no_history": "asserts a refusal",
     },
-    "02b56778": {"test_a_computed_table_has_no_history": "asserts a refusal"},
-    "2c315a43": {"test_a_computed_table_has_no_history": "asserts a refusal"},
-    "c0eaebdb": {},
+    "02b56778": {"test_a_computed_table_has_no_history": "asserts a refusal", **_LATE_WARNING},
+    "2c315a43": {"test_a_computed_table_has_no_history": "asserts a refusal", **_LATE_WARNING},
+    "c0eaebdb": _LATE_WARNING,
 }
 """Tests of a release that assert something that no program can rely on, with the reason."""
 

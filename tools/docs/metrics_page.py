@@ -10,7 +10,7 @@ from flowlog.client.group_offsets import PartitionLag
 from flowlog.client.offsets import Partition
 from flowlog.security import expiry_metrics
 from flowlog.streams.activity.connector_status import ConnectorStatus
-from flowlog.streams.activity.report import Graph, GraphStep, StepReport, WorkerReport
+from flowlog.streams.activity.report import Graph, GraphStep, StepReport, TaskReport, WorkerReport
 from flowlog.streams.runtime.reporting.lag import LagCollector
 from flowlog.streams.runtime.reporting.metrics import worker_registry
 
@@ -25,6 +25,7 @@ def worker_metrics() -> list[Metric]:
         graph=Graph(steps=(GraphStep("step:a", "a", "map", 0, concurrency=1),)),
         steps=(StepReport("a", {}),),
         topics={"topic": 0},
+        tasks=(TaskReport("0_0", "running", held_by=("topic-0",), behind_s=0.0),),
         thread_s={"steps": 0.0},
         standby_lag=0,
         inactive_versions={"app.v2": "held"},

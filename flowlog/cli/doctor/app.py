@@ -87,6 +87,7 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     yield from guarded("dead-letters", lambda: check_letters(admin_of(cluster), name, topology))
     if activity.steps:
         yield from check_waits(activity, first)
+        yield from check_time(activity)
         yield from check_errors(activity, given, now_ms=time.time_ns() // 1_000_000)
         yield check_steps(activity, given)
     if topology is not None:
@@ -228,6 +229,25 @@ def check_waits(activity: AppActivity, before: AppActivity) -> Iterator[Finding]
     for reason, (hint, command) in _WAITS.items():
         if found := [f"{task} waits for {text}" for why, task, text in lasting if why == reason]:
             yield Finding("tasks", "warning", f"task {listed(found)}", hint, command)
+
+
+def check_time(activity: AppActivity) -> Iterator[Finding]:
+    """One finding for each partition that keeps windows, joins and timers waiting."""
+    tasks = (task for one in activity.workers if one.report for task in one.report.tasks)
+    longest = {task.held_by: task for task in sorted(tasks, key=lambda task: task.held_s)}
+    for partitions, task in sorted(one for one in longest.items() if one[0]):
+        message = f"time has waited for {listed(partitions)} for {short_duration(task.held_s)}"
+        if task.behind_s is not None:
+            message += f", and is {short_duration(task.behind_s)} behind the other input"
+        if min(task.held_s, LAG_S if task.behind_s is None else task.behind_s) < LAG_S:
+            yield Finding("time", "ok", message)
+        elif task.wait_reason == "holding_writer":
+            hint = "an earlier step holds results until it gets more input: give it idle_close="
+            yield Finding("time", "warning", message, hint)
+        else:
+            hint = "nothing is lost, but windows close late. Do its producers lag, or is their clock wrong?"
+            command = f"flowlog app top {activity.app}"
+            yield Finding("time", "warning", message, hint, command)
 
 
 def check_errors(activity: AppActivity, app: str, *, now_ms: int) -> Iterator[Finding]:

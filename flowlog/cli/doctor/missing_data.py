@@ -43,6 +43,11 @@ def check_left_out(activity: AppActivity) -> Iterator[Finding]:
     ]
     if counts:
         yield Finding("left-out", "ok", f"records that steps have left out: {listed(counts)}")
+    for step in activity.steps:
+        if count := step.outcomes.get("newer_rows"):
+            message = f"{step.name} has joined {plural(count, 'record')} with a newer row"
+            hint = "that is right if rows do not change. history= joins the row as it was"
+            yield Finding("newer-rows", "ok", message, hint)
 
 
 def check_letters(admin: Admin, app: str, topology: Topology | None) -> Iterator[Finding]:

@@ -113,6 +113,8 @@ class TaskReport(Struct, frozen=True):
     waits_for: completes the words "waits for"; "" if it waits for nothing.
     wait_reason: the same in one word, such as "backlog" or "calls".
     stream_time_ms: -1 before any record.
+    held_by: the partitions that have kept its stream time behind its other input for `held_s`.
+    behind_s: by how much event time; None if they have had no record yet.
     restored, remaining: changelog records, while it is restoring.
     """
 
@@ -126,6 +128,9 @@ class TaskReport(Struct, frozen=True):
     stream_time_ms: int = -1
     restored: int = 0
     remaining: int = 0
+    held_by: tuple[str, ...] = ()
+    held_s: float = 0.0
+    behind_s: float | None = None
 
 
 class ErrorReport(Struct, frozen=True):

@@ -204,7 +204,8 @@ class DeclaredApp(TableMethods, JoinMethods):
         """Wait until all that was written to the app's topics before this call is processed and committed.
 
         That includes what it leads to in repartition topics and in the app's own inputs, and the
-        windows that it closes, for which it may wait a second or two until quiet partitions are idle.
+        windows that it closes. For those it may wait until partitions have been silent for the app's
+        `wait`. The default of ten seconds does not count against the timeout.
         It first waits until each `fl.io.files` source has read the files that this process sees,
         and until the tables have written the rows that a resync has asked for.
 

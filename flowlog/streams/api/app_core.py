@@ -81,6 +81,7 @@ class AppCore:
         processing: Processing = "exactly_once",
         partitions: int | None = None,
         version: int = 1,
+        wait: Duration | None = None,
         max_ahead: Duration | None = None,
         future_start: bool = True,
         leader_wait: Duration | None = None,
@@ -106,6 +107,7 @@ class AppCore:
         self.on_error = policies.checked(on_error)
         self.partitions = partitions
         self._time_rules = TimeRules(
+            wait_ms=None if wait is None else to_ms(wait),
             max_ahead_ms=None if max_ahead is None else to_ms(max_ahead),
             future_start=future_start,
             leader_wait_ms=LEADER_WAIT_MS if leader_wait is None else to_ms(leader_wait),

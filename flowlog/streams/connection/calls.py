@@ -8,8 +8,6 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-import anyio
-
 from flowlog.base.background import in_background
 from flowlog.errors import ConfigError
 from flowlog.registry.waiting import Pending, without_blocking
@@ -80,22 +78,14 @@ async def caught_up(
     """See `App.caught_up`."""
     timeout_s = to_ms(within) / 1000
     if isinstance(connection, KafkaConnection):  # A test has processed all that was sent.
-        with (
-            catching_up(connection, queries, timeout_s, sinks=sinks) as done,
-            anyio.fail_after(timeout_s),
-        ):
+        with catching_up(CatchUp(connection, queries, timeout_s, sinks=sinks)) as done:
             await result_of(done)
 
 
 @contextmanager
-def catching_up(
-    connection: KafkaConnection, queries: QueryService, timeout_s: float, *, sinks: bool
-) -> Iterator[Future[None]]:
-    """Wait in a thread, which a silent broker may hold up. The block's TimeoutError gets a reason."""
-    wait = CatchUp(connection, queries, timeout_s, sinks=sinks)
+def catching_up(wait: CatchUp) -> Iterator[Future[None]]:
+    """Wait in a thread, until the block ends."""
     try:
-        yield in_background(wait.run, "flowlog-catch-up")
-    except TimeoutError:
-        raise wait.timeout_error() from None
+        yield in_background(wait.run_in_time, "flowlog-catch-up-timeout")
     finally:
         wait.cancelled.set()

@@ -10,10 +10,12 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping
+from concurrent import futures
 from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
+from flowlog.base.background import in_background
 from flowlog.client.errors import NOT_ALLOWED, TIMED_OUT, ClientError, is_transient
 from flowlog.client.offsets import Partition
 from flowlog.errors import FlowlogError
@@ -41,6 +43,7 @@ from flowlog.streams.transports.direct.transport import admin_of
 
 from .following import Cursor, Offsets
 from .kafka import KafkaConnection
+from .settling import Settling
 
 log: Final = logging.getLogger("flowlog.streams.connection")
 
@@ -69,6 +72,7 @@ class CatchUp:
         *,
         sinks: bool,
         sources: bool = True,
+        closes_windows: bool = True,
     ) -> None:
         self.cancelled = threading.Event()
         self.waits_for = "the cluster to respond"
@@ -79,21 +83,31 @@ class CatchUp:
             one for one in self._topology.connectors if sources and isinstance(one, DeclaredSource)
         ]
         self._queries = queries
-        self._timeout_s = timeout_s
+        self._timeout_s, self._closes_windows = timeout_s, closes_windows
+        self._extra_s = 0.0
         self._view = admin_of(connection.cluster)
         self._committed: Offsets = {}
         self._next_check_s = 0.0
         self._definition_ids: set[str] = set()
         self._definitions: tuple[Definition, ...] = ()
 
-    def timeout_error(self) -> ClientError:
-        """It names what is missing."""
-        return ClientError(
-            f"{self._topology.app} has not caught up in {self._timeout_s:g} s: waiting for"
-            f" {self.waits_for}",
-            code=TIMED_OUT,
-            hint="is a worker running? To wait longer, pass timeout=",
-        )
+    def run_in_time(self) -> None:
+        """Like `run`, in another thread, which a silent broker may hold up.
+
+        Raises:
+            ClientError: TIMED_OUT; it names what is missing.
+        """
+        end_s = time.monotonic() + self._timeout_s
+        done = in_background(self.run, "flowlog-catch-up")
+        while not futures.wait([done], max(0, end_s + self._extra_s - time.monotonic())).done:
+            if time.monotonic() >= end_s + self._extra_s:
+                raise ClientError(
+                    f"{self._topology.app} has not caught up in {self._timeout_s:g} s: waiting for"
+                    f" {self.waits_for}",
+                    code=TIMED_OUT,
+                    hint="is a worker running? To wait longer, pass timeout=",
+                )
+        done.result()
 
     def run(self) -> None:
         """Return when the app has caught up, or soon after `cancelled` is set.
@@ -125,9 +139,8 @@ class CatchUp:
         commands = {one.commands for one in self._topology.aggregate_topics()}
         while topics and not self.cancelled.is_set():
             grown = self._pass_ends(topics, passed)
-            if (quiet_writer := partial(self._quiet_writer, topics, writes, passed))():
-                self._until(quiet_writer)
-                grown |= self._pass_ends(topics, passed)
+            if self._closes_windows:
+                grown |= self._let_time_settle(topics, passed)
             if copied := grown & commands:  # A command may be copied to its key's partition, once.
                 self._pass_ends(copied, passed)
             topics = {written for topic in grown for written in writes[topic]}
@@ -189,31 +202,16 @@ class CatchUp:
         passed |= ends
         return {part.topic for part in ends}
 
-    def _quiet_writer(self, topics: Collection[str], read: Collection[str], passed: Offsets) -> str:
-        """Time behind `by` passes a task without input only once that task has said that it is idle."""
-        topology = self._topology
-        timed = [
-            source.topic.name
-            for part in topology.sub_topologies
-            if any(node.depends_on_time for node in part.stores)
-            for source in part.sources
-            if source.is_repartition and source.topic.name in topics
-        ]
-        found = self._view.positions(topology.app) if timed else {}
-        positions = {Partition(*part): one for part, one in found.items() if part[0] in read}
-        for topic in timed:
-            writers = {part: one for part, one in positions.items() if topic in one.sent}
-            sent_ms = max((one.sent[topic] for one in writers.values()), default=-1)
-            readers = (one for part, one in positions.items() if part.topic == topic)
-            if all(one.stream_time_ms >= sent_ms for one in readers):
-                continue
-            busy = {
-                part.number for part, one in writers.items() if one.offset > passed.get(part, 0)
-            }
-            for part, one in writers.items():
-                if one.member and not one.is_idle and part.number not in busy:
-                    return f"the task of {part} to become idle, so that time moves on in {topic}"
-        return ""
+    def _let_time_settle(self, topics: Collection[str], passed: Offsets) -> set[str]:
+        """Wait until the readers of these topics have closed what they will; return which grew."""
+        settling, grown = Settling(self._view, self._topology, topics, passed), set[str]()
+        while settling.goals_ms and not self.cancelled.is_set():
+            self._extra_s = settling.extra_s
+            self._until(settling.missing)
+            grown |= self._pass_ends(topics, passed)  # The marks of the writers that fell silent.
+            if not settling.missing():
+                break
+        return grown
 
     def _until(self, missing: Callable[[], str]) -> None:
         """Wait until the function names nothing to wait for. A long wait asks less often."""

@@ -15,6 +15,7 @@ from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.reading import encode_key
 
 from .calls import catching_up
+from .catching_up import CatchUp
 from .connection import Connection
 from .kafka import KafkaConnection
 
@@ -60,6 +61,8 @@ def forget(
         if not dry_run:
             run_command(command)
     if isinstance(connection, KafkaConnection) and not dry_run:
-        with catching_up(connection, connection.queries, timeout_s, sinks=True) as done:
-            done.result(end_s - time.monotonic())
+        left_s = round(max(0.0, end_s - time.monotonic()), 1)
+        wait = CatchUp(connection, connection.queries, left_s, sinks=True, closes_windows=False)
+        with catching_up(wait) as done:
+            done.result()
     return list(command.plan.steps)

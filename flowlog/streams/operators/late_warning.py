@@ -1,4 +1,4 @@
-"""Warnings about records that came late."""
+"""Warnings about records that are processed, but after a timer or a `ttl` that they precede."""
 
 from __future__ import annotations
 
@@ -6,16 +6,10 @@ import logging
 from collections.abc import Sequence
 from typing import Final
 
-from flowlog.streams.losses import note_loss
-
 from .rows import Row
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
-_LATE: Final = (
-    "%s, partition %d: late records dropped so far: %d, the last one %.1f s behind stream time;"
-    " allow more time (grace=), or keep them in a topic (late=)"
-)
 AFTER_TIMER: Final = (
     "%s, partition %d: records that came after a later timer of their key had fired: %d, the last"
     " one %.1f s before that timer; the step's input is out of order or behind its task's time"
@@ -24,16 +18,12 @@ AFTER_EXPIRY: Final = (
     "%s, partition %d: records far behind stream time that found no state: %d, the last one %.1f s"
     " behind; the ttl counts in stream time, so their keys may have expired that much too early"
 )
-PARTLY_LATE: Final = (
-    "%s, partition %d: late records missing from some of their windows so far: %d, the last one"
-    " %.1f s behind stream time; allow more time (grace=)"
-)
 
 
 class LateWarning:
     """Counts a step's late records; warns of the first, and each time they double."""
 
-    def __init__(self, step: str, partition: int, message: str = _LATE) -> None:
+    def __init__(self, step: str, partition: int, message: str) -> None:
         self._message = message
         self._step = step
         self._partition = partition
@@ -41,8 +31,6 @@ class LateWarning:
 
     def __call__(self, rows: Sequence[Row]) -> None:
         self._count += len(rows)
-        if self._message in (_LATE, PARTLY_LATE):  # The others are processed all the same.
-            note_loss("late")
         if self._count >= 2 * self._warned_count:
             self._warned_count = self._count
             _, _, timestamp_ms, _, stream_time_ms = rows[-1]

@@ -163,6 +163,10 @@ class Table(Operator):
         """The latest value and its timestamp, committed or not; see `Lookup`."""
         raise NotImplementedError
 
+    def row_of(self, key: bytes | None) -> tuple[Any, int]:
+        """Like `value_of`, for a record's key."""
+        return (None, -1) if key is None else self.value_of(key)
+
     def lookup(self, key: bytes | None) -> Any:
         """The latest value of a record's key; None if there is none."""
         return None if key is None else self.value_of(key)[0]

@@ -58,11 +58,9 @@ class SourceTable(Table):
                 decoded.pop(key, None)
         return None
 
-    def lookup(self, key: bytes | None) -> Any:
-        """Like `Table.lookup`, in one call if the value is cached: joins ask for every record."""
-        if key is None:
-            return None
-        return (self._decoded.get(key) or self.value_of(key))[0]
+    def row_of(self, key: bytes | None) -> tuple[Any, int]:
+        """In one call if the value is cached: joins ask for every record."""
+        return (None, -1) if key is None else self._decoded.get(key) or self.value_of(key)
 
     def value_of(self, key: bytes) -> tuple[Any, int]:
         """The latest value and its timestamp, committed or not; see `Lookup`.

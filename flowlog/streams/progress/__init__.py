@@ -1,11 +1,17 @@
 """How far a task has come, and what it may do next. No I/O and no clock: time is an argument.
 
-`InputProgress`: up to what moment has this partition been received completely?
+A record is late only if its own partition has had a record that is newer by more than the grace, or
+if that partition was silent for longer than the app's `wait`. No timeout concerns another worker.
+
+`EndOffsets`: when were a partition's records written?
+`InputProgress`: up to what moment has the task received this partition, and is it silent?
 `Failover`: is it quiet only because its leader has failed?
-`Writers`: how far is each task that writes a repartition topic?
+`Writers`: what do the marks say of each task that writes a repartition topic?
+`WriterCommits`: up to what moment has each of those tasks committed its input?
+`StreamTime`: which event time have all inputs reached?
 `TaskProgress`: what may this task do now, what does it report, and what does it wait for?
 
-`Inputs` buffers a task's messages, and picks the next by what the first two say. `Timing` has the
-durations, and `marks` the bytes. Names that end in `_s` are seconds on the monotonic clock. Names that
-end in `_ms` are event time, except in `idleness`.
+`Inputs` buffers a task's messages, and picks the next. `Timing` has the durations, and `marks` the
+bytes. Names that end in `_s` are seconds on the worker's monotonic clock. Names that end in `_ms` are
+event time, except in `idleness`.
 """

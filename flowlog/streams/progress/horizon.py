@@ -21,8 +21,9 @@ LEADER_WAIT_MS: Final = 90_000
 
 @dataclass(frozen=True, slots=True)
 class TimeRules:
-    """The options `max_ahead` (None: the default), `future_start` and `leader_wait` of an app."""
+    """The options `wait`, `max_ahead`, `future_start` and `leader_wait` of an app. None is the default."""
 
+    wait_ms: int | None = None
     max_ahead_ms: int | None = None
     future_start: bool = True
     leader_wait_ms: int = LEADER_WAIT_MS

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 from typing import Final
 
@@ -21,48 +22,41 @@ _WAITS_LONG: Final = (
 
 
 class Idleness:
-    """Times are in ms, on the monotonic clock."""
+    """Times in ms are on the clock that `idle_close` goes by."""
 
     def __init__(self, plan: IdleClose, inputs: AllInputs, upstream: Upstream) -> None:
         self._plan = plan
         self._inputs = inputs
         self._upstream = upstream
-        self.since_ms = inf
-        """When the task last had input."""
-        self._stream_since_ms = inf
-        """The same, without the topics that are only looked up."""
+        self.clock_ms: Callable[[float], float] = lambda time_s: time_s * 1000
+        """That clock at a monotonic time. In `app.test()`, only the test moves it."""
+        self._since_s = self._since_ms = inf
+        """When the task last had input, other than rows that are only looked up."""
         self.given_idle_ms: float | None = None
         """If a simulation sets it, `idle_close` takes the task to be idle for this long."""
 
-    def note_input(self, now_ms: float, topic: str = "") -> None:
+    def note_input(self, now_s: float, topic: str = "") -> None:
         """The task starts, or has had input from this topic."""
-        self.since_ms = now_ms
         if topic not in self._plan.lookups:
-            self._stream_since_ms = now_ms
+            self._since_s, self._since_ms = now_s, self.clock_ms(now_s)
 
     @property
     def has_idle_close(self) -> bool:
         """Whether a step of the task has `idle_close`."""
         return bool(self._plan.waits_ms)
 
-    def postpone(self, duration_ms: float) -> None:
-        """Make `idle_close` due so much later, or earlier if negative."""
-        self._stream_since_ms += duration_ms
-
-    def due_tables(self, now_ms: float, alerts: list[Alert]) -> list[str]:
-        """The tables to be closed; the task has processed all input from before `now_ms`."""
-        plan, idle_ms = self._plan, now_ms - self._stream_since_ms
+    def due_tables(self, processed_s: float, alerts: list[Alert]) -> list[str]:
+        """The tables to be closed; the task has processed all input from before `processed_s`."""
+        plan, idle_ms = self._plan, self.clock_ms(processed_s) - self._since_ms
         if self.given_idle_ms is not None:
             idle_ms = self.given_idle_ms
         tables = [name for name, wait_ms in plan.waits_ms.items() if idle_ms >= wait_ms]
-        if not tables or not plan.lookups.issuperset(self._inputs.unfinished()):
-            return []
-        if not self._upstream.are_idle_except(plan.lookups):
+        if processed_s < self._since_s or not plan.lookups.issuperset(self._inputs.unfinished()):
             return []
         for table in tables:
             for topic, step in plan.holders[table].items():
-                if self._upstream.is_holding(topic):  # The windows lack results of records read.
-                    if step:
+                if self._upstream.may_hold(topic):  # The windows may lack results of records read.
+                    if step and self._upstream.writers[topic].has_holding:
                         alerts.append(Alert(_WAITS, (table, step)))
                     elif idle_ms > plan.total_ms + TIMING.patience_s * 1000:
                         alerts.append(Alert(_WAITS_LONG, (table, idle_ms / 1000)))
@@ -71,10 +65,10 @@ class Idleness:
 
     def _closes_alone(self, table: str) -> bool:
         """Whether it has all its input, and closing it leaves the time of other steps as it is."""
-        is_waiting = any(map(self._upstream.is_holding, self._plan.holders[table]))
+        is_waiting = any(map(self._upstream.may_hold, self._plan.holders[table]))
         return table in self._plan.own_clocks and not is_waiting
 
     def next_due_ms(self, now_ms: float) -> float:
         """The next time at which a table will have been idle for long enough; inf if none."""
-        times = (self._stream_since_ms + wait_ms for wait_ms in self._plan.waits_ms.values())
+        times = (self._since_ms + wait_ms for wait_ms in self._plan.waits_ms.values())
         return min((time_ms for time_ms in times if time_ms > now_ms), default=inf)

@@ -7,9 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from .inputs import InputTopic, TimeOf
-from .merged_input import MergedInput
 from .table_input import FoldedInput, TableInput
-from .upstream import Upstream
 
 InputKind = Literal["plain", "timeless table", "folded", "commands", "events"]
 
@@ -28,13 +26,9 @@ class InputPlan:
     timestamp_of: Callable[[Any], int] | None
     is_table: bool
 
-    def open(
-        self, upstream: Upstream, stream_time: TimeOf, offset: int, done: str, *, loads: bool
-    ) -> InputTopic:
-        """The input's buffer, as of a commit. `loads`: it is read to its end before the others."""
-        name, time_of = self.topic, _time_of(self.decode, self.timestamp_of)
-        if order := upstream.orders.get(name):
-            return MergedInput(name, order, is_table=self.is_table, offset=offset, done=done)
+    def open(self, stream_time: TimeOf, *, loads: bool) -> InputTopic:
+        """The buffer of an input that is not sorted. `loads`: it is read to its end before the others."""
+        name, time_of = self.topic, self._time_of()
         if self.kind in ("commands", "events"):  # An aggregate's topics do not move time.
             is_own = self.kind == "events"
             return InputTopic(name, stream_time, is_table=is_own, is_loading=is_own)
@@ -44,18 +38,19 @@ class InputPlan:
             return FoldedInput(name, time_of)
         return InputTopic(name, time_of, is_table=self.is_table, is_loading=loads)
 
+    def _time_of(self) -> TimeOf:
+        """A stream's record that has no time goes first, so that it holds up none of those after it."""
+        decode, timestamp_of, is_table = self.decode, self.timestamp_of, self.is_table
+        if timestamp_of is None:
+            return _timestamp
 
-def _time_of(decode: Callable[[bytes], Any], timestamp_of: Callable[[Any], int] | None) -> TimeOf:
-    if timestamp_of is None:
-        return _timestamp
+        def event_time(message: Any) -> int:
+            try:
+                return timestamp_of(decode(message.value()))
+            except Exception:  # The step that reads it will report the error.
+                return _timestamp(message) if is_table and message.value() is None else -1
 
-    def event_time(message: Any) -> int:
-        try:
-            return timestamp_of(decode(message.value()))
-        except Exception:  # the step that reads it will report the error
-            return _timestamp(message)
-
-    return event_time
+        return event_time
 
 
 def _timestamp(message: Any) -> int:

@@ -1,53 +1,37 @@
 """Up to what moment a task has received everything that was written to a partition.
 
-That the client reports the end of a partition does not prove it. A reader of committed records stops
-at the first open transaction of any producer, which hides all later records. And transactions may
-overlap, so that the reader never reaches the high watermark. It does reach what was the high
-watermark earlier.
-
-An open transaction, a pause, a silent leader, a rebalance and a rebuild's limit all do one thing:
-`complete_s` stops advancing. A silent leader is noticed only after a moment, in which the client repeats
-an old end. So joins also wait for `confirmed_s`.
+An open transaction, a pause, a frozen worker, a silent leader and a rebalance all do one thing:
+`complete_s` stops advancing.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections import deque
 from collections.abc import Sequence
 from math import inf
-from typing import Any, Final
+from typing import Any
 
+from .ends import EndOffsets
 from .timing import TIMING
-
-SAMPLES_MAX: Final = 1_000
-"""Beyond this a new sample replaces the last one, which only delays `complete_s`."""
 
 
 class InputProgress:
     """Follows one input partition. Its buffer reports what it gets and gives."""
 
     __slots__ = (
-        "_arrivals",
-        "_awaited_ends",
-        "_caught_up_s",
-        "_first_seen",
         "_limit",
-        "_reached_offset",
-        "_started_s",
-        "_taken_count",
         "awaits_producers",
         "buffered_count",
-        "complete_s",
-        "confirmed_s",
         "end_offset",
+        "ends",
+        "given_silence",
         "is_at_end",
         "is_cut_off",
         "is_loading",
         "is_paused",
-        "lag_s",
         "loads_to_end",
         "received_offset",
+        "wait_s",
+        "was_silent",
     )
 
     def __init__(self, *, is_loading: bool = False) -> None:
@@ -65,8 +49,13 @@ class InputProgress:
         """The offset after the last message that was received."""
         self.end_offset = -1
         """Where the client last reported the end; that counts the markers of transactions."""
-        self._limit: int | None
-        self._taken_count = 0
+        self.ends = EndOffsets()
+        self.wait_s = TIMING.wait_s
+        self.was_silent = False
+        """As of the task's last commit."""
+        self.given_silence: bool | None = None
+        """Stands for the clock's verdict, in a rebuild and at the end of the input."""
+        self._limit: int | None = None
         self.clear()
 
     def clear(self) -> None:
@@ -74,23 +63,7 @@ class InputProgress:
         self.is_at_end = False
         """Whether the client has reported the end since the last message."""
         self.buffered_count = 0
-        self.complete_s = -inf
-        """All that was in the partition at this time has been received."""
-        self.confirmed_s = -inf
-        """The same, according to what the leader itself has answered."""
-        self.lag_s = 0.0
-        """For how long a record may have been missing, as of the last sample."""
-        self._started_s = inf
-        self._reached_offset = 0
-        self._limit = None
-        self._awaited_ends: deque[tuple[int, float, float]] = deque()
-        """The high watermarks that are not reached yet, and when each was last seen and confirmed."""
-        self._first_seen: deque[tuple[int, float]] = deque()
-        """High watermarks, each with the first time it was seen."""
-        self._caught_up_s = -inf
-        """The last time at which nothing was known to be on its way."""
-        self._arrivals: deque[tuple[float, int, float]] = deque()
-        """When buffered messages were written, how many had arrived in all, and `_caught_up_s`."""
+        self.end_offset = -1
 
     # What follows
 
@@ -107,7 +80,7 @@ class InputProgress:
     @property
     def is_behind(self) -> bool:
         """Whether the partition is known to have records that are not received yet."""
-        return bool(self._awaited_ends)
+        return self.ends.last_offset > self.fetched_offset
 
     @property
     def is_hiding(self) -> bool:
@@ -125,33 +98,32 @@ class InputProgress:
         return self.is_drained and not self.is_behind
 
     @property
+    def is_silent(self) -> bool:
+        """Whether time need not wait for it: all is processed, and nothing came for `wait_s`."""
+        if self.buffered_count or self.awaits_producers:
+            return False
+        if self.given_silence is not None:
+            return self.given_silence
+        if not self.ends:
+            return self.was_silent
+        return self.ends.unchanged_s >= self.wait_s and not self.is_behind
+
+    @property
     def fetched_offset(self) -> int:
         """The offset below which all was received, the markers of transactions included."""
         return max(self.received_offset, self.end_offset)
 
+    @property
+    def complete_s(self) -> float:
+        """All that was in the partition at this time has been received."""
+        return self.ends.complete_s(self.fetched_offset)
+
     def behind_s(self, now_s: float) -> float:
-        """For how long a record may have been missing. Unlike `lag_s`, it grows during a pause."""
-        return self.lag_s if self.complete_s == -inf else now_s - self.complete_s
-
-    def count_written_by(self, time_s: float) -> int:
-        """How many of the buffered messages had been written at this time."""
-        at = bisect_right(self._arrivals, (time_s, inf))
-        return self._arrivals[at - 1][1] - self._taken_count if at else 0
-
-    @property
-    def last_written_s(self) -> float:
-        """When the last buffered message had been written; -inf if there is none."""
-        return self._arrivals[-1][0] if self._arrivals else -inf
-
-    @property
-    def settled_s(self) -> float:
-        """Records of other topics that were written by this time need not wait for this one."""
-        return min(self.complete_s - TIMING.arrival_s, self.confirmed_s)
-
-    @property
-    def taken_s(self) -> float:
-        """All that was written before this time has been taken, unless marks say otherwise."""
-        return self._arrivals[0][2] if self._arrivals else -inf
+        """For how long a record may have been missing."""
+        complete_s = self.complete_s
+        if complete_s == -inf:
+            complete_s = min(now_s, self.ends.written_s(self.fetched_offset))
+        return now_s - complete_s
 
     # What the client says
 
@@ -162,22 +134,15 @@ class InputProgress:
         return [message for message in messages if message.offset() >= self.received_offset]
 
     def note_arrival(self, next_offset: int, now_s: float) -> None:
-        """The messages below this offset have just been buffered.
-
-        On a backlog they were written long before: when a high watermark above them was first seen.
-        """
-        self.received_offset = next_offset
-        self._reach(next_offset)
-        seen = self._first_seen
-        while seen and seen[0][0] < next_offset:
-            seen.popleft()
-        arrived_count = self._taken_count + self.buffered_count
-        self._arrivals.append((seen[0][1] if seen else now_s, arrived_count, self._caught_up_s))
+        """The messages below this offset are about to be buffered."""
+        self.received_offset, self.was_silent = next_offset, False
+        self.given_silence = self.given_silence and False
+        if next_offset > self.ends.last_offset:
+            self.ends.note(next_offset, now_s)
 
     def note_end(self, end_offset: int) -> bool:
         """The client reports the end; False if a transaction hides some of a table's first rows."""
         self.end_offset = end_offset
-        self._reach(end_offset)
         if self.is_loading and self.is_behind and self.complete_s == -inf:
             return False
         self.is_at_end = True
@@ -189,68 +154,25 @@ class InputProgress:
         self.is_at_end = self.is_at_end and self.is_loading
 
     def sample(
-        self,
-        high_watermark: int,
-        now_s: float,
-        *,
-        fetched_s: float,
-        confirmed_s: float = inf,
-        limit: int | None = None,
+        self, high_watermark: int, now_s: float, confirmed_s: float, limit: int | None = None
     ) -> None:
-        """The end that the client saw last; after a truncation it may be lower than before.
+        """The leader had no more than this at `confirmed_s`.
 
-        Args:
-            fetched_s: when the client last could fetch.
-            confirmed_s: the leader had no more than that at this time.
-            limit: records from this offset on do not count, for as long as it stays the same.
+        `limit`: records from this offset on do not count, for as long as it stays the same.
         """
-        seen, awaited = self._first_seen, self._awaited_ends
-        _drop_above(seen, high_watermark)
-        if not seen or seen[-1][0] < high_watermark:
-            seen.append((high_watermark, now_s))
         if limit != self._limit:
-            self._limit, self._started_s = limit, inf
-            self.complete_s = self.confirmed_s = -inf
-            awaited.clear()
-        end_offset = high_watermark if limit is None else min(high_watermark, limit)
-        _drop_above(awaited, end_offset - 1)
-        awaited.append((end_offset, fetched_s, min(confirmed_s, fetched_s)))
-        self._started_s = min(self._started_s, fetched_s)
-        self._reach(self._reached_offset)
-        if awaited:
-            self.lag_s = fetched_s - max(self.complete_s, self._started_s)
-
-    def _reach(self, offset: int) -> None:
-        awaited = self._awaited_ends
-        self._reached_offset = max(self._reached_offset, offset)
-        while awaited and awaited[0][0] <= self._reached_offset:
-            _, self.complete_s, confirmed_s = awaited.popleft()
-            self.confirmed_s = max(self.confirmed_s, confirmed_s)
-            self.lag_s = awaited[-1][1] - self.complete_s if awaited else 0.0
+            self._limit, self.ends, self.was_silent = limit, EndOffsets(), False
+            self.ends.note(self.received_offset, now_s)
+        if limit is not None:
+            high_watermark = max(self.received_offset, min(high_watermark, limit))
+        stays_silent = self.was_silent and not self.ends and high_watermark <= self.fetched_offset
+        self.ends.note(high_watermark, -inf if stays_silent else now_s, confirmed_s)
 
     # What the buffer says
 
-    def note_buffered(self, count: int, *, had_everything: bool) -> None:
-        """Messages were added, and it has `count` now.
-
-        `had_everything`: before them, no marks said that more were on their way.
-        """
-        if self.is_at_end and had_everything:
-            self._caught_up_s = self.complete_s
+    def note_buffered(self, count: int) -> None:
+        """Messages were added, and it has `count` now."""
         self.buffered_count, self.is_at_end = count, False
-
-    def note_taken(self, count: int) -> None:
-        """So many messages were taken to be processed."""
-        self.buffered_count -= count
-        self._taken_count += count
-        while self._arrivals and self._arrivals[0][1] <= self._taken_count:
-            self._arrivals.popleft()
-
-
-def _drop_above(samples: deque[Any], offset: int) -> None:
-    """Make room for a sample."""
-    while samples and (samples[-1][0] > offset or len(samples) >= SAMPLES_MAX):
-        samples.pop()
 
 
 class AllInputs(dict[str, InputProgress]):
@@ -270,11 +192,6 @@ class AllInputs(dict[str, InputProgress]):
     def awaits_producers(self) -> bool:
         """Whether the task must not count as idle, because a leader has failed."""
         return any(one.awaits_producers for one in self.values())
-
-    @property
-    def hidden_s(self) -> float:
-        """For how long the client has not delivered records, although it has reported the end."""
-        return max((one.lag_s for one in self.values() if one.is_hiding), default=0.0)
 
     def unfinished(self) -> list[str]:
         """The topics that have, or may have, unprocessed messages."""

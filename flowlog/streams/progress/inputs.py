@@ -6,28 +6,32 @@ topics have buffered messages. A topic with an empty buffer blocks the others wh
 fetch; a repartition topic blocks them while an earlier record is in flight. On a task's first
 start, lookup tables are read to their end before anything else.
 
-Records that are written to several topics together are not fetched together, and an open transaction may
-hide some. A message that was processed on arrival would join with an older row, or with none. So it also
-waits until every topic with an empty buffer is complete up to the time it was written; see
-`InputProgress`. For tables see `table_input`, and for a topic whose times stay behind, `Timing.skew_s`.
+Records that are written to several partitions together are not fetched together, and an open transaction
+may hide some. A message that was processed on arrival would join with an older row, or with none. So it
+also waits until the task has all that was written elsewhere before it, or a moment after it. Records that
+were written in the order of their times are therefore processed in that order. No message waits for one
+that was written later, so a topic whose times stay behind holds up no other. For tables see `table_input`.
 
 Source: PartitionGroup in Kafka Streams.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
 from math import inf
+from operator import methodcaller
 from typing import Any, ClassVar, Final, Protocol
 
 from .input_progress import AllInputs, InputProgress
 from .marks import EVERYTHING
 from .sizes import Sizes
-from .timing import TIMING
 
 TimeOf = Callable[[Any], int]
 Allowed = Callable[[str, int], int]
 """Returns how many of a topic's next messages may be taken, at most the given number."""
+
+_offset_of: Final = methodcaller("offset")
 
 FEW_MESSAGES: Final = 8
 SOME_MESSAGES: Final = 256
@@ -61,7 +65,6 @@ class InputTopic:
     __slots__ = (
         "_at",
         "_messages",
-        "_time_of",
         "_times",
         "is_table",
         "name",
@@ -69,6 +72,7 @@ class InputTopic:
         "scale",
         "sizes",
         "time_limit",
+        "time_of",
     )
 
     is_sorted: ClassVar[bool] = False
@@ -89,7 +93,7 @@ class InputTopic:
         self.scale = 1.0
         """As of the last `rescale`; see `scale_for`."""
         self.time_limit: TimeLimit | None = None
-        self._time_of = time_of
+        self.time_of = time_of
         self._messages: list[Any] = []
         self._times: list[int] = []
         """The event times of the first messages, computed on demand."""
@@ -101,9 +105,8 @@ class InputTopic:
 
     def add(self, messages: Sequence[Any]) -> None:
         """Buffer fetched messages."""
-        had_everything = self.until_ms == EVERYTHING
         self._append(messages)
-        self.progress.note_buffered(len(self), had_everything=had_everything)
+        self.progress.note_buffered(len(self))
 
     def _append(self, messages: Sequence[Any]) -> None:
         del self._messages[: self._at], self._times[: self._at]
@@ -138,16 +141,6 @@ class InputTopic:
         """Messages of another topic have just been taken."""
 
     @property
-    def is_backlog(self) -> bool:
-        """Whether all its writers are behind, so that their marks alone decide the order."""
-        return False
-
-    @property
-    def undelayed_count(self) -> int:
-        """How many messages need not wait for earlier ones of this topic."""
-        return len(self)
-
-    @property
     def head_ms(self) -> int:
         """The time of the next message. One that is too far ahead does not hold up those after it."""
         head_ms, limit = self._next_times(1)[0], self.time_limit
@@ -162,19 +155,54 @@ class InputTopic:
     @property
     def last_ms(self) -> int:
         """The time of the message that was taken last."""
-        return self._time_of(self._messages[self._at - 1])
+        return self.time_of(self._messages[self._at - 1])
 
     @property
     def believed_last_ms(self) -> int | None:
         """Like `last_ms`; None if that is too far ahead."""
-        last_ms, limit = self.last_ms, self.time_limit
-        is_believed = limit is None or last_ms <= limit.limit_ms or not limit.is_beyond(last_ms)
-        return last_ms if is_believed else None
+        return self._believed(self.last_ms)
 
     @property
-    def until_ms(self) -> int:
-        """A lower bound on the time of messages still in flight."""
-        return EVERYTHING
+    def believed_head_ms(self) -> int:
+        """Like `head_ms`; -1 if that is too far ahead."""
+        return self._believed(self.head_ms) or -1
+
+    def believed_ms(self, message: Any) -> int | None:
+        """The time of a message; None if it has none, or is too far ahead."""
+        return self._believed(self.time_of(message))
+
+    def _believed(self, time_ms: int) -> int | None:
+        limit = self.time_limit
+        is_ahead = limit is not None and time_ms > limit.limit_ms and limit.is_beyond(time_ms)
+        return None if is_ahead or time_ms < 0 else time_ms
+
+    # When its messages were written
+
+    def written_times(self) -> Sequence[float]:
+        """Times by which all buffered messages had been written, and the next one."""
+        ends = self.progress.ends
+        last_s = ends.written_s(self._messages[-1].offset())
+        head_s = ends.written_s(self._messages[self._at].offset())
+        return (last_s,) if head_s == last_s else (last_s, head_s)
+
+    def count_written_by(self, time_s: float) -> int:
+        """How many of the next messages had been written by one of the `written_times`."""
+        end_offset = self.progress.ends.end_at(time_s)
+        return bisect_left(self._messages, end_offset, self._at, key=_offset_of) - self._at
+
+    @property
+    def taken_s(self) -> float:
+        """All that was in the partition at this time has been taken."""
+        offset = self._messages[self._at].offset() if self else self.progress.fetched_offset
+        return self.progress.ends.complete_s(offset)
+
+    def has_taken(self, written_s: float) -> bool:
+        """Whether no message is left to take that comes from input written before this time."""
+        return self.taken_s >= written_s
+
+    def until_ms(self, written_s: float) -> int:
+        """The messages from before this time that are not received yet are no earlier than this."""
+        return EVERYTHING if self.progress.complete_s >= written_s else -EVERYTHING
 
     @property
     def ready_count(self) -> int:
@@ -189,7 +217,7 @@ class InputTopic:
         """The next messages, at most `limit`."""
         begin = self._at
         self._at = min(len(self._messages), begin + limit)
-        self.progress.note_taken(self._at - begin)
+        self.progress.buffered_count -= self._at - begin
         return self._messages[begin : self._at]
 
     def load(self, limit: int) -> Sequence[Any]:
@@ -210,25 +238,32 @@ class InputTopic:
     def _next_times(self, limit: int) -> Sequence[int]:
         """The times of the next messages, at most `limit`."""
         end = self._at + limit
-        self._times += map(self._time_of, self._messages[len(self._times) : end])
+        self._times += map(self.time_of, self._messages[len(self._times) : end])
         return self._times[self._at : end]
 
 
 class Inputs:
     """All inputs of one task."""
 
-    def __init__(self, topics: Sequence[InputTopic]) -> None:
+    def __init__(self, topics: Sequence[InputTopic], arrival_s: float = 0.0) -> None:
+        """`arrival_s`: see `Timing`."""
         # On equal timestamps the table's row goes first, so that the lookup finds it.
         self.topics = sorted(topics, key=lambda topic: not topic.is_table)
         self._by_name = {topic.name: topic for topic in topics}
         self.progress = AllInputs({topic.name: topic.progress for topic in self.topics})
         self._only = topics[0] if len(topics) == 1 else None
-        self.is_held = False
-        """Whether the last `take` was blocked by an earlier message still in flight."""
-        self.waits_to_settle = False
-        """Whether messages wait until other topics are complete, and for a `ReorderDelay`."""
-        self.is_settling = False
-        """Whether the last `take` was blocked only by that wait."""
+        self._arrival_s = arrival_s
+        self.awaited: InputTopic | None = None
+        """The topic for whose earlier messages the last `take` had to wait."""
+        self.has_moved = False
+        """Set whenever messages are taken in their turn."""
+        self.written_s = -inf
+        """The messages that were taken last come from input that was written by this time."""
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether buffered messages wait for earlier ones that may be on their way."""
+        return self.awaited is not None
 
     def __getitem__(self, topic: str) -> InputTopic:
         return self._by_name[topic]
@@ -245,17 +280,18 @@ class Inputs:
         """Drop all buffered messages."""
         for topic in self.topics:
             topic.clear()
+        self.awaited = None
 
     def waiting(self, topic: str) -> int:
         """The number of buffered messages of a topic."""
         return len(self._by_name[topic])
 
-    def crowded(self) -> list[str]:
+    def crowded(self) -> list[InputTopic]:
         """The topics that hold too many messages for slow writers."""
         return [
-            one.name
+            one
             for one in self.topics
-            if len(one) - one.ready_count > MANY_MESSAGES * one.scale
+            if len(one) > (most := MANY_MESSAGES * one.scale) and len(one) - one.ready_count > most
         ]
 
     @property
@@ -275,98 +311,74 @@ class Inputs:
 
     def take(self, limit: int, allowed: Allowed | None = None) -> tuple[str, Sequence[Any]] | None:
         """The next topic to process and at most `limit` of its messages; None if none is ready."""
+        self.awaited = None
         if self.is_loading:
             return self._take_loading(limit)
-        self.is_held = self.is_settling = False
         if (only := self._only) is not None and not only.is_sorted:
             limit = limit if allowed is None else allowed(only.name, limit)
-            return (only.name, only.take(limit)) if only and limit else None
+            return self._taken(only, only.take(limit)) if only and limit else None
         if any(not topic and topic.progress.has_more for topic in self.topics):
             return None
         waiting = [topic for topic in self.topics if topic]
-        if not waiting or self._would_overtake_producers(waiting):
-            return None
-        first, end_ms = waiting[0], EVERYTHING
-        if len(waiting) > 1 or min(topic.until_ms for topic in self.topics) < EVERYTHING:
-            first = min(waiting, key=lambda topic: topic.head_ms)
-            end_ms = self._end_of_turn_ms(first)
-            if first.head_ms >= end_ms:
-                self.is_held = True
+        if len(waiting) > 1:
+            waiting.sort(key=lambda topic: topic.head_ms)
+        for at, topic in enumerate(waiting):
+            if not (most := limit if allowed is None else allowed(topic.name, limit)):
                 return None
-        most, limit = limit, limit if allowed is None else allowed(first.name, limit)
-        if not limit:
-            return None
-        if self.waits_to_settle and not (first is only and first.is_backlog):
-            limit = min(limit, first.undelayed_count, self._settled_count(first))
-            if not limit:
-                self.is_settling = True
-                return self._take_overdue(most, allowed)
-        if end_ms >= EVERYTHING:
-            return first.name, first.take(limit)
-        messages = first.take_until(end_ms, limit)
-        if not first.is_table:
-            for topic in self.topics:
-                topic.note_passed(first)
-        return first.name, messages
-
-    def _would_overtake_producers(self, waiting: Sequence[InputTopic]) -> bool:
-        """Whether these topics would move time past one whose producers seek its new leader."""
-        is_awaited = any(one.progress.awaits_producers and not one for one in self.topics)
-        return is_awaited and not all(one.is_table for one in waiting)
-
-    def _take_overdue(
-        self, limit: int, allowed: Allowed | None
-    ) -> tuple[str, Sequence[Any]] | None:
-        """Messages that would wait for ever, as another topic always has a new one that is earlier."""
-        if any(topic.until_ms < EVERYTHING for topic in self.topics):
-            return None
-        waiting = sorted((topic for topic in self.topics if topic), key=lambda one: one.head_ms)
-        for at, topic in enumerate(waiting[1:], 1):
-            until_s = min(earlier.progress.taken_s for earlier in waiting[:at]) - TIMING.skew_s
-            count = min(limit, topic.undelayed_count, self._settled_count(topic))
-            count = count if allowed is None else allowed(topic.name, count)
-            if count := min(count, topic.progress.count_written_by(until_s)):
-                end_ms = min((later.head_ms for later in waiting[at + 1 :]), default=EVERYTHING)
-                return topic.name, topic.take_until(end_ms, count)
+            if messages := self._take_in_turn(topic, waiting[:at], most):
+                self.awaited, self.has_moved = None, True
+                return topic.name, messages
         return None
 
-    def _settled_count(self, first: InputTopic) -> int:
-        """How many messages need not wait for earlier ones of the other topics."""
-        others = self._others(first)
-        awaited = (t for t in others if (not t if first.is_table else t.may_get_earlier))
-        until_s = min((topic.progress.settled_s for topic in awaited), default=inf)
-        return len(first) if until_s == inf else first.progress.count_written_by(until_s)
+    def _taken(self, topic: InputTopic, messages: Sequence[Any]) -> tuple[str, Sequence[Any]]:
+        """For messages that have waited for no others."""
+        progress = topic.progress
+        offset = progress.received_offset - 1 if topic.is_sorted else messages[-1].offset()
+        self.written_s = progress.ends.written_s(offset)
+        return topic.name, messages
 
-    def _others(self, one: InputTopic) -> Iterator[InputTopic]:
-        """The topics whose messages may have to wait for each other; sorted ones have marks."""
-        return (t for t in self.topics if t is not one and not (t.is_sorted and one.is_sorted))
+    def _take_in_turn(
+        self, topic: InputTopic, earlier: Sequence[InputTopic], limit: int
+    ) -> Sequence[Any]:
+        """`earlier`: the topics whose next messages have earlier times, and have to wait."""
+        for written_s in topic.written_times():
+            due_s = written_s + self._arrival_s
+            if not all(one.has_taken(due_s) for one in earlier):
+                continue
+            end_ms, awaited = self._end_of_turn_ms(topic, earlier, due_s)
+            if end_ms <= -EVERYTHING + 1 or (end_ms < EVERYTHING and topic.head_ms >= end_ms):
+                self.awaited = self.awaited or awaited
+                continue
+            self.written_s, limit = written_s, min(limit, topic.count_written_by(written_s))
+            if end_ms >= EVERYTHING:
+                return topic.take(limit)
+            messages = topic.take_until(end_ms, limit)
+            if not topic.is_table:
+                for one in self.topics:
+                    one.note_passed(topic)
+            return messages
+        return ()
 
-    def unconfirmed(self) -> list[str]:
-        """The topics whose leaders have yet to confirm that buffered messages of others may go."""
-        return [
-            topic.name
-            for topic in self.topics
-            if topic.progress.is_fetched
-            and not topic.progress.is_behind
-            and any(
-                t.progress.last_written_s > topic.progress.confirmed_s for t in self._others(topic)
-            )
-        ]
+    def _end_of_turn_ms(
+        self, first: InputTopic, earlier: Sequence[InputTopic], written_s: float
+    ) -> tuple[int, InputTopic]:
+        """The time at which `first` must yield to buffered or in-flight messages, and their topic.
 
-    def _end_of_turn_ms(self, first: InputTopic) -> int:
-        """The time at which `first` must yield to other topics' buffered or in-flight messages.
-
-        On equal timestamps, the topic listed earlier goes first.
+        Only messages from before `written_s` are waited for. On equal timestamps, the topic listed
+        earlier goes first.
         """
-        end_ms, is_before = first.until_ms + 1, 0
+        end_ms = first.until_ms(written_s) + 1 if first.is_sorted else EVERYTHING
+        awaited, is_before = first, 0
         for topic in self.topics:
             if topic is first:
                 is_before = 1
-                continue
-            end_ms = min(end_ms, topic.until_ms + is_before)
-            if topic:
-                end_ms = min(end_ms, topic.head_ms + is_before)
-        return end_ms
+            elif topic not in earlier:
+                own_ms = topic.head_ms if topic else EVERYTHING
+                if topic.is_sorted or (not topic if first.is_table else topic.may_get_earlier):
+                    own_ms = min(own_ms, topic.until_ms(written_s))
+                if own_ms + is_before < end_ms:
+                    end_ms, awaited = own_ms + is_before, topic
+        return end_ms, awaited
 
     def end_empty_loads(self) -> bool:
         """End the load of a routed table whose last marks came before the start; True if one ends."""
@@ -379,7 +391,7 @@ class Inputs:
     def _take_loading(self, limit: int) -> tuple[str, Sequence[Any]] | None:
         for topic in self.topics:
             if topic.progress.is_loading and topic and (messages := topic.load(limit)):
-                return topic.name, messages
+                return self._taken(topic, messages)
         return None
 
 
@@ -389,8 +401,5 @@ class UnorderedInputs(Inputs):
     def take(self, limit: int, allowed: Allowed | None = None) -> tuple[str, Sequence[Any]] | None:
         for topic in self.topics:
             if topic.progress.is_loading:  # All events go before the first outcome.
-                return (topic.name, topic.load(limit)) if topic else None
-        return next(((topic.name, topic.take(limit)) for topic in self.topics if topic), None)
-
-    def unconfirmed(self) -> list[str]:
-        return []
+                return self._taken(topic, topic.load(limit)) if topic else None
+        return next((self._taken(topic, topic.take(limit)) for topic in self.topics if topic), None)

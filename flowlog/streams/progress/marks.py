@@ -32,16 +32,14 @@ from flowlog.streams.records import Headers
 EVERYTHING: Final = 2**62
 """Later than any record: a writer has sent all there is."""
 
-BEHIND: Final = 0
-"""The writer has a backlog."""
+BUSY: Final = 0
+"""The writer's input is not silent. The states 2 and 4 of earlier releases mean the same."""
 IDLE: Final = 1
-"""It has had nothing to send for a while, and is not waited for."""
-AT_END: Final = 2
-"""It has sent all there is, but is not idle yet: to stream time that is the same as `BEHIND`."""
+"""Its input is silent, so it is not waited for."""
 HOLDING: Final = 3
 """It is idle, but holds results back: stream time must not pass them."""
-NEAR_END: Final = 4
-"""Like `AT_END`, but it may not have processed the last second or so of its input."""
+FILTERING: Final = 5
+"""It has input, but has sent none of it for the whole `wait`. The timestamp is its input's time."""
 
 UNKNOWN_WRITER: Final = 2**16 - 1
 """The writer of records without a signature."""
@@ -87,6 +85,7 @@ def mark_in(message: Any) -> Mark:
 @lru_cache(maxsize=256)  # Each of a worker's readers gets the same bytes.
 def _decode(value: bytes, joint: bytes) -> Mark:
     number, time_ms, state = read_mark(value)
+    state = state if state in (IDLE, HOLDING, FILTERING) else BUSY
     if not joint:
         return Mark(1 << number, time_ms, time_ms, state)
     return Mark(int.from_bytes(joint[_TIME.size :]), time_ms, _TIME.unpack_from(joint)[0], state)
@@ -104,11 +103,6 @@ def numbers_in(writers: int) -> Iterator[int]:
         lowest = writers & -writers
         yield lowest.bit_length() - 1
         writers ^= lowest
-
-
-def is_idle_mark(message: Any) -> bool:
-    """Whether a message of a repartition topic only says that its writer has nothing to send."""
-    return message.key() is None and read_mark(message.value())[2] in (IDLE, HOLDING)
 
 
 def signature(writer: int) -> bytes:

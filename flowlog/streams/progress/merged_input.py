@@ -1,31 +1,30 @@
 """Orders the messages of a repartition topic by timestamp.
 
 Many tasks write such a topic, and on a backlog one can be hours ahead of another. So a message is
-held until the writers' marks show that nothing earlier is in flight; see `TopicOrder`. Each writer's
-messages keep their order. The processed messages are then not a prefix of the log, so a commit also
-records a processed offset per writer.
+held until each writer has either passed its time, as the marks show, or has committed all input that
+was written before it, as `WriterCommits` show. Each writer's messages keep their order. The processed
+messages are then not a prefix of the log, so a commit also records a processed offset per writer.
 """
 
 from __future__ import annotations
 
 import struct
 from base64 import b64decode, b64encode
+from collections import deque
 from collections.abc import Sequence
 from math import ceil
-from operator import itemgetter
 from typing import Any, Final
 
 from flowlog.records.native import codec
 
-from .inputs import MANY_MESSAGES, InputTopic
+from .inputs import InputTopic
 from .marks import CARRIED, EVERYTHING, UNKNOWN_WRITER, signature, take_signature
-from .order import TopicOrder
 from .sorted_rows import Row, SortedRows
+from .writer_commits import WriterCommits
+from .writers import Writers
 
 HELD_MAX: Final = 200_000
 """The most messages held for slow writers; beyond this, the earliest is released anyway."""
-DELAYED_MAX: Final = MANY_MESSAGES * 2 // 5
-"""The most messages that a `ReorderDelay` holds: few enough that fetching resumes."""
 
 _MARK: Final = -1
 _DONE: Final = struct.Struct(">HI")
@@ -40,6 +39,8 @@ class MergedInput(InputTopic):
     """One partition of a repartition topic that a task reads in timestamp order."""
 
     __slots__ = (
+        "_arrival_s",
+        "_arrivals",
         "_carried",
         "_carried_ms",
         "_done",
@@ -48,7 +49,10 @@ class MergedInput(InputTopic):
         "_next_offset",
         "_rows",
         "_taken_ms",
-        "order",
+        "awaited_writers",
+        "commits",
+        "has_overflowed",
+        "received",
     )
 
     is_sorted = True
@@ -56,16 +60,35 @@ class MergedInput(InputTopic):
     """Whether it overrides `_sort_time`."""
 
     def __init__(
-        self, name: str, order: TopicOrder, *, is_table: bool, offset: int, done: str
+        self,
+        name: str,
+        writers: Writers,
+        commits: WriterCommits,
+        *,
+        arrival_s: float,
+        is_table: bool,
+        offset: int,
+        done: str,
     ) -> None:
         """Resume from a commit.
 
         Args:
+            writers: as of that commit.
+            arrival_s: see `Timing`.
             offset: at or before the first unprocessed offset.
             done: the result of `pack_done`.
         """
         super().__init__(name, lambda message: 0, is_table=is_table)
-        self.order = order
+        self.received = Writers(writers.count, writers.absent)
+        """According to the marks that were received, before they are processed."""
+        self.commits = commits
+        self.awaited_writers = 0
+        """A bit for each writer that the last `until_ms` found in flight."""
+        self.has_overflowed = False
+        """Set when the buffer was too full to hold messages for slow writers."""
+        self._arrival_s = arrival_s
+        self._arrivals: deque[tuple[float, tuple[Any, int]]] = deque()
+        """Times, each with the place of the last row that comes from input written by then."""
         self._rows = self._new_rows()
         self._taken_ms = -1
         self._last: dict[int, Row] = {}
@@ -124,8 +147,13 @@ class MergedInput(InputTopic):
         if len(rows) > old_count:
             self.sizes.add_sorted(rows, old_count, messages)
             rows.merge()
-            last_offset = max(map(itemgetter(1), last.values()), default=-1)
-            self.order.note_buffered(last_offset=last_offset, latest_ms=int(self._rows[-1][0]))
+            self._note_arrival()
+
+    def _note_arrival(self) -> None:
+        written_s = min(self.progress.ends.written_s(self._end_offset - 1), self.commits.written_s)
+        if self._arrivals and written_s <= self._arrivals[-1][0]:
+            written_s = self._arrivals.pop()[0]
+        self._arrivals.append((written_s, self._rows[-1][:2]))
 
     def _sort_time(self, message: Any, time_ms: int) -> float:
         """A fraction of a millisecond may order the records that have the same time."""
@@ -133,7 +161,7 @@ class MergedInput(InputTopic):
 
     def _note_mark(self, message: Any) -> Any:
         """Apply a mark, and return a time that sorts it after its writers' records."""
-        writers, _, time_ms, _ = self.order.note_mark(message)
+        writers, _, time_ms, _ = self.received.note(message)
         for writer, row in self._last.items():
             if row[0] > time_ms and (writers >> writer & 1 or writer == UNKNOWN_WRITER):
                 time_ms = row[0]  # A sole writer does not sign.
@@ -145,9 +173,6 @@ class MergedInput(InputTopic):
 
     def weigh(self, messages: Sequence[Any]) -> None:
         self.rescale()
-        most = self._held_max
-        if len(self) > most and self._rows[-most][0] > self.order.received.until_ms:
-            self.order.has_overflowed = True
 
     def _head_place(self) -> tuple[int, ...]:
         return self._rows[0][:2]
@@ -161,7 +186,8 @@ class MergedInput(InputTopic):
         super().clear()
         self._rows = self._new_rows()
         self._last.clear()
-        self.order.clear()
+        self._arrivals.clear()
+        self.received = Writers(self.received.count, self.received.absent)
 
     @property
     def head_ms(self) -> int:
@@ -171,27 +197,53 @@ class MergedInput(InputTopic):
     def last_ms(self) -> int:
         return self._taken_ms
 
+    def written_times(self) -> Sequence[float]:
+        last_s, head_s = self._arrivals[-1][0], self._arrivals[0][0]
+        return (last_s,) if head_s == last_s else (last_s, head_s)
+
+    def count_written_by(self, time_s: float) -> int:
+        """Later messages with earlier times count too: they are not kept waiting."""
+        if time_s >= self._arrivals[-1][0]:
+            return len(self)
+        time_ms, offset = self._arrivals[0][1]
+        return self._rows.count_before(time_ms, offset + 1)
+
     @property
-    def until_ms(self) -> int:
-        return EVERYTHING if len(self) > self._held_max else self.order.received.until_ms
+    def taken_s(self) -> float:
+        return self.progress.ends.complete_s(
+            self.next_offset if self else self.progress.fetched_offset
+        )
+
+    def has_taken(self, written_s: float) -> bool:
+        return self.commits.complete_s(self.taken_s) >= written_s
+
+    def until_ms(self, written_s: float) -> int:
+        return EVERYTHING if len(self) > self._held_max else self._sent_until_ms(written_s)
+
+    def _sent_until_ms(self, written_s: float) -> int:
+        self.awaited_writers, unknown, next_ms = self.commits.in_flight(
+            self.progress.complete_s, written_s
+        )
+        until_ms = self.received.processed_ms(self.awaited_writers)
+        if until_ms < next_ms and unknown != self.awaited_writers:
+            return min(next_ms, self.received.processed_ms(unknown))
+        return until_ms
 
     @property
     def ready_count(self) -> int:
-        return self._rows.count_before(self.until_ms + 1)
+        count = 0
+        for written_s, (time_ms, offset) in self._arrivals:
+            until_ms = self._sent_until_ms(written_s + self._arrival_s)
+            if until_ms < time_ms:
+                return max(count, self._rows.count_before(until_ms + 1))
+            count = self._rows.count_before(time_ms, offset + 1)
+        return count
 
-    @property
-    def is_backlog(self) -> bool:
-        received = self.order.received
-        return not received.members(lambda row: row.until_ms == EVERYTHING or row.is_stalled)
-
-    @property
-    def undelayed_count(self) -> int:
-        if self.order.delay is None:
-            return len(self)
-        end = self._rows.count_before(self.order.delay.until_ms + 1)
-        while end < len(self._rows) and self._rows[end][2] == _MARK:
-            end += 1
-        return max(end, len(self) - int(DELAYED_MAX * self.scale))
+    def writers_ahead(self) -> int:
+        """A bit for each writer that is further than the slowest one that the next message waits for."""
+        self._sent_until_ms(self._arrivals[0][0] + self._arrival_s)
+        until_ms = self.received.processed_ms(self.awaited_writers)
+        return sum(row.members for row in self.received.rows if row.processed_ms > until_ms)
 
     def take_until(self, end_ms: int, limit: int) -> Sequence[Any]:
         return self.take(min(max(self._rows.count_before(end_ms), 1), limit))
@@ -200,12 +252,16 @@ class MergedInput(InputTopic):
         rows = self._rows
         count = min(limit, len(rows))
         if (excess := len(rows) - self._held_max) > 0:  # No more than that goes out of order.
-            count = min(count, max(rows.count_before(self.order.received.until_ms + 1), excess))
+            ready_count = self.ready_count
+            self.has_overflowed |= ready_count < excess
+            count = min(count, max(ready_count, excess))
         self._check_order(count)
         if count:
             self._taken_ms = int(rows[count - 1][0])
         messages, last_offsets = rows.take(count)
-        self.progress.note_taken(count)
+        self.progress.buffered_count -= count
+        while self._arrivals and not (rows and rows[0][:2] <= self._arrivals[0][1]):
+            self._arrivals.popleft()
         self._next_offset = None
         for writer, offset in last_offsets.items():
             self._done[writer] = offset + 1

@@ -6,6 +6,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from .timing import Timing
+
 
 class TaskName(Protocol):
     """See `TaskId`."""
@@ -35,19 +37,16 @@ class ReadTopic:
 
     writers: in the order of their numbers in its marks.
     absent: the numbers that no task has now.
-    reports_progress: its marks also say how far their writers have read.
+    writer_inputs: by sub-topology of its writers, the topics whose records reach it.
     is_sorted: its records are processed in timestamp order.
-    extra_hops: other records reach the task through so many more repartition topics. None if live
-        records need no `ReorderDelay`.
     has_equal_writers: all are tasks of one sub-topology, so those that are ahead can wait.
     """
 
     name: str
     writers: Sequence[TaskName]
     absent: Collection[int]
-    reports_progress: bool
+    writer_inputs: Mapping[int, Sequence[str]]
     is_sorted: bool
-    extra_hops: int | None
     has_equal_writers: bool
     is_in_loop: bool
     backdating: Backdating | None = None
@@ -62,7 +61,7 @@ class WrittenTopic:
     delay_ms: how far behind stream time its records may be.
     holders: the steps that may hold its records back.
     is_awaited: a downstream step depends on time, and must wait for what they hold.
-    wakes_readers: they must hear that the task has input again before it processes any.
+    reports_progress: its marks also say how far the task has read, for readers that sort by time.
     loop_inputs: the inputs that its marks must not wait for, as they may wait for these marks.
     is_in_loop: readers expect a new mark of a writer that is behind them, so they need its exact time.
     has_own_clock: its holders go by the time without `loop_inputs`, and its readers wait for them.
@@ -76,7 +75,6 @@ class WrittenTopic:
     holders: Collection[Any]
     is_awaited: bool
     reports_progress: bool
-    wakes_readers: bool
     loop_inputs: Collection[str]
     is_in_loop: bool = False
     has_own_clock: bool = False
@@ -107,7 +105,8 @@ class Plan:
 
     follows_marks: its stream time comes from marks, not from the timestamps of records.
     needs_time: one of its steps, or one downstream, depends on time.
-    loops_fed: for each input outside loops, the inputs through which its records come back.
+    streams: the inputs from other programs that move its time, unless nothing else does.
+    plain_writes: the sorted topics that get records of its only input at once.
     tables: the inputs that move no time.
     lookups: those of them whose rows are only looked up, so readers need not hear of them.
     """
@@ -118,10 +117,12 @@ class Plan:
     partition_counts: Mapping[str, int]
     follows_marks: bool
     needs_time: bool
-    loops_fed: Mapping[str, Collection[str]]
+    streams: Collection[str]
+    plain_writes: Collection[str]
     tables: Collection[str]
     lookups: Collection[str]
     idle_close: IdleClose
+    timing: Timing
 
 
 class Saved(Protocol):
@@ -137,7 +138,13 @@ class Saved(Protocol):
     def writers(self) -> Mapping[str, str]: ...
 
     @property
-    def progress(self) -> Mapping[str, str]: ...
+    def clocks(self) -> Mapping[str, int]: ...
+
+    @property
+    def is_idle(self) -> bool: ...
+
+    @property
+    def silent(self) -> Sequence[str]: ...
 
     @property
     def sent(self) -> Mapping[str, int]: ...

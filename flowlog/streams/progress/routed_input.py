@@ -11,13 +11,15 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
+from math import inf
 from typing import Any, Final
 
 from flowlog.streams.errors import StateError
 
 from .marks import EVERYTHING
 from .merged_input import MergedInput
-from .order import TopicOrder
+from .writer_commits import WriterCommits
+from .writers import Writers
 
 _HEAD: Final = struct.Struct(">iqqq???")
 _CREATE_TIME: Final = 1
@@ -81,7 +83,8 @@ class RoutedInput(MergedInput):
     def __init__(
         self,
         name: str,
-        order: TopicOrder,
+        writers: Writers,
+        commits: WriterCommits,
         input_topic: str,
         input_offsets: Mapping[int, int],
         *,
@@ -90,7 +93,7 @@ class RoutedInput(MergedInput):
         **options: Any,
     ) -> None:
         """The options are those of `MergedInput`."""
-        super().__init__(name, order, **options)
+        super().__init__(name, writers, commits, **options)
         self._input, self._checks_order = input_topic, checks_order
         self._recent: dict[bytes, bytes] = {}
         """By key, the head of its last record. `_older` is the generation before."""
@@ -99,16 +102,15 @@ class RoutedInput(MergedInput):
         """By partition of the input, the offset after the last record that the task has taken."""
         self.progress.is_loading, self.progress.loads_to_end = is_loading, False
 
-    @property
-    def until_ms(self) -> int:
+    def _sent_until_ms(self, written_s: float) -> int:
         """A lower partition may still send records with the time of its last mark."""
-        until_ms = super().until_ms
+        until_ms = super()._sent_until_ms(written_s)
         return until_ms if until_ms == EVERYTHING else until_ms - 1
 
     def load(self, limit: int) -> Sequence[Any]:
-        """A table is loaded once all routers have reached their ends, and their rows are taken."""
+        """A table is loaded once the task has taken what its input held at some moment."""
         messages = self.take(count) if (count := min(limit, self.ready_count)) else ()
-        self.progress.is_loading = bool(self) or self.order.received.until_ms != EVERYTHING
+        self.progress.is_loading = self.commits.complete_s(self.taken_s) == -inf
         return messages
 
     def _sort_time(self, message: Any, time_ms: int) -> float:

@@ -1,159 +1,252 @@
-"""The stream time of a task behind repartition topics: the time up to which its input has arrived.
+"""The stream time of a task whose records come from several partitions: the least of their times.
 
-A task that reads external topics uses the greatest timestamp it has seen, and so does one that
-reads a repartition topic written directly by a single task. With many writers, one may be hours
-ahead on a backlog. So the reader's time is the least of the times in their marks. A writer that is
-idle is not waited for, unless it still holds results back, such as those of open windows.
-If its next results may be dated earlier than its next input, time leaves room for them.
+These are the partitions of its own streams, and those of the tasks that write its repartition topics.
+A task with a single such partition needs none of this: its time is the greatest timestamp so far.
+
+A silent partition is not waited for, but it may get records again at any moment. So time passes it
+only up to what the others had at a moment at which it is known to have been still silent. That
+moment is a little later than their records, and a whole `wait` later if these follow a pause of all
+producers: they may begin a load whose other parts are yet to come.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from bisect import bisect_right
+from collections.abc import Callable, Collection, Mapping
+from math import inf
+from operator import attrgetter
+from typing import Final, NamedTuple
 
+from .inputs import InputTopic
+from .marks import EVERYTHING
 from .plan import Backdating
+from .timing import Timing
 from .writers import Writers
+
+HISTORY_MAX: Final = 1_000
+
+ProcessedAt = Callable[[str, int], float]
+"""For a repartition topic and some of its writers, a bit for each: the task has processed their
+results of all input that was written before this moment."""
+
+
+class _Reached(NamedTuple):
+    """A `latest_ms` from input that was written by a moment, and when time may follow it."""
+
+    written_s: float
+    due_s: float
+    latest_ms: int
+
+
+class InputClock:
+    """The greatest event time of a partition that the task reads directly."""
+
+    __slots__ = ("cap_ms", "progress", "time_ms", "topic")
+
+    def __init__(self, topic: InputTopic, time_ms: int) -> None:
+        self.topic, self.progress, self.time_ms = topic, topic.progress, time_ms
+        self.cap_ms = -1
+        """How far the next batch may move stream time."""
+
+    @property
+    def limit_ms(self) -> int:
+        """How far stream time may go. The next record counts, because it is in the partition."""
+        if self.progress.buffered_count:
+            return max(self.time_ms, self.topic.believed_head_ms)
+        return EVERYTHING if self.progress.is_silent else self.time_ms
 
 
 class StreamTime:
-    """It never decreases.
-
-    While a writer is idle, time follows the others with a short delay. Otherwise records written to
-    all partitions at once could move it hours ahead before the idle writer has reported its share.
-    Once all writers are idle, time goes to the latest of them without that delay, but only after
-    `note_check`: a writer whose worker has died stays idle, whatever input it gets.
-    """
+    """It never decreases."""
 
     def __init__(
         self,
         now_ms: int,
         writers: Mapping[str, Writers],
+        clocks: Mapping[str, InputClock],
+        processed_at: ProcessedAt,
+        timing: Timing,
+        *,
         backdated: Mapping[str, Backdating],
         tables: Collection[str] = (),
         seen_ms: int = -1,
     ) -> None:
-        """Follow the marks that the task has processed.
+        """Follow the marks that the task has processed, and its own streams; both are by topic.
 
         Args:
-            writers: by repartition topic.
             backdated: the topics whose records may be earlier than the input that causes them.
             tables: the topics whose writers are waited for, but do not advance stream time.
             seen_ms: the `unreached_ms` of the last commit.
         """
         self.now_ms = now_ms
-        self._writers = writers
+        self.is_hurried = False
+        """Whether it passes silent partitions without the allowances for a load that begins."""
+        self._writers, self._clocks = writers, clocks
+        self._processed_at, self._timing = processed_at, timing
         self._backdated = {topic: one for topic, one in backdated.items() if topic in writers}
         self._tables = tables
         self._streams = [one for topic, one in writers.items() if topic not in tables]
         self._parts: list[StreamTime] = []
         self._seen_ms = max(now_ms, seen_ms)
-        self._reached_ms = self._settled_ms = now_ms
-        """What the busy writers had reached at the last call of `settle`, and at the one before."""
-        self._checked_ms = now_ms
-        self._waits_for_checks = True
+        self._history: list[_Reached] = []
+        self._last_input_s = self._resumed_s = -inf
+        """When the last input was written, and the first after a pause of all producers."""
 
     def without(self, topics: Collection[str], now_ms: int) -> StreamTime:
         """A stream time that ignores these topics; it advances along with this one."""
         writers = {name: one for name, one in self._writers.items() if name not in topics}
-        part = StreamTime(now_ms, writers, self._backdated, self._tables, self.unreached_ms)
+        part = StreamTime(
+            now_ms,
+            writers,
+            self._clocks,
+            self._processed_at,
+            self._timing,
+            backdated=self._backdated,
+            tables=self._tables,
+            seen_ms=self.unreached_ms,
+        )
         self._parts.append(part)
         return part
+
+    # Changes
+
+    def note_start(self, now_s: float) -> None:
+        """A pause of all producers may have ended just before the task started."""
+        for one in self, *self._parts:
+            one._last_input_s = one._resumed_s = now_s
+            one._note_latest(now_s)
+
+    def begin_batch(self, topic: str, written_s: float) -> None:
+        """Messages that were written by this time have been taken, and are about to be processed."""
+        if (clock := self._clocks.get(topic)) is None:
+            return
+        for one in self, *self._parts:
+            one._note_input(written_s)
+        due_s = written_s if self.is_hurried else self._due_s(written_s)
+        is_checked = not self._passes_some(clock) or due_s <= self._silent_s(clock)
+        clock.cap_ms = self._limit_ms(clock) if is_checked else -1
 
     def follow_marks(self) -> int:
         """A writer has changed; return the stream time."""
         for part in self._parts:
-            part._move()
-        return self._move()
+            part.follow_marks()
+        if not self._passes_some():
+            self.now_ms = max(self.now_ms, self._reached_ms())
+        return self.now_ms
 
-    def seen(self, timestamp_ms: int) -> int:
-        """Record the greatest timestamp of a batch from other topics; return the stream time."""
-        self._seen_ms = max(self._seen_ms, timestamp_ms)
-        for part in self._parts:
-            part.seen(timestamp_ms)
-        return self._move()
-
-    def settle(self) -> int:
-        """Called every `settle_s`: idle writers have had time to say that they have more."""
-        self._settled_ms, self._reached_ms = self._reached_ms, self._reached()
-        return self._move()
-
-    def note_check(self) -> int:
-        """The idle writers have no input, so none has records before the times reported so far."""
-        for part in self._parts:
-            part.note_check()
-        self._checked_ms = self._latest_ms
-        return self._move()
-
-    def skip_checks(self) -> None:
-        """All writers run in step with this task, so none can have died."""
+    def end_batch(self, written_s: float) -> int:
+        """All input so far was written by this time; return the stream time."""
         for one in self, *self._parts:
-            one._waits_for_checks = False
+            if any(writers.has_busy for writers in one._streams):
+                one._note_input(written_s)
+            one._note_latest(written_s)
+        return self.advance()
+
+    def advance(self) -> int:
+        """Go as far as all that is known allows; return the stream time."""
+        for part in self._parts:
+            part.is_hurried = self.is_hurried
+            part.advance()
+        time_ms = self._reached_ms()
+        if time_ms > self.now_ms and self._passes_some():
+            moment = attrgetter("written_s" if self.is_hurried else "due_s")
+            at = bisect_right(self._history, self._silent_s(), key=moment)
+            time_ms = min(time_ms, self._history[at - 1].latest_ms if at else -1)
+        self.now_ms = max(self.now_ms, time_ms)
+        return self.now_ms
+
+    def _note_input(self, written_s: float) -> None:
+        if written_s > self._last_input_s + self._timing.pause_s:
+            self._resumed_s = written_s
+        self._last_input_s = max(self._last_input_s, written_s)
+
+    def _due_s(self, written_s: float) -> float:
+        timing = self._timing
+        return max(written_s + min(timing.wake_s, timing.wait_s), self._resumed_s + timing.wait_s)
+
+    def _note_latest(self, written_s: float) -> None:
+        history, latest_ms = self._history, self.latest_ms
+        if history and latest_ms <= history[-1].latest_ms:
+            return
+        if history and written_s <= history[-1].written_s:
+            written_s = history.pop().written_s
+        del history[: bisect_right(history, self.now_ms, key=attrgetter("latest_ms"))]
+        if len(history) >= HISTORY_MAX:
+            del history[::2]
+        history.append(_Reached(written_s, self._due_s(written_s), latest_ms))
+
+    # What follows
 
     @property
-    def needs_check(self) -> bool:
-        """Whether time is about to pass the idle writers, now or once the others are idle too."""
-        return self.is_settling or self._latest_ms > max(self.now_ms, self._checked_ms)
+    def latest_ms(self) -> int:
+        """The time of the input that is furthest ahead."""
+        latest_ms = self._seen_ms
+        for writers in self._streams:
+            latest_ms = max(latest_ms, writers.latest_ms)
+        for clock in self._clocks.values():
+            latest_ms = max(latest_ms, clock.time_ms)
+        return latest_ms
+
+    @property
+    def unreached_ms(self) -> int:
+        """`latest_ms`, if stream time is behind that; else -1."""
+        return latest_ms if (latest_ms := self.latest_ms) > self.now_ms else -1
 
     @property
     def is_settling(self) -> bool:
-        """Whether time is about to move on without the idle writers."""
-        return self._reached() > self.now_ms
-
-    @property
-    def is_any_settling(self) -> bool:
-        """Like `is_settling`, also for the times made by `without`."""
-        return self.is_settling or any(part.is_settling for part in self._parts)
-
-    @property
-    def are_writers_idle(self) -> bool:
-        """Whether nothing more is on its way."""
-        return not any(writers.has_busy for writers in self._writers.values())
+        """Whether time will move on once the silent partitions are known to be still silent."""
+        is_settling = self._passes_some() and self._reached_ms() > self.now_ms
+        return is_settling or any(part.is_settling for part in self._parts)
 
     @property
     def are_writers_holding(self) -> bool:
         """Whether an idle writer holds results back."""
         return any(writers.has_holding for writers in self._writers.values())
 
-    @property
-    def unreached_ms(self) -> int:
-        """A later time that the task will reach, and that no further mark will bring; else -1."""
-        time_ms = max(self._seen_ms, self._reached() if self.are_writers_idle else -1)
-        return time_ms if time_ms > self.now_ms else -1
+    def slowest(self) -> tuple[str, int | None] | None:
+        """The topic that keeps time behind `latest_ms`, and its writer's number if it has writers."""
+        if self.latest_ms > self.now_ms:
+            for topic, clock in self._clocks.items():
+                if not clock.progress.is_silent and clock.time_ms <= self.now_ms:
+                    return topic, None
+            for topic, writers in self._writers.items():
+                if writers.limit_ms <= self.now_ms:
+                    return topic, writers.slowest()
+        return None
 
-    @property
-    def lag_ms(self) -> int:
-        """How far stream time is behind the input that is furthest ahead."""
-        return max(self._latest_ms, self._seen_ms) - self.now_ms
+    def _passes_some(self, besides: InputClock | None = None) -> bool:
+        for writers in self._writers.values():
+            if writers.passed:
+                return True
+        return any(one is not besides and one.progress.is_silent for one in self._clocks.values())
 
-    def _move(self) -> int:
-        time_ms = self._reached()
-        if any(writers.has_idle for writers in self._writers.values()):
-            settled_ms = self._settled_ms
-            if self.are_writers_idle:
-                latest_ms = self._checked_ms if self._waits_for_checks else self._latest_ms
-                settled_ms = max(settled_ms, latest_ms)
-            time_ms = min(time_ms, settled_ms)
-        self.now_ms = max(self.now_ms, time_ms)
-        return self.now_ms
+    def _silent_s(self, besides: InputClock | None = None) -> float:
+        """The latest moment at which the partitions that time passes are known to have been silent."""
+        times = [self._processed_at(t, w.passed) for t, w in self._writers.items() if w.passed]
+        clocks = (one.progress for one in self._clocks.values() if one is not besides)
+        return min([*times, *(one.complete_s for one in clocks if one.is_silent)])
 
-    def _reached(self) -> int:
-        """The time reached by the writers that are not idle, less the room for those that are."""
-        busy = [one.time_ms for one in self._writers.values() if one.time_ms is not None]
-        reached_ms = min([*busy, max(self._latest_ms, self._seen_ms)])
+    def _reached_ms(self) -> int:
+        return min(self._limit_ms(), self.latest_ms)
+
+    def _limit_ms(self, besides: InputClock | None = None) -> int:
+        """The least of the limits. It leaves room for the backdated results of an idle writer."""
+        limit_ms = EVERYTHING
+        for writers in self._writers.values():
+            limit_ms = min(limit_ms, writers.limit_ms)
+        for clock in self._clocks.values():
+            if clock is not besides:
+                limit_ms = min(limit_ms, clock.limit_ms)
         for topic, backdating in self._backdated.items():
-            if self._writers[topic].has_idle:
-                reached_ms = min(reached_ms, self._input_ms - backdating.records_ms)
-        return reached_ms
+            if self._writers[topic].passed:
+                limit_ms = min(limit_ms, self._input_ms - backdating.records_ms)
+        return limit_ms
 
     @property
     def _input_ms(self) -> int:
         """The time that the app's input has reached, from which an idle writer would go on."""
-        times = [self._latest_ms, self._seen_ms]
+        times = [self.latest_ms]
         for topic, backdating in self._backdated.items():
             if (latest_ms := self._writers[topic].latest_ms) >= 0:
                 times.append(latest_ms + backdating.marks_ms)
         return max(times)
-
-    @property
-    def _latest_ms(self) -> int:
-        return max((writers.latest_ms for writers in self._streams), default=-1)

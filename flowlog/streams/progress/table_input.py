@@ -38,12 +38,13 @@ _OUT_OF_ORDER: Final = (
 class TableInput(InputTopic):
     """One partition of a table's topic, beside a stream."""
 
-    __slots__ = ("_passed_ms",)
+    __slots__ = ("_backlog_end", "_passed_ms")
 
     def __init__(self, name: str, time_of: TimeOf, *, is_loading: bool = False) -> None:
         super().__init__(name, time_of, is_table=True, is_loading=is_loading)
         self._passed_ms = -1
         """The latest record that was processed while the rest of a backlog was not buffered."""
+        self._backlog_end = 0
 
     @property
     def may_get_earlier(self) -> bool:
@@ -56,16 +57,17 @@ class TableInput(InputTopic):
     def note_passed(self, other: InputTopic) -> None:
         if not self.may_get_earlier and self.progress.is_behind:
             self._passed_ms = max(self._passed_ms, other.last_ms)
+            self._backlog_end = self.progress.ends.last_offset
 
     def add(self, messages: Sequence[Any]) -> None:
-        if self.progress.is_at_end or not self.progress.is_behind:  # The backlog is over.
+        if self.progress.is_at_end or messages[0].offset() >= self._backlog_end:
             self._passed_ms = -1
         super().add(messages)
 
     def _next_times(self, limit: int) -> Sequence[int]:
         times = self._times
         if len(times) < len(self._messages):
-            newest_first = map(self._time_of, reversed(self._messages[len(times) :]))
+            newest_first = map(self.time_of, reversed(self._messages[len(times) :]))
             added = [*accumulate(newest_first, min)][::-1]
             if added[0] < self._passed_ms:
                 note_loss("joined_rows")

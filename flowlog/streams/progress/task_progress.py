@@ -1,34 +1,31 @@
 """What a task may do now, what it reports, and what it waits for.
 
-The worker tells it what the client has seen, and calls `check` and `tick` as time passes. It moves
-stream time, writes marks, and says when a commit is due. Which input goes on, and how far, `Inputs`
-decides from each topic's `InputProgress` and `TopicOrder`.
+The worker tells it what the client has seen, and calls `follow` and `check` as time passes. It moves
+stream time, writes marks, and says when a commit is due. `Inputs` decides which input goes on.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any, Final, Protocol
 
+from .hindrances import Hindrances
 from .idleness import Idleness
 from .inputs import Inputs
 from .joint_marks import JointMarks
 from .mark_writer import MarkWriter, Outbox
-from .marks import mark_in, time_in
+from .marks import mark_in, numbers_in, time_in
+from .merged_input import MergedInput
 from .plan import Plan, Saved, TaskName
-from .polls import Polls, Recency
-from .timing import TIMING
+from .stream_time import InputClock, StreamTime
 from .upstream import Upstream
-from .waits import Alert, Reason, Wait
+from .waits import Alert
+from .writer_commits import WriterCommits
 
 RECORDS_PER_MARK: Final = 1_000
-
-_LONG_TRANSACTION: Final = (
-    "results have waited %d s for %s: is a transaction open there? See flowlog txn list"
-)
 
 
 class Steps(Protocol):
@@ -40,23 +37,6 @@ class Steps(Protocol):
     def has_wall_timers(self) -> bool: ...
 
     def is_holding(self, node: Any) -> bool: ...
-
-
-@dataclass(frozen=True, slots=True)
-class Conditions:
-    """What the worker knows at a check.
-
-    error_s: when a broker was last unreachable; it may have more input.
-    is_restoring: some writers may be waiting for a restore, or for async calls.
-    may_idle: false while a rebuild limits the task's input.
-    drain_request: if not 0, a rebuild asks the task to finish; see `TaskPosition.finished`.
-    """
-
-    polls: Polls
-    error_s: float = -inf
-    is_restoring: bool = False
-    may_idle: bool = True
-    drain_request: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +52,9 @@ class Due:
     idle_tables: Sequence[str]
 
 
+NOTHING_DUE: Final = Due(None, ())
+
+
 class TaskProgress:
     """All rules about time of one task."""
 
@@ -80,6 +63,7 @@ class TaskProgress:
         plan: Plan,
         saved: Saved,
         upstream: Upstream,
+        commits: Mapping[str, WriterCommits],
         *,
         buffers: Inputs,
         steps: Steps,
@@ -87,64 +71,70 @@ class TaskProgress:
         next_offsets: dict[str, int],
     ) -> None:
         """`next_offsets`: the task's own, by topic. They are moved past trailing markers."""
+        self._plan, self._buffers, self._steps = plan, buffers, steps
+        self._next_offsets = next_offsets
         self.inputs = buffers.progress
         self.upstream = upstream
-        self.marks = MarkWriter(plan, saved, upstream, self.inputs, outbox)
+        self._external = {t: one for t, one in self.inputs.items() if t not in plan.reads}
+        for topic, one in self._external.items():
+            one.wait_s, one.was_silent = plan.timing.wait_s, saved.is_idle or topic in saved.silent
+        self._clocks = {
+            topic: InputClock(buffers[topic], saved.clocks.get(topic, saved.stream_time_ms))
+            for topic in plan.streams
+        }
+        self._silent_at_start = {topic for topic in self._clocks if self.inputs[topic].was_silent}
+        self.time = self._stream_time(saved) if plan.follows_marks or self._clocks else None
+        """None if the timestamps of its records show how far all its input is."""
+        self.marks = MarkWriter(plan, saved, upstream, self.time, self.inputs, outbox)
         self.idleness = Idleness(plan.idle_close, self.inputs, upstream)
+        self.hindrances = Hindrances(plan, buffers, upstream, self.time)
         self.needs_commit = False
-        self.finished = 0
-        """The drain request that the task has met."""
+        self.stopped = self.finished = 0
+        """The drain request up to which the task has read the app's input; and the one that it has met."""
         self.is_held = False
         """Whether its time stands still, because a job holds it."""
         self.defers_marks = False
+        self.committed_s = inf
+        """The results of its last commit were in their topics by this time."""
         self.alerts: list[Alert] = []
         """For the log; whoever writes them clears the list."""
-        self._plan = plan
-        self._buffers = buffers
-        self._steps = steps
-        self._next_offsets = next_offsets
-        self._recency = Recency()
-        self._next_settle_s = self._finished_s = -inf
+        self._written = [commits[one.name] for one in plan.writes]
+        self.follows_wall_clock = steps.has_wall_timers or bool(plan.idle_close.waits_ms)
+        self._has_loop = any(read.is_in_loop for read in plan.reads.values())
+        self._taken_s = -inf
+        """All input that it has processed was written by this time."""
+        self._first_taken: Any = None
+        """Its first message since the last commit."""
+        self._was_expecting = False
+        self._reported = saved.is_idle, tuple(saved.silent)
+        self._finished_s = -inf
         self._next_mark_count = 0
         self._marked_ms = -1
         """The latest time in a mark that `streams_needed_by` has seen."""
         self._expect_next_offsets()
 
-    def waits_for(self) -> Wait | None:
-        """What keeps the task's results from being current; None if nothing does."""
-        return next(filter(None, self._waits()), None)
-
-    def _waits(self) -> Iterator[Wait | None]:
-        """Causes come before their effects."""
-        inputs, partition = self.inputs.items(), self._plan.task.partition
-        yield from (Wait(Reason.LEADER, t, partition) for t, one in inputs if one.is_cut_off)
-        yield from (Wait(Reason.PRODUCERS, t, partition) for t, i in inputs if i.awaits_producers)
-        yield from (self._transaction(topic) for topic, one in inputs if one.is_hiding)
-        yield from (Wait(Reason.TABLE_LOAD, t, partition) for t, one in inputs if one.is_loading)
-        yield self.upstream.wait_of_records(is_held=self._buffers.is_held)
-        if self._buffers.is_settling:
-            topic = min(self.inputs, key=self._settles_after)
-            yield Wait(Reason.OTHER_TOPIC, topic, partition)
-        yield from (Wait(Reason.BACKLOG, topic, partition) for topic in self.inputs.unfinished())
-        yield self.upstream.wait_of_time()
-
-    def _settles_after(self, topic: str) -> tuple[bool, float]:
-        return self.inputs[topic].buffered_count > 0, self.inputs[topic].settled_s
-
-    def _transaction(self, topic: str) -> Wait:
-        offset = self.inputs[topic].end_offset
-        return Wait(Reason.TRANSACTION, topic, self._plan.task.partition, offset=offset)
+    def _stream_time(self, saved: Saved) -> StreamTime:
+        plan = self._plan
+        return StreamTime(
+            saved.stream_time_ms,
+            self.upstream.writers if plan.follows_marks else {},
+            self._clocks,
+            self._processed_at,
+            plan.timing,
+            backdated={n: read.backdating for n, read in plan.reads.items() if read.backdating},
+            tables=plan.tables,
+            seen_ms=saved.seen_ms,
+        )
 
     # Starts
 
     def note_start(self, now_s: float) -> None:
-        """The task can run from now on."""
-        self.idleness.note_input(now_s * 1000)
-        self.forget_recency()
-
-    def forget_recency(self) -> None:
-        """The task has to show again that it keeps up."""
-        self._recency = Recency()
+        """The task can run from now on. Whatever it has stored came from earlier input."""
+        self.idleness.note_input(now_s)
+        self.committed_s = now_s
+        self._note_taken(now_s)
+        if self.time is not None:
+            self.time.note_start(now_s)
 
     def rewind(self) -> None:
         """Drop the buffered input: it is fetched from the next offsets."""
@@ -168,180 +158,173 @@ class TaskProgress:
         self.needs_commit |= self.defers_marks
         self.defers_marks = False
 
-    def doubt(self, behind: Collection[TaskName], end_offsets: Mapping[str, int]) -> None:
-        """Distrust the marks below `end_offsets` from the `behind` tasks: they have a backlog."""
-        if self._plan.task in behind:
-            self.marks.reset()
-        self.upstream.doubt(behind, end_offsets)
-
-    def catch_up_to(self, end_offsets: Mapping[str, int]) -> None:
-        """Wait for all writers of these repartition topics until the task has read this far.
-
-        While the task was away, an idle writer may have had a backlog, and finished it.
-        """
-        for topic, end_offset in end_offsets.items():
-            if end_offset > self.processed_offset(topic):
-                self.upstream.catch_up_to(topic, end_offset)
-                self._note_fetched(topic)
-
-    def _note_fetched(self, topic: str) -> None:
-        """Records stop waiting once the marks of `catch_up_to` are received."""
-        if order := self.upstream.orders.get(topic):
-            order.received.note_offset(self.inputs[topic].fetched_offset)
-
-    def _note_processed(self) -> None:
-        """Stream time stops waiting once those marks are processed."""
-        if self.is_held:
-            return
-        for topic, writers in self.upstream.writers.items():
-            if writers.unread_end and writers.note_offset(self.processed_offset(topic)):
-                self.needs_commit |= self.marks.has_unreported_end
-                if self.upstream.time is not None:
-                    self.advance_to(self.upstream.time.follow_marks())
-
     # What the client says
 
     def add(self, topic: str, messages: Sequence[Any], now_s: float) -> None:
         """Buffer new messages."""
+        progress = self.inputs[topic]
+        if topic in self._silent_at_start:
+            self._silent_at_start.remove(topic)
+            self.hindrances.note_end_of_silence(topic, -1, inf)
+        elif topic in self._clocks and progress.is_silent:
+            self.hindrances.note_end_of_silence(topic, self._clocks[topic].time_ms, now_s)
+        progress.note_arrival(messages[-1].offset() + 1, now_s)
         self._buffers.add(topic, messages)
         self._buffers[topic].weigh(messages)
-        if not self.upstream.are_repeated_marks(topic, messages):
-            self.marks.note_input(topic)
-            self.idleness.note_input(now_s * 1000, topic)
-        self.needs_commit |= self.marks.is_waking
+        if self.idleness.has_idle_close and self.upstream.is_news(topic, messages):
+            self.idleness.note_input(now_s, topic)
         self.finished = 0
-        self.inputs[topic].note_arrival(messages[-1].offset() + 1, now_s)
-        self._note_fetched(topic)
+        if topic in self._external:
+            self.stopped = 0
 
     def note_end(self, topic: str, end_offset: int) -> bool:
         """See `InputProgress.note_end`."""
         is_end = self.inputs[topic].note_end(end_offset)
-        self._note_fetched(topic)
-        self.needs_commit |= is_end and self.marks.has_unreported_end
+        self._skip_markers(topic)
         return is_end
-
-    def sample(
-        self,
-        topic: str,
-        high_watermark: int,
-        now_s: float,
-        *,
-        fetched_s: float,
-        confirmed_s: float,
-        limit: int | None,
-    ) -> None:
-        """See `InputProgress.sample`."""
-        self.inputs[topic].sample(
-            high_watermark, now_s, fetched_s=fetched_s, confirmed_s=confirmed_s, limit=limit
-        )
-        if self.inputs[topic].is_hiding:
-            self.marks.note_hidden_input(topic)
-            self.needs_commit |= self.marks.is_waking
-
-    def note_cut_off(self, topic: str, *, is_cut_off: bool) -> None:
-        """Called periodically; see `InputProgress.is_cut_off`."""
-        if is_cut_off and not self.inputs[topic].is_cut_off:
-            self.marks.note_hidden_input(topic)
-            self.marks.is_recent = False
-            self.needs_commit |= bool(self.marks.sent)  # Its readers have to wait.
-        self.inputs[topic].is_cut_off = is_cut_off
 
     @property
     def timed_topics(self) -> list[str]:
         """The inputs that other programs write, and whose records a step could find late."""
         plan = self._plan
-        topics = (one for one in self.inputs if one not in plan.reads and one not in plan.tables)
-        return list(topics) if plan.needs_time else []
+        return [one for one in self._external if one not in plan.tables] if plan.needs_time else []
 
-    def note_failover(self, topic: str, *, awaits_producers: bool) -> None:
-        """Called periodically for the `timed_topics`; see `Failover`."""
-        if awaits_producers and not self.inputs[topic].awaits_producers:
-            self.marks.note_hidden_input(topic)
-            self.needs_commit |= bool(self.marks.sent)  # Its readers have to wait.
-        self.inputs[topic].awaits_producers = awaits_producers
+    # How far it is
+
+    def processed_offset(self, topic: str) -> int:
+        """The offset below which a topic is processed, the markers of transactions included."""
+        one = self.inputs[topic]
+        return max(self._next_offsets.get(topic, 0), 0 if one.buffered_count else one.end_offset)
+
+    @property
+    def processed_s(self) -> float:
+        """The task has processed the results of all input that was written before this moment."""
+        return min([self._processed_at(topic) for topic in self.inputs], default=inf)
+
+    def _processed_at(self, topic: str, writers: int = -1) -> float:
+        """See `ProcessedAt`."""
+        if topic not in self.inputs:  # The topic has fewer partitions than the task's others.
+            return inf
+        received_s = self._buffers[topic].taken_s
+        commits = self.upstream.commits.get(topic)
+        return received_s if commits is None else commits.complete_s(received_s, writers)
+
+    @property
+    def expects_loop_records(self) -> bool:
+        """Whether results of the input that it has taken may still be on their way back to it."""
+        return self._has_loop and self.processed_s < self._taken_s + self._plan.timing.arrival_s
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether records wait for news of how far other partitions are."""
+        return self._buffers.is_waiting
+
+    @property
+    def wants_news(self) -> bool:
+        """Whether such news may let it do anything."""
+        return self.follows_wall_clock or self.is_unsettled_by_commit
+
+    @property
+    def is_unsettled_by_commit(self) -> bool:
+        """Whether it waits for something that another task's commit may have changed."""
+        is_settling = self.time is not None and self.time.is_settling
+        return is_settling or self._was_expecting or self.is_waiting or self._buffers.is_loading
+
+    def writers_ahead(self) -> set[TaskName]:
+        """The writers of its crowded topics that can wait for slower ones."""
+        ahead: set[TaskName] = set()
+        for topic in self._buffers.crowded():
+            read = self._plan.reads[topic.name]
+            if read.has_equal_writers and isinstance(topic, MergedInput):
+                numbers = (n for n in numbers_in(topic.writers_ahead()) if n < len(read.writers))
+                ahead.update(read.writers[number] for number in numbers)
+        return ahead
+
+    def next_input_ms(self, topic: str) -> int | None:
+        """The time of the next record that its next commit may write to a topic, if that is plain."""
+        if topic not in self._plan.plain_writes or topic in self.marks.retimed:
+            return None
+        [only] = self._buffers.topics
+        if self._first_taken is not None:
+            return only.believed_ms(self._first_taken)
+        return only.believed_ms(only.peek(0, 1)[0]) if only else None
 
     # Time passes
 
-    def tick(self, now_s: float, *, is_draining: bool) -> None:
-        """Called once per commit interval; see `ReorderDelay`."""
-        for topic, order in self.upstream.orders.items():
-            if is_draining:
-                order.received.expect_no_marks()
-            order.tick(now_s, self.inputs[topic])
+    def follow(self) -> None:
+        """Called when more may be known of other partitions: move time, and ask for a commit."""
+        if self.is_held:
+            return
+        if self.time is not None:
+            self._move_to(self.time.advance())
+            self.needs_commit |= self.marks.are_loops_outdated
+        self.needs_commit |= self._buffers.end_empty_loads()
+        if self._has_loop:
+            was_expecting, self._was_expecting = self._was_expecting, self.expects_loop_records
+            self.needs_commit |= was_expecting and not self._was_expecting
 
-    def check(self, now_s: float, conditions: Conditions) -> Due:
-        """Called every `check_s`."""
-        self.note_time(now_s, is_restoring=conditions.is_restoring)
-        has_timers = self._steps.has_wall_timers
-        if self.marks.sent or has_timers or self._plan.idle_close.waits_ms:
-            self.marks.is_recent = self._keeps_up(conditions.polls, now_s)
-        if not conditions.may_idle:
-            return Due(None, ())
-        if now_s - conditions.error_s < TIMING.idle_s:
-            self.idleness.note_input(now_s * 1000)
-            return Due(None, ())
-        processed_s, awaits_producers = self._recency.reached_s, self.inputs.awaits_producers
-        if self.inputs.is_idle:
-            processed_s = conditions.polls.polled_s(self._plan.task, self.inputs)
-        if self.inputs.is_idle or awaits_producers:
-            is_long = processed_s * 1000 - self.idleness.since_ms >= TIMING.idle_s * 1000
-            if is_long and not awaits_producers:
-                self.note_idle()
-            elif not conditions.drain_request:
-                self.needs_commit |= self.marks.heartbeat()
-        has_all = self.upstream.has_everything and not self.upstream.has_stalled_writer
-        lag_s = now_s - processed_s if has_all else inf
+    def note_silence(self) -> None:
+        """Ask for a commit if an input has fallen silent."""
+        self.needs_commit |= self._silence() != self._reported
+
+    def _silence(self) -> tuple[bool, tuple[str, ...]]:
+        """Whether the task is idle; and if not, which of its inputs are silent."""
+        if self.marks.is_idle:
+            return True, ()
+        return False, tuple([topic for topic, one in self._external.items() if one.is_silent])
+
+    def check(self, now_s: float, *, may_idle: bool, is_draining: bool) -> Due:
+        """Called every `check_s`.
+
+        Args:
+            may_idle: whether to look at wall-clock timers and `idle_close`; not while a rebuild limits
+                the task's input.
+            is_draining: a rebuild asks the task to finish.
+        """
+        self.needs_commit |= bool(self.marks.understated)
+        self.alerts += self.hindrances.check(now_s)
+        if not may_idle:
+            return NOTHING_DUE
+        processed_s = self.processed_s
         return Due(
-            lag_s if has_timers and not conditions.drain_request else None,
-            () if awaits_producers else self.idleness.due_tables(processed_s * 1000, self.alerts),
+            now_s - processed_s if self._steps.has_wall_timers and not is_draining else None,
+            ()
+            if self.inputs.awaits_producers
+            else self.idleness.due_tables(processed_s, self.alerts),
         )
 
-    def note_time(self, now_s: float, *, is_restoring: bool) -> None:
-        """The part of `check` that advances stream time, and times out silent writers."""
-        self._note_processed()
-        self.marks.note_time(now_s)
-        self.needs_commit |= self._buffers.end_empty_loads() or bool(self.marks.understated)
-        for topic, one in self.inputs.items():
-            if one.lag_s > TIMING.patience_s and one.received_offset <= one.end_offset:
-                self.alerts.append(Alert(_LONG_TRANSACTION, (one.lag_s, self._transaction(topic))))
-        if any(one.is_hiding for one in self.inputs.values()):
-            self.needs_commit |= self.marks.heartbeat()
-        self.alerts += self.upstream.check(
-            now_s, self.inputs, is_held=self._buffers.is_held, is_restoring=is_restoring
-        )
-        if now_s >= self._next_settle_s:
-            self._next_settle_s = now_s + TIMING.settle_s
-            self.settle()
+    def end_input(self) -> None:
+        """Nobody writes input any more, so time waits for no partition that is read to its end."""
+        for one in self._external.values():
+            one.wait_s = 0.0
+        if self.time is not None:
+            self.time.is_hurried = True
 
-    def note_alive(self) -> None:
-        """The task cannot take its input yet. Its readers must not give it up as silent."""
-        self.needs_commit |= self.marks.heartbeat()
+    @property
+    def is_settled(self) -> bool:
+        """False while its time, or what it has reported, is about to change after `end_input`."""
+        is_silent = all(one.is_silent for one in self._external.values() if not one.wait_s)
+        is_settling = self.time is not None and self.time.is_hurried and self.time.is_settling
+        return is_silent and not is_settling and self._silence() == self._reported
 
-    def settle(self) -> None:
-        """See `StreamTime.settle`."""
-        if (time := self.upstream.time) is not None and not self.is_held:
-            self.needs_commit |= self.marks.settle()
-            self.needs_commit |= time.settle() > self._steps.stream_time_ms
-            self._steps.stream_time_ms = time.now_ms
+    # Rebuilds
 
-    def trust_idle_writers(self) -> None:
-        """See `StreamTime.note_check`."""
-        if (time := self.upstream.time) is not None and not self.is_held:
-            self.advance_to(time.note_check())
-
-    def note_idle(self) -> None:
-        """Tell downstream tasks that this one has been idle for a while."""
-        self._skip_markers()
-        self.needs_commit |= self.marks.note_idle()
+    def stop(self, drain_request: int) -> None:
+        """Called periodically. In a drain, the next commit says if the app's input is processed."""
+        if self.time is not None and (drain_request or self.stopped or self.finished):
+            self.time.is_hurried = bool(drain_request)
+        if not drain_request:
+            self.stopped = 0
+        elif self.stopped != drain_request and all(one.is_idle for one in self._external.values()):
+            self.stopped, self.needs_commit = drain_request, True
 
     def finish(self, drain_request: int, now_s: float) -> None:
-        """Called periodically in a rebuild: if all input is processed, the next commit says so."""
-        if not self.inputs.is_idle:
+        """Called periodically in a drain: if nothing is left to do, the next commit says so."""
+        if not self.inputs.is_idle or (self.time is not None and self.time.is_settling):
             return
-        self._skip_markers()
         if self.finished != drain_request:
             self.finished, self._finished_s, self.needs_commit = drain_request, now_s, True
-        elif now_s - self._finished_s >= TIMING.repeat_s:
+        elif now_s - self._finished_s >= self._plan.timing.repeat_s:
             self._finished_s = now_s
             self.needs_commit |= self.marks.repeat()
 
@@ -367,55 +350,73 @@ class TaskProgress:
         before_ms, self._marked_ms = self._marked_ms, max([self._marked_ms, *times])
         moves_time = len(times) < len(new) or self._marked_ms > before_ms
         # The records of these streams may need newer rows of the task's tables.
-        direct = {one for one in self.inputs if one not in plan.reads}
+        direct = set(self._external)
         return direct if moves_time and direct.difference(plan.tables) else ()
 
-    def _keeps_up(self, polls: Polls, now_s: float) -> bool:
-        topics = self.inputs.unfinished()
-        ends = polls.ends(self._plan.task, [t for t in topics if self.inputs[t].is_fetched])
-        if len(ends) < len(topics):
-            return False
-        self._recency.poll({t: self.processed_offset(t) for t in ends}, ends, polls.last_s)
-        return self._recency.is_recent(now_s)
+    # Steps
 
-    def processed_offset(self, topic: str) -> int:
-        """The offset below which a topic is processed, the markers of transactions included."""
-        one = self.inputs[topic]
-        return max(self._next_offsets.get(topic, 0), 0 if one.buffered_count else one.end_offset)
-
-    def _skip_markers(self) -> None:
-        """Count the markers at the end of a topic as consumed, or the task would appear to lag."""
-        for topic in self.inputs:
-            if (offset := self.processed_offset(topic)) > self._next_offsets.get(topic, 0):
-                self._next_offsets[topic], self.needs_commit = offset, True
-                if self.marks.is_idle:  # A reader may have taken the markers for new input.
-                    self.marks.repeat()
-
-    # Steps and commits
-
-    def time_functions(self, topic: str) -> dict[str, bool | Callable[..., Any]]:
+    def time_functions(self, topic: str) -> dict[str, Any]:
         """How the generated code for a topic moves stream time."""
-        time, moved = self.upstream.time, partial(self.upstream.apply, topic)
-        if time is not None:
-            return {"leads": False, "moved": moved, "seen": time.seen, "time_in": time_in}
+        time, moved = self.time, partial(self._apply_mark, topic)
+        if time is None:
+            return {
+                "leads": True,
+                "moved": moved,
+                "time_in": lambda headers, now_ms: (now_ms, time_in(headers, now_ms)[1]),
+            }
         return {
-            "leads": True,
+            "leads": False,
             "moved": moved,
-            "seen": lambda latest_ms: max(latest_ms, self._steps.stream_time_ms),
-            "time_in": lambda headers, now_ms: (now_ms, time_in(headers, now_ms)[1]),
+            "own_clock": self._clocks.get(topic),
+            "time_in": time_in,
         }
 
-    def note_batch(self, topic: str) -> None:
-        """The task has processed a batch from this input."""
+    def _apply_mark(self, topic: str, mark: Any, now_ms: int) -> int:
+        """Return the new stream time."""
+        writers = self.upstream.writers[topic]
+        passed = writers.passed
+        writers.note(mark)
+        if writers.passed != passed:
+            self.hindrances.note_passed(topic, passed, writers.passed, self._taken_s)
+        return now_ms if self.time is None else max(now_ms, self.time.follow_marks())
+
+    def begin_batch(self, topic: str, messages: Sequence[Any]) -> None:
+        """These messages have been taken from an input."""
+        if self._first_taken is None:
+            self._first_taken = messages[0]
+        if (written_s := self._buffers.written_s) > self._taken_s:
+            self._note_taken(written_s)
+        if self.time is not None:
+            self.time.begin_batch(topic, written_s)
+
+    def _note_taken(self, written_s: float) -> None:
+        self._taken_s, self._was_expecting = written_s, self._has_loop
+        for commits in self._written:
+            commits.taken_s = max(commits.taken_s, written_s)
+
+    def end_batch(self, topic: str) -> bool:
+        """The task has processed them; return whether that has moved time once more."""
         if self.marks.progress_topics:
-            self.marks.note_batch(self._buffers[topic].believed_last_ms)
+            self.marks.note_batch(
+                self._buffers[topic].believed_last_ms, self._buffers[topic].time_of
+            )
+        if self.time is None:
+            return False
+        self.time.now_ms = max(self.time.now_ms, before_ms := self._steps.stream_time_ms)
+        self._move_to(self.time.end_batch(self._taken_s))
+        return self._steps.stream_time_ms > before_ms
+
+    def _move_to(self, time_ms: int) -> None:
+        if time_ms > self._steps.stream_time_ms:
+            self._steps.stream_time_ms, self.needs_commit = time_ms, True
 
     def advance_to(self, time_ms: int) -> None:
         """Move stream time without a record, unless it is there already."""
         if time_ms > self._steps.stream_time_ms:
-            self._steps.stream_time_ms, self.needs_commit = time_ms, True
-            if self.upstream.time is not None:
-                self.upstream.time.now_ms = time_ms
+            self.hindrances.forced_ms = time_ms
+        self._move_to(time_ms)
+        if self.time is not None:
+            self.time.now_ms = max(self.time.now_ms, time_ms)
 
     def advance_step_to(self, step: Any, time_ms: int) -> None:
         """Like `advance_to`, for the time that a step goes by."""
@@ -424,18 +425,26 @@ class TaskProgress:
         for clock in (one for one in clocks if one.now_ms < time_ms):
             clock.now_ms, self.needs_commit = time_ms, True
 
-    def note_commit(self, polls: Polls, now_s: float) -> None:
-        """A commit begins: its marks say how old the task's view of its input is."""
-        self._note_processed()
-        self.marks.since_poll_s = now_s - polls.polled_s(self._plan.task, self.inputs)
+    # Commits
+
+    def _skip_markers(self, topic: str) -> None:
+        """Count the markers at the end of a topic as consumed, or the task would appear to lag."""
+        if (offset := self.processed_offset(topic)) > self._next_offsets.get(topic, 0):
+            self._next_offsets[topic], self.needs_commit = offset, True
+
+    def begin_commit(self, now_s: float) -> None:
+        """Before the task's steps are flushed."""
+        self.marks.now_s = now_s
+        for topic in self.inputs:
+            self._skip_markers(topic)
 
     def maybe_mark_early(self, record_count: int) -> None:
         """Within a transaction, a task that holds nothing back has processed so many records in all.
 
         Without marks in between, readers would have to hold a backlog's whole transaction.
         """
-        plan, marks = self._plan, self.marks
-        if record_count >= self._next_mark_count and not plan.reads and marks.has_backlog:
+        plan = self._plan
+        if record_count >= self._next_mark_count and not (plan.reads or self.inputs.is_drained):
             readers = sum(plan.partition_counts[written.name] for written in plan.writes)
             self._next_mark_count = record_count + readers * RECORDS_PER_MARK
             self.write_marks()
@@ -444,3 +453,26 @@ class TaskProgress:
         """After the task's last results for a commit."""
         if not self.defers_marks:
             self.marks.write(self._steps.stream_time_ms, self._steps.is_holding, joint)
+
+    def position_fields(self) -> dict[str, Any]:
+        """What a commit keeps; see `Saved`."""
+        time, now_ms = self.time, self._steps.stream_time_ms
+        is_idle, silent = self._reported if self.defers_marks else self._silence()
+        return {
+            "seen_ms": -1 if time is None else time.unreached_ms,
+            "is_settling": time is not None and time.is_settling,
+            "writers": self.upstream.pack_times(now_ms),
+            "clocks": {t: one.time_ms for t, one in self._clocks.items() if one.time_ms > now_ms},
+            "sent": {topic: sent.time_ms for topic, sent in self.marks.sent.items()},
+            "is_idle": is_idle,
+            "silent": silent,
+            "stopped": self.stopped,
+            "finished": self.finished,
+        }
+
+    def written(self, saved: Saved, now_s: float) -> None:
+        """The commit is durable."""
+        self.needs_commit, self.committed_s, self._first_taken = False, now_s, None
+        self._reported = saved.is_idle, tuple(saved.silent)
+        for topic, one in self.inputs.items():
+            one.ends.forget_below(self._next_offsets.get(topic, 0))

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final
+from typing import Final, Literal
 
 from .plan import TaskName
+
+NAMED_MAX: Final = 4
 
 
 class Reason(StrEnum):
@@ -18,6 +21,7 @@ class Reason(StrEnum):
     TABLE_LOAD = "table_load"
     BACKLOG = "backlog"
     OTHER_TOPIC = "other_topic"
+    SLOW_INPUT = "slow_input"
     WRITER = "writer"
     HOLDING_WRITER = "holding_writer"
 
@@ -29,6 +33,7 @@ _TEXTS: Final = {
     Reason.TABLE_LOAD: "the first rows of {topic}-{partition}",
     Reason.BACKLOG: "a backlog in {topic}-{partition}",
     Reason.OTHER_TOPIC: "earlier records that may be on their way in {topic}-{partition}",
+    Reason.SLOW_INPUT: "newer records in {topic}-{partition}",
     Reason.WRITER: "{writers} {topic}",
     Reason.HOLDING_WRITER: "{writers} {topic}",
 }
@@ -39,6 +44,7 @@ class Wait:
     """Its text completes the words "waits for".
 
     writers: the upstream tasks; None for one that was added after this worker started.
+    inputs: the partitions that those tasks read, such as "clicks-3".
     offset: where the records begin that a transaction hides.
     """
 
@@ -46,15 +52,58 @@ class Wait:
     topic: str
     partition: int
     writers: tuple[TaskName | None, ...] = ()
+    inputs: tuple[str, ...] = ()
     offset: int = -1
 
+    @property
+    def partitions(self) -> tuple[str, ...]:
+        """Where the awaited records will come from."""
+        return self.inputs or (f"{self.topic}-{self.partition}",)
+
     def __str__(self) -> str:
-        names = ", ".join(str(writer or "?") for writer in self.writers)
+        names = _some([str(writer or "?") for writer in self.writers])
         is_one = len(self.writers) == 1
-        writers = f"task {names}, which writes" if is_one else f"tasks {names}, which write"
+        reads = f"read{'s' * is_one} {_some(self.inputs)} and " if self.inputs else ""
+        writers = f"task{'s' * (not is_one)} {names}, which {reads}write{'s' * is_one}"
         return _TEXTS[self.reason].format(
             topic=self.topic, partition=self.partition, offset=self.offset, writers=writers
         )
+
+
+@dataclass(frozen=True, slots=True)
+class TimeLag:
+    """What has kept a task's stream time behind its other input since a monotonic time.
+
+    behind_ms: by how much; None if that input has had no record yet.
+    """
+
+    wait: Wait
+    since_s: float
+    behind_ms: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Silence:
+    """Partitions that had no record for so long; inf if that began before the task started.
+
+    time_ms: the stream time when they had records again.
+    """
+
+    partitions: tuple[str, ...]
+    duration_s: float
+    time_ms: int
+
+    def __str__(self) -> str:
+        return _some(self.partitions)
+
+
+Lateness = Silence | Literal["disorder", "forced"]
+"""Why a record was late: a silence, newer records in its own partition, or `idle_close`."""
+
+
+def _some(names: Sequence[str]) -> str:
+    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+    return ", ".join(names[:NAMED_MAX]) + more
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,8 +24,6 @@ from flowlog.streams.ports import (
     MetadataTooLargeError,
 )
 from flowlog.streams.progress.joint_marks import JointMarks
-from flowlog.streams.progress.polls import Polls
-from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.stored.positions import TaskPosition, encode_position
@@ -49,9 +47,7 @@ REDONE: Final = (BatchEndedError, CommitRefusedError, TableMovingError)
 class Committer:
     """Used by the task thread only."""
 
-    def __init__(
-        self, links: Links, tasks: TaskSet, intake: Intake, steps: StepRunner, polls: Polls
-    ) -> None:
+    def __init__(self, links: Links, tasks: TaskSet, intake: Intake, steps: StepRunner) -> None:
         self.address = ""
         """Where this worker serves queries; its commits say so."""
         self.on_commit: Callable[[float], None] = lambda started_s: None
@@ -63,7 +59,6 @@ class Committer:
         self._tasks = tasks
         self._intake = intake
         self._steps = steps
-        self._polls = polls
         self._check = CommitCheck(links)
         self._next_store_flush_s = 0.0
 
@@ -72,8 +67,6 @@ class Committer:
         if not self.has_new_tasks:
             return
         self.has_new_tasks = False
-        topics = self._links.topics
-        detect_backlogs(self._links.admin, topics.topology, topics.counts, self._tasks.running)
         self.commit()
         self.commit()
 
@@ -140,8 +133,9 @@ class Committer:
             log.warning("%s: stopped without the last commit: no response", links.app)
             self.drop_work()
             return False
+        committed_s = links.clock.monotonic_s()
         for task, position in positions.items():
-            task.written(position)
+            task.written(position, committed_s)
             if task.id not in released:
                 task.progress.start_marks()
         self.last_commit_s = links.clock.monotonic_s()
@@ -168,7 +162,7 @@ class Committer:
         for task in self._tasks.running.values():
             task.progress.note_start(links.clock.monotonic_s())
         self._check.note_refusal()
-        self.has_new_tasks = True  # They do not know which marks are stale.
+        self.has_new_tasks = True
         links.guard.forget(self._tasks.partitions())
         links.input.read_again(
             {
@@ -213,7 +207,7 @@ class Committer:
     ) -> bool:
         """False if the flush waits for async calls. A released task gets until `end_s` for them."""
         if not task.pipeline.is_flushing:
-            task.progress.note_commit(self._polls, started_s)
+            task.progress.begin_commit(started_s)
         releases = self._links.guard.releases_updates or task.shares.has_input_ended
         task.pipeline.set_releases_updates(releases)
         while True:

@@ -11,15 +11,15 @@ from flowlog.streams.control.watches.compaction import CompactionWatch
 from flowlog.streams.ports import BATCH_RECORDS, Polled, TopicPart
 from flowlog.streams.progress.failover import Failover, LeaderView
 from flowlog.streams.progress.inputs import MANY_MESSAGES, InputTopic, scale_for
-from flowlog.streams.progress.polls import Polls
 from flowlog.streams.progress.sizes import Sizes
-from flowlog.streams.progress.timing import TIMING
+from flowlog.streams.progress.timing import TIMING, Timing
 from flowlog.streams.runtime.tasks.pace import Pace
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.state.budget import StateMemory
 
 from .links import Links
+from .upstream_watch import UpstreamWatch
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -41,7 +41,14 @@ KEPT_BYTES: Final = 128 << 10
 class Intake:
     """Stands between a worker's consumer and its tasks."""
 
-    def __init__(self, links: Links, tasks: TaskSet, polls: Polls, memory: StateMemory) -> None:
+    def __init__(
+        self,
+        links: Links,
+        tasks: TaskSet,
+        upstream: UpstreamWatch,
+        memory: StateMemory,
+        timing: Timing,
+    ) -> None:
         self._memory = memory
         self._reader = links.input
         self._guard = links.guard
@@ -49,7 +56,8 @@ class Intake:
         self._compaction = CompactionWatch(links.quick_admin, links.topics.topology)
         self._matches = links.matches
         self._tasks = tasks
-        self._polls = polls
+        self._upstream = upstream
+        self._timing = timing
         self._full: set[TopicPart] = set()
         self._stocked: dict[TopicPart, int] = {}
         """Paused by `share_fetches`, with the number of messages that was enough."""
@@ -64,14 +72,19 @@ class Intake:
         self._role = links.guard.role
         """As of the last samples: another role has other limits."""
 
-    def deliver(self, polled: Polled, now_s: float) -> None:
-        """Buffer what the version guard admits. Messages without a task will be read again."""
+    def deliver(self, polled: Polled, now_s: float) -> bool:
+        """Buffer what the version guard admits. Messages without a task will be read again.
+
+        Returns whether all tasks have got the end offsets of their partitions too.
+        """
+        self._upstream.follow_tasks(self._tasks.running)
         for part in {*polled.batches, *polled.ends} - self._paused:
             if task := self._task_of(part):
                 task.progress.inputs[part[0]].is_paused = False
         is_sample_due = now_s >= self._next_sample_s
         if now_s >= self._next_check_s:
             self._next_check_s = now_s + TIMING.check_s
+            self._keep_to_budget()
             self._check_leaders(now_s)
         has_new_limits = self._admit_more_for(polled)
         fetched = polled.batches
@@ -92,8 +105,9 @@ class Intake:
             task.add(topic, messages, now_s)
             if progress.is_loading and progress.loads_to_end:
                 self._maybe_end_load(task, part, messages[-1].offset() + 1)
-            self._maybe_pause(task, part, task.inputs[topic].ready_count / task.inputs[topic].scale)
-        if is_sample_due or any(self._is_large(part) for part in polled.batches):
+            if len(buffer := task.inputs[topic]) > MANY_MESSAGES * buffer.scale:
+                self._maybe_pause(task, part, buffer.ready_count / buffer.scale)
+        if any(self._is_large(part) for part in polled.batches):
             self._keep_to_budget()
         sampled: set[Task] = set()
         for part, end_offset in polled.ends.items():
@@ -106,13 +120,14 @@ class Intake:
             if self._guard.will_admit_more(part):
                 task.progress.inputs[part[0]].note_more()
             self._maybe_pause(task, part, self._held_load(task, part))
-        if is_sample_due or has_new_limits or self._guard.role != self._role:
-            self._next_sample_s, self._role = now_s + TIMING.arrival_s, self._guard.role
-            for task in self._tasks.running.values():
-                if task not in sampled:
-                    self._sample_ends(task, now_s)
-        if is_sample_due or (polled.batches and now_s >= self._next_ask_s):
-            self._ask_leaders(now_s)
+        if not (is_sample_due or has_new_limits or self._guard.role != self._role):
+            return False
+        self._next_sample_s, self._role = now_s + self._timing.arrival_s / 2, self._guard.role
+        for task in self._tasks.running.values():
+            if task not in sampled:
+                self._sample_ends(task, now_s)
+        self._upstream.update(self._tasks.running, now_s)
+        return True
 
     def _is_large(self, part: TopicPart) -> bool:
         task = self._task_of(part)
@@ -245,7 +260,7 @@ class Intake:
         fetched = owners.keys() - self._paused
         cut_off = self._reader.find_cut_off(fetched, now_s)
         for part, task in owners.items():
-            task.progress.note_cut_off(part[0], is_cut_off=part in cut_off)
+            task.progress.inputs[part[0]].is_cut_off = part in cut_off
         if wait_s := self._topics.topology.time_rules.leader_wait_ms / 1000:
             timed = {(one, task.partition) for task in tasks for one in task.progress.timed_topics}
             ends = self._reader.seen_ends(timed & fetched)
@@ -254,7 +269,7 @@ class Intake:
                     self._follow_leader(part, ends[part], wait_s, now_s)
                 failover = self._failovers.get(part) if part in fetched else None
                 is_awaited = failover is not None and failover.awaits_producers(now_s)
-                owners[part].progress.note_failover(part[0], awaits_producers=is_awaited)
+                owners[part].progress.inputs[part[0]].awaits_producers = is_awaited
 
     def _follow_leader(self, part: TopicPart, end: int, wait_s: float, now_s: float) -> None:
         view = LeaderView(self._reader.leader_epoch(part), end, self._reader.confirmed_s(part, end))
@@ -266,29 +281,38 @@ class Intake:
     def _sample_ends(self, task: Task, now_s: float) -> None:
         """Give a task the high watermarks that the client saw last.
 
-        It does not wait for records beyond the version guard's limit, nor for open transactions in
-        repartition topics: those have marks.
+        It does not wait for records beyond the version guard's last offset.
         """
-        fetched_s, inputs = self._polls.fetched_s(task.id), task.progress.inputs
-        for part, end in self._reader.seen_ends(task.parts).items():
-            is_held = self._guard.held_count(part) > 0  # Then it has all below the limit.
+        guard, reader, inputs = self._guard, self._reader, task.progress.inputs
+        is_free = guard.role.is_live and not guard.role.drain_request
+        for part, end in reader.seen_ends(task.parts).items():
+            one = inputs[part[0]]
+            limit = None if is_free else guard.last_offset(part)
+            one.given_silence = None if is_free else guard.silence_of(part, one)
             # The guard may pause a partition for a whole rebuild, and its task must still finish.
-            if not (is_held or inputs[part[0]].is_fetched):
-                continue
-            limit = self._guard.limit(part) if part[0] in task.external_topics else 0
-            confirmed_s = inf if is_held else self._reader.confirmed_s(part, end)
-            task.progress.sample(
-                part[0], end, now_s, fetched_s=fetched_s, confirmed_s=confirmed_s, limit=limit
-            )
+            if limit is not None and guard.held_count(part):
+                one.sample(end, now_s, now_s, limit)
+            elif one.is_fetched:
+                one.sample(end, now_s, reader.confirmed_s(part, end), limit)
 
-    def _ask_leaders(self, now_s: float) -> None:
-        """Records of joins have begun to wait: have the answers there when that wait ends."""
-        joins = (task for task in self._tasks.running.values() if len(task.topics) > 1)
-        if parts := [
-            (name, task.partition) for task in joins for name in task.inputs.unconfirmed()
-        ]:
-            self._next_ask_s = now_s + TIMING.arrival_s
-            self._reader.ask_leaders(parts)
+    def ask_leaders(self, now_s: float) -> None:
+        """Have the client find out soon whether there is more, for the tasks that wait for that."""
+        if now_s < self._next_ask_s:
+            return
+        running = self._tasks.running.values()
+        tasks = [task for task in running if task.progress.is_waiting]
+        if not tasks and now_s >= self._next_ask_s + TIMING.check_s:
+            tasks = [task for task in running if task.progress.wants_news]
+        if tasks:
+            self._next_ask_s = now_s + self._timing.arrival_s / 2
+            parts = {part for task in tasks for part in task.parts}
+            if any(task.progress.upstream.writers for task in tasks):
+                parts.update(self._upstream.local_parts)
+            self._reader.ask_leaders([part for part in sorted(parts) if self._seems_complete(part)])
+
+    def _seems_complete(self, part: TopicPart) -> bool:
+        one = task.progress.inputs[part[0]] if (task := self._task_of(part)) else None
+        return one is not None and one.is_fetched and not one.is_behind
 
     def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:
         """A busy partition reports no EOF: load a table up to the first end offset seen."""
@@ -311,7 +335,7 @@ class Intake:
         topic = task.inputs[part[0]]
         if topic.is_table and len(task.topics) > 1:
             return 0  # A join may be waiting for the table's newest rows.
-        return min(topic.ready_count, topic.undelayed_count)
+        return topic.ready_count
 
     def _has_room(self, part: TopicPart) -> bool:
         if (task := self._task_of(part)) is None:

@@ -10,7 +10,6 @@ from flowlog.base.text_values import plural
 from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.errors import FlowlogError
 from flowlog.streams.ports import CommitRefusedError, Committed, TopicPart
-from flowlog.streams.progress.polls import Polls
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.topology.topology import TaskId
@@ -31,13 +30,11 @@ class Membership:
         tasks: TaskSet,
         intake: Intake,
         committer: Committer,
-        polls: Polls,
     ) -> None:
         self._links = links
         self._tasks = tasks
         self._intake = intake
         self._committer = committer
-        self._polls = polls
         self._restart_reason: FlowlogError | None = None
         tasks.is_taken_over = self._has_commit
 
@@ -65,10 +62,8 @@ class Membership:
         return self._tasks.whole(parts)
 
     def on_assigned(self, partitions: Sequence[Committed]) -> list[TopicPart]:
-        self._note_rebalance()
+        self._tasks.counters.rebalances += 1
         self._tasks.assign(partitions)
-        for task in self._tasks.running.values():
-            task.progress.forget_recency()
         self._committer.has_new_tasks = True
         parts = [(one.topic, one.partition) for one in partitions]
         for task_id in self._task_ids(parts):
@@ -98,7 +93,7 @@ class Membership:
         self._intake.forget(self._partitions_of(gone))
         if is_incremental:
             self._links.input.pause(self._tasks.close(partitions))
-            self._note_rebalance()
+            self._tasks.counters.rebalances += 1
         else:
             self._tasks.suspend()
 
@@ -135,10 +130,6 @@ class Membership:
         self._committer.has_new_tasks = True
         if task := self._tasks.running.get(task_id):
             task.progress.note_start(self._links.clock.monotonic_s())
-
-    def _note_rebalance(self) -> None:
-        self._tasks.counters.rebalances += 1
-        self._polls.note_rebalance(self._tasks.running, self._links.clock.monotonic_s())
 
     def _has_commit(self, task_id: TaskId, topics: Collection[str]) -> bool:
         try:

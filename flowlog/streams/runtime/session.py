@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from types import TracebackType
 from typing import Final, Self
@@ -16,7 +16,7 @@ from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Clock, GroupTerms, Transport
-from flowlog.streams.progress.polls import Polls
+from flowlog.streams.progress.timing import TIMING, Timing
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.calls.call_rate import share_of
@@ -38,16 +38,18 @@ from flowlog.streams.runtime.tasks.state_check import StateCheck
 from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.stored.erased_keys import ErasedKeys
+from flowlog.streams.topology.topology import Topology
 
 from .committer import Committer
 from .format_gate import FormatGate
 from .intake import Intake
 from .links import Links
-from .lockstep_loop import LockstepLoop
 from .membership import Membership
+from .pacing import LivePacing, LockstepPacing, Pacing
 from .step_runner import StepRunner
 from .task_loop import TaskLoop
 from .timekeeper import Timekeeper
+from .upstream_watch import UpstreamWatch
 from .version_guard import VersionGuard
 from .warm_up import WARM_UP_RECORDS, WarmUp
 from .watchdog import Watchdog
@@ -59,8 +61,9 @@ COMMIT_INTERVAL_MS: Final = 100
 class SessionOptions:
     """How a worker runs its tasks; see `Worker`.
 
-    is_lockstep: it runs a `LockstepLoop`. Its tasks take one record in each turn, and wait for none
+    is_lockstep: see `LockstepPacing`. Its tasks take one record in each turn, and wait for none
         in flight.
+    timing: its `wait_s` applies unless the app has a `wait`.
     is_alone: no worker of an earlier release can use its cluster; see `FormatGate`.
     connectors: None in tests that stand in for the app's sources and sinks.
     """
@@ -77,6 +80,24 @@ class SessionOptions:
     warm_up_records: int = WARM_UP_RECORDS
     jobs: JobTable = field(default_factory=lambda: JOBS)
     input_end: InputEnd = field(default_factory=InputEnd)
+    timing: Timing = TIMING
+
+    def timing_of(self, topology: Topology) -> Timing:
+        """In lockstep all producers are silent between two steps, and all that they wrote has arrived."""
+        if self.is_lockstep:
+            return replace(self.timing, wait_s=0, arrival_s=0)
+        wait_ms = topology.time_rules.wait_ms
+        return self.timing if wait_ms is None else replace(self.timing, wait_s=wait_ms / 1000)
+
+    def pacing_of(self, links: Links) -> Pacing:
+        if self.is_lockstep:
+            return LockstepPacing(links.topics.topology)
+        return LivePacing(
+            links.topics.topology,
+            links.clock.monotonic_s(),
+            interval_s=self.commit_interval_ms / 1000,
+            has_transactions=bool(links.output.transactional_id),
+        )
 
 
 class Session:
@@ -186,6 +207,8 @@ class Session:
         runner.open(topology, links.stop)
         restorer = stack.enter_context(closing(Restorer(transport, links.admin)))
         topics, settings = links.topics, transport.settings
+        timing = self.timing = options.timing_of(topology)
+        upstream = UpstreamWatch(links, timing)
         around = Surroundings(
             topology,
             topics.counts,
@@ -198,6 +221,9 @@ class Session:
             options.counters,
             ErasedKeys(topology, topics.ids),
             cache(lambda topic: EventSecrets(links.admin, topic).find),
+            timing,
+            upstream.commits,
+            idle_clock_ms=(lambda _: clock.now_ms()) if options.is_lockstep else None,
             has_transactions=bool(links.output.transactional_id),
         )
         self.out_of_order = around.out_of_order
@@ -219,11 +245,10 @@ class Session:
         stack.callback(links.input.close)  # First: that may still revoke partitions.
         self.watchdog = stack.enter_context(closing(Watchdog(transport, links, pulse, runner)))
 
-        polls = Polls(links.input.seen_ends, clock.monotonic_s())
-        intake = Intake(links, tasks, polls, options.memory)
+        intake = Intake(links, tasks, upstream, options.memory, timing)
         steps = self.steps = StepRunner(links, self.watchdog, runner)
         if options.is_lockstep:
-            tasks.waits_to_settle, steps.pace = False, OneByOne()
+            steps.pace = OneByOne()
         tools = JobTools(
             transport=transport,
             links=links,
@@ -234,9 +259,9 @@ class Session:
             input_end=options.input_end,
         )
         self.scheduler: Scheduler = stack.enter_context(closing(Scheduler(options.jobs, tools)))
-        self.committer = Committer(links, tasks, intake, steps, polls)
-        self.membership = Membership(links, tasks, intake, self.committer, polls)
-        self.loop = (LockstepLoop if options.is_lockstep else TaskLoop)(
+        self.committer = Committer(links, tasks, intake, steps)
+        self.membership = Membership(links, tasks, intake, self.committer)
+        self.loop = TaskLoop(
             links,
             tasks,
             restorer=restorer,
@@ -244,10 +269,10 @@ class Session:
             membership=self.membership,
             intake=intake,
             steps=steps,
-            timekeeper=Timekeeper(links, tasks, steps, polls),
+            timekeeper=Timekeeper(links, tasks, steps),
             committer=self.committer,
             scheduler=self.scheduler,
-            commit_interval_s=options.commit_interval_ms / 1000,
+            pacing=options.pacing_of(links),
         )
 
     def _start_standbys(self, stack: ExitStack, transport: Transport, inherits: bool) -> Standbys:

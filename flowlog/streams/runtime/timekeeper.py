@@ -3,14 +3,9 @@
 from __future__ import annotations
 
 import logging
-from math import inf
 from typing import Final
 
 from flowlog.base.logs import RARELY
-from flowlog.streams.progress.polls import Polls
-from flowlog.streams.progress.task_progress import Conditions
-from flowlog.streams.progress.timing import TIMING
-from flowlog.streams.runtime.tasks.backlogs import IdleWriters
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import TaskSet
 
@@ -23,85 +18,46 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 class Timekeeper:
     """Used by the task thread only."""
 
-    def __init__(self, links: Links, tasks: TaskSet, steps: StepRunner, polls: Polls) -> None:
-        self.polls = polls
+    def __init__(self, links: Links, tasks: TaskSet, steps: StepRunner) -> None:
         self._links = links
         self._tasks = tasks
         self._steps = steps
-        self._idle_writers = IdleWriters(links.quick_admin, links.topics.topology)
-        self._next_check_s = 0.0
-        self._last_tick_s = -inf
-
-    @property
-    def wait_s(self) -> float:
-        """After so long a task may be able to go on without new input."""
-        is_settling = any(task.inputs.is_settling for task in self._tasks.running.values())
-        return TIMING.arrival_s if is_settling else inf
-
-    @property
-    def has_waking_task(self) -> bool:
-        """Whether a task will have work once its mark is committed."""
-        return any(task.progress.marks.is_waking for task in self._tasks.running.values())
 
     def free_tasks(self) -> list[Task]:
-        """The running tasks, except those that must wait for their readers.
-
-        Writers of a repartition topic should not get too far ahead of each other, and one that was
-        idle first commits a mark.
-        """
+        """The running tasks, except the writers that are too far ahead of the others of their topic."""
         tasks = self._tasks.running.values()
-        ahead = {
-            writer
-            for task in tasks
-            for topic in task.inputs.crowded()
-            for writer in task.progress.upstream.writers_ahead(topic)
-        }
-        return [t for t in tasks if t.id not in ahead and not t.progress.marks.is_waking]
+        ahead = {writer for task in tasks for writer in task.progress.writers_ahead()}
+        return [task for task in tasks if task.id not in ahead]
 
-    def maybe_tick(self, now_s: float, commit_interval_s: float) -> None:
-        """Called before the worker decides whether to commit."""
-        if now_s >= self._last_tick_s + commit_interval_s:
-            self._last_tick_s = now_s
-            for task in self._tasks.running.values():
-                task.progress.tick(now_s, is_draining=bool(self._links.guard.drain_request))
+    def follow(self) -> None:
+        """Called once the tasks have had their turns with what a poll has shown."""
+        for task in self._tasks.running.values():
+            if not task.calls.is_waiting:
+                task.progress.follow()
+                if not task.shares.holds_time:
+                    task.progress.note_silence()
 
-    def maybe_check(self, now_s: float) -> None:
-        """Called after each turn of the tasks."""
-        if now_s < self._next_check_s:
-            return
-        self._next_check_s = now_s + TIMING.check_s
-        guard, running = self._links.guard, self._tasks.running
-        for task in running.values():
-            if task.shares.holds_time:
-                task.progress.note_alive()
-        tasks = [t for t in running.values() if not (t.calls.is_waiting or t.shares.holds_time)]
-        is_restoring = bool(self._tasks.restoring_jobs()) or len(tasks) < len(running)
-        if guard.drain_request:  # Then idle tasks leave their input unread.
-            for task in running.values():
-                task.progress.trust_idle_writers()
-        else:
-            self._idle_writers.maybe_check(running, now_s)
-        for task in tasks:
-            conditions = Conditions(
-                self.polls,
-                error_s=self._links.input.last_error_s,
-                is_restoring=is_restoring,
-                may_idle=guard.may_idle(task),
-                drain_request=guard.drain_request,
-            )
-            if task.calls.is_ahead:
-                task.progress.note_alive()
-            self._check(task, now_s, conditions)
+    def check(self, now_s: float) -> None:
+        """Called every `check_s`, after the tasks' turns."""
+        guard = self._links.guard
+        for task in self._tasks.running.values():
+            if task.calls.is_waiting or task.shares.holds_time:
+                continue
+            self._check(task, now_s)
+            if not task.shares.holds_handover:
+                task.progress.stop(guard.drain_request)
             if guard.drain_request and not (task.calls.is_waiting or task.shares.holds_handover):
                 with self._steps.calling(task):
                     if guard.hand_over(task):
                         task.progress.finish(guard.drain_request, now_s)
 
-    def _check(self, task: Task, now_s: float, conditions: Conditions) -> None:
-        due = task.progress.check(now_s, conditions)
+    def _check(self, task: Task, now_s: float) -> None:
+        guard = self._links.guard
+        may_idle = task.progress.follows_wall_clock and guard.may_idle(task)
+        due = task.progress.check(now_s, may_idle=may_idle, is_draining=bool(guard.drain_request))
         log_alerts(task)
         if task.wall_timers:
-            role = self._links.guard.role
+            role = guard.role
             is_held = not role.is_live or bool(role.drain_request)
             task.wall_timers.follow_version(is_held=is_held, last_ticks=role.last_ticks)
         if due.timer_lag_s is not None:

@@ -42,6 +42,7 @@ from flowlog.streams.ports import (
     TopicPart,
     Transport,
 )
+from flowlog.streams.progress.input_progress import InputProgress
 from flowlog.streams.refusals import unfinished_reset
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import ChangelogRow
@@ -177,7 +178,7 @@ class VersionGuard:
         self._has_limit: set[TopicPart] = set()
         """The followed partitions whose limit was fetched, after the live version loaded them."""
         self._idle: set[TopicPart] = set()
-        """The followed partitions where the live version was idle at that offset."""
+        """The followed partitions that were silent for the live version at that offset."""
         self._stop_offsets: dict[TopicPart, int] = {}
         """Where the live version stops reading, once it is asked to finish."""
         self._live_releases = True
@@ -345,12 +346,7 @@ class VersionGuard:
             self._stop_offsets.pop(part, None)
 
     def may_idle(self, task: Task) -> bool:
-        """Whether a task without input may report idle, so that others stop waiting for it.
-
-        It may not while input is held back, since that input may have earlier timestamps. Both
-        versions must also close the same windows: the new version is idle where the live one is,
-        and the live one's idleness is frozen once it is asked to finish.
-        """
+        """Whether the wall clock may close a task's windows: not while input is held back."""
         if self._role.is_live:
             return not self._role.drain_request and not self._held
         parts = [(topic, task.partition) for topic in task.topics]
@@ -360,6 +356,24 @@ class VersionGuard:
             part in self._idle if part[0] in self._role.followed else part not in self._held
             for part in parts
         )
+
+    def silence_of(self, part: TopicPart, one: InputProgress) -> bool | None:
+        """See `InputProgress.given_silence`; None if the clock decides.
+
+        Both versions must close the same windows. So a partition is silent for the new version where
+        it is for the live one, and none falls silent once the live one is asked to finish.
+        """
+        if not self._role.is_live and part[0] in self._role.followed:
+            has_all = one.fetched_offset >= self._limits.setdefault(part, 0)
+            return has_all and part in self._idle
+        return one.is_silent if self._role.drain_request else None
+
+    def last_offset(self, part: TopicPart) -> int | None:
+        """The `limit`, once it is final for this role. Until then, later records are waited for."""
+        if self._role.is_live or part[0] not in self._role.followed:
+            return self.limit(part)
+        is_final = self._role.drain_request and self._followed_request == self._role.drain_request
+        return self.limit(part) if is_final else None
 
     @property
     def drain_request(self) -> int:
@@ -411,7 +425,8 @@ class VersionGuard:
             if position is not None and part in parts:
                 self._limits[part] = entry.offset
                 self._live_releases &= isinstance(position.definition, str)
-                (self._idle.add if position.is_idle else self._idle.discard)(part)
+                is_silent = position.is_idle or entry.topic in position.silent
+                (self._idle.add if is_silent else self._idle.discard)(part)
                 if entry.topic in position.loading:
                     parts.discard(part)
         self._has_limit |= parts

@@ -134,9 +134,10 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     """A task's position besides its offsets.
 
     stream_time_ms: -1 before any record.
-    seen_ms: the latest time of its external inputs, while stream time waits for a repartition topic.
+    seen_ms: the latest time of its inputs, while stream time waits for another of them.
+    is_settling: stream time will move on once the silent partitions are known to be still silent.
+    clocks: the greatest times of the streams that it reads directly, if they are ahead of stream time.
     writers: the times of the tasks that write its repartition topics; see `stream_time`.
-    progress: which of these tasks have sent everything; see `Progress`.
     done: repartition records processed beyond the committed offset; see `merged_input`.
     sent: the highest timestamps that it has sent to repartition topics.
     first_times: of streams that have had only one record, far in the future; see `Horizon`.
@@ -163,7 +164,9 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     topic_id: the id of the topic whose offset is committed; changes if the topic is recreated.
     finished: the version log entry that asked the task to finish its in-flight work, once it has;
         see `versions`.
-    is_idle: it has had no input for a while, so downstream tasks do not wait for it.
+    stopped: the same, once it has processed all that it may read of the app's input.
+    is_idle: its input is silent, so downstream tasks do not wait for it.
+    silent: those of its inputs that are silent, unless it is idle.
     reads_joint_marks: the task has repartition topics, and its worker understands a joint mark.
     walks: those that are not complete.
     due: the steps that owe results, and those that wait for them.
@@ -178,10 +181,11 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
 
     stream_time_ms: int = msgspec.field(default=-1, name="t")
     writers: dict[str, str] = msgspec.field(default_factory=dict, name="w")
-    progress: dict[str, str] = msgspec.field(default_factory=dict, name="g")
     done: dict[str, str] = msgspec.field(default_factory=dict, name="d")
     sent: dict[str, int] = msgspec.field(default_factory=dict, name="r")
     seen_ms: int = msgspec.field(default=-1, name="sn")
+    is_settling: bool = msgspec.field(default=False, name="se")
+    clocks: dict[str, int] = msgspec.field(default_factory=dict, name="ck")
     first_times: dict[str, int] = msgspec.field(default_factory=dict, name="ft")
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
     definition: str | Definition = msgspec.field(default="", name="df")
@@ -204,7 +208,9 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     erasure: ErasureProgress = msgspec.field(default=NO_ERASURE, name="er")
     topic_id: str = msgspec.field(default="", name="i")
     finished: int = msgspec.field(default=0, name="e")
+    stopped: int = msgspec.field(default=0, name="st")
     is_idle: bool = msgspec.field(default=False, name="z")
+    silent: tuple[str, ...] = msgspec.field(default=(), name="sl")
     reads_joint_marks: bool = msgspec.field(default=False, name="jm")
     resync: ResyncProgress = msgspec.field(default=NO_RESYNC, name="rs")
     walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")

@@ -35,7 +35,9 @@ def start_position(
             for topic, one in positions.items()
             if topic in one.writers and one.stream_time_ms == time_ms
         },
-        progress={t: one.progress[t] for t, one in positions.items() if t in one.progress},
+        clocks={t: one.clocks[t] for t, one in positions.items() if t in one.clocks},
+        is_idle=False,
+        silent=(),
         done={topic: one.done[topic] for topic, one in positions.items() if topic in one.done},
         routed={t: one.routed[t] for t, one in positions.items() if t in one.routed},
         loading=tuple(topic for topic, one in positions.items() if topic in one.loading),

@@ -64,6 +64,7 @@ from .topology import (
     Stage,
     SubTopology,
     Topology,
+    shares_time,
 )
 
 Root = SourceNode | TableSourceNode
@@ -342,15 +343,16 @@ def _sub_topology(
         root: _moves_time(readers.get(root, root) if isinstance(root, SourceNode) else root, nodes)
         for root in roots
     }
+    is_shared = shares_time([(root in readers, moves_time[root]) for root in roots])
     _check_aggregate_alone(roots, nodes)
     if not all(moves_time.values()):
         _warn_of_borrowed_time(nodes)
     sources = tuple(
         Source(
             root,
-            Fuser(root.topic.name, repartitions, has_marks=has_marks).fuse_source(
-                root, is_repartition=root in readers, moves_time=moves_time[root]
-            ),
+            Fuser(
+                root.topic.name, repartitions, has_marks=has_marks, shares_time=is_shared
+            ).fuse_source(root, is_repartition=root in readers, moves_time=moves_time[root]),
             is_repartition=root in readers,
             is_one_by_one=_joins_own_table(found[root]),
             is_looked_up=not looked_up.isdisjoint(found[root]),
@@ -362,7 +364,7 @@ def _sub_topology(
         number,
         sources,
         stages=tuple(
-            compile_stage(node, repartitions, has_marks=has_marks)
+            compile_stage(node, repartitions, has_marks=has_marks, shares_time=is_shared)
             for node in _with_side_stores(nodes)
             if node.buffers
         ),
@@ -420,10 +422,12 @@ def _joins_own_table(nodes: Sequence[Node]) -> bool:
     )
 
 
-def compile_stage(node: Node, repartitions: Repartitions, *, has_marks: bool) -> Stage:
+def compile_stage(
+    node: Node, repartitions: Repartitions, *, has_marks: bool, shares_time: bool = False
+) -> Stage:
     """A step that gathers rows, with the code that runs on its results."""
     assert isinstance(node, OperatorNode | MapNode), node
-    fuser = Fuser(node.name, repartitions, has_marks=has_marks)
+    fuser = Fuser(node.name, repartitions, has_marks=has_marks, shares_time=shares_time)
     segment = None
     if node.children:
         if isinstance(node, OperatorNode) and not node.emits_results:

@@ -30,12 +30,17 @@ def is_awaited(node: Node) -> bool:
     return any(child.depends_on_time or is_awaited(child) for child in node.children)
 
 
+def is_guarded(node: Node) -> bool:
+    """Whether a step's results reach a step that `refuses_ahead`, in any task."""
+    return any(child.refuses_ahead or is_guarded(child) for child in node.children)
+
+
 def timed_steps(steps: Iterable[Node]) -> Iterator[Node]:
-    """These steps and the next ones, up to those that depend on time; none if no such step follows."""
+    """These steps and the next ones, up to those that `refuses_ahead`; none if no such step follows."""
     for step in steps:
-        if step.depends_on_time:
+        if step.refuses_ahead:
             yield step
-        elif is_awaited(step):
+        elif is_guarded(step):
             yield from timed_steps(step.children)
             yield step
 

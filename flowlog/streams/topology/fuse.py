@@ -29,7 +29,7 @@ from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.windows.kinds import HoppingWindow
 
 from .code_writer import CodeWriter, Cursor
-from .delays import is_awaited, late_topics, output_delay_ms, timed_steps
+from .delays import is_guarded, late_topics, output_delay_ms, timed_steps
 from .deletes import (
     cut_off_from_deletes,
     is_delete,
@@ -87,10 +87,23 @@ class Fuser(CodeWriter):
     skips_old_events = True
     """Whether an aggregate's replayed events go only to the branches with state."""
 
-    def __init__(self, name: str, repartitions: Repartitions, *, has_marks: bool = False) -> None:
-        """`has_marks`: among the task's inputs are repartition topics, whose marks move its time."""
+    def __init__(
+        self,
+        name: str,
+        repartitions: Repartitions,
+        *,
+        has_marks: bool = False,
+        shares_time: bool = False,
+    ) -> None:
+        """Start with no code.
+
+        Args:
+            has_marks: among the task's inputs are repartition topics, whose marks move its time.
+            shares_time: see `SubTopology.shares_time`; `has_marks` implies it.
+        """
         super().__init__(name, _GLOBALS)
         self._has_marks = has_marks
+        self._shares_time = shares_time or has_marks
         self._repartitions = repartitions
         self._buffered: set[str | None] = set()
         """The variables whose values an aggregate has buffered, to read them after the batch."""
@@ -119,12 +132,12 @@ class Fuser(CodeWriter):
         `moves_time`: whether its timestamps move stream time.
         `route`: the messages are those of this routed topic's `RoutedInput`, with its marks.
         """
-        is_beside_marks = self._has_marks and not (is_repartition or route)
+        has_own_clock = self._shares_time and moves_time and not (is_repartition or route)
         topic = source.topic
         self._step, self._input = source, UNREAD
         self._open("def run(messages, stream_time):")
-        if is_beside_marks:
-            self._line("latest = -1")
+        if has_own_clock:  # See `InputClock`.
+            self._line("latest, cap = own_clock.time_ms, own_clock.cap_ms")
         self._loop("for message in messages:")
         self._open("try:")
         cursor = Cursor(
@@ -140,7 +153,7 @@ class Fuser(CodeWriter):
             self._close()
         cursor = self._rewrite(cursor)
         has_times = is_repartition and grace_behind_ms(source) is not None
-        clock = "latest" if is_beside_marks else "stream_time"
+        clock = "latest" if has_own_clock else "stream_time"
         moved = clock if moves_time else None
         if isinstance(source, TableSourceNode):
             self._source_time(cursor, moved)
@@ -184,10 +197,10 @@ class Fuser(CodeWriter):
                 )
             self._children(source, cursor)
         self._end_of_record(self._fail)
-        if is_beside_marks:
+        if has_own_clock:
             check = self._ahead_check(None)
             self._line(f"{check}.latest_ms = max({check}.latest_ms, latest)")
-            self._line("stream_time = seen(latest)")
+            self._line("own_clock.time_ms = latest")
         self._end_of_run()
         return self._finish()
 
@@ -346,7 +359,7 @@ class Fuser(CodeWriter):
         if source.topic.timestamp_of is None:
             cursor = self._source_time(cursor, clock)
         else:  # There is no value to take the time from.
-            self._line("time = max(stream_time, 0)")
+            self._line(f"time = max(stream_time, {'latest, ' * (clock == 'latest')}0)")
         self._line("headers = message.headers()")
         if repartition is not None and is_sent:
             self._repartition(
@@ -385,7 +398,13 @@ class Fuser(CodeWriter):
                 key += f", {cursor.time}"
             elif node.table is not None and node.table.expiring_tables:
                 key += f", max({cursor.time}, {self._late_at})"
-            self._line(f"{other} = {self._lookup_in(table)}({key})")
+            if node.history or node.is_as_of or node.table is None or node.table.expiring_tables:
+                self._line(f"{other} = {self._lookup_in(table)}({key})")
+            else:
+                self._line(f"{other}, row_ms = {self._lookup_in(table)}({key})")
+                step, lead_ms = self._constant("join", node), f"row_ms - {cursor.time}"
+                is_newer = f"row_ms > {cursor.time} and {other} is not None"
+                self._line(f"if {is_newer}: newer_row({step}, {lead_ms})")
             if node.is_inner:
                 outside = self._indent
                 self._open(f"if {other} is None:")
@@ -473,7 +492,7 @@ class Fuser(CodeWriter):
         self._close()
         key_serde = node.key_serde or cursor.key_serde
         result = replace(cursor, key=key, time=time, headers=headers, key_serde=key_serde)
-        if is_awaited(node):
+        if is_guarded(node):
             result = self._check_rec_time(node, cursor, result)
         self._close()
         self._open("else:")
@@ -647,7 +666,11 @@ class Fuser(CodeWriter):
             headers = self._name_for("headers")
             self._line(f"{headers} = {cursor.headers}")
             grace = str(grace_ms) if self._has_marks else f"{sent.removeprefix('sent_')}.grace_ms"
-            self._open(f"if {sent} - {cursor.time} > {grace}:")
+            if self._shares_time and not self._has_marks:  # Another stream may have sent that time.
+                self._open(f"if {sent} - {cursor.time} > {grace} < stream_time - {cursor.time}:")
+                sent = f"min({sent}, stream_time)"
+            else:
+                self._open(f"if {sent} - {cursor.time} > {grace}:")
             self._line(f"{headers} = with_time({headers}, {sent})")
             self._close()
             cursor = replace(cursor, headers=headers)
@@ -792,7 +815,12 @@ class Fuser(CodeWriter):
             self._line("is_ahead = getattr(message, 'is_ahead', False)")
             self._line(f"if leads: {clock} = max({clock}, getattr(message, 'router_ms', -1))")
             return replace(cursor, is_ahead="is_ahead")
-        return replace(cursor, is_ahead=self._move(clock, cursor, None, condition))
+        is_ahead = self._move(clock, cursor, None, condition)
+        if clock == "latest":
+            self._line(
+                "if latest > stream_time < cap: stream_time = latest if latest < cap else cap"
+            )
+        return replace(cursor, is_ahead=is_ahead)
 
     def _time_in(self, cursor: Cursor, reader: Any) -> str:
         """The expression of a value's time. An attribute costs far less than a call."""
@@ -850,7 +878,7 @@ class _AheadMark(int):
 
 def _passes_ahead_on(node: Node) -> bool:
     """Whether a step that gathers takes records that are too far ahead, and a later one does not."""
-    return not node.depends_on_time and is_awaited(node)
+    return not node.refuses_ahead and is_guarded(node)
 
 
 def _answers_for(sink: SinkNode) -> Node:

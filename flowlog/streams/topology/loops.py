@@ -46,16 +46,6 @@ def loop_inputs(topology: Topology, sub_topology: SubTopology) -> dict[str, Node
     }
 
 
-def loops_fed(topology: Topology, sub_topology: SubTopology) -> dict[str, list[str]]:
-    """For each of its inputs outside loops, the inputs through which its records come back."""
-    loops = loop_inputs(topology, sub_topology)
-    return {
-        source.topic.name: [name for name, writer in loops.items() if writer in _after(source.node)]
-        for source in sub_topology.sources
-        if source.topic.name not in loops
-    }
-
-
 def inputs_behind(topology: Topology, sub_topology: SubTopology, written: Repartition) -> set[str]:
     """The inputs that the marks of a topic must not wait for, as they may wait for these marks."""
     if not topology.is_in_loop(written.topic.name):

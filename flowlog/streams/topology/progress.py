@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping
-from typing import Final
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.progress.input_plan import InputKind, InputPlan
 from flowlog.streams.progress.marks import EVERYTHING
 from flowlog.streams.progress.plan import Backdating, IdleClose, Plan, ReadTopic, WrittenTopic
+from flowlog.streams.progress.timing import Timing
 from flowlog.streams.progress.writers import SORTED_WRITERS_MAX, WRITERS_MAX
 from flowlog.streams.serdes.stand_ins import partial_decoder
 
 from .delays import backdated_ms, holders, is_awaited, reaches
-from .loops import inputs_behind, loops_fed, waiting_pairs
+from .loops import inputs_behind, waiting_pairs
 from .nodes import Node, StatefulNode, TableSourceNode
 from .topology import NO_TASK, Repartition, Source, SubTopology, TaskId, Topology
 from .used_fields import time_fields
@@ -28,8 +29,20 @@ _TOO_MANY: Final = (
 )
 
 
+class WatchedWriter(NamedTuple):
+    """A task that writes a repartition topic, its number there, and the inputs that it waits for."""
+
+    number: int
+    task: TaskId
+    inputs: Sequence[str]
+
+
 def plan_progress(
-    topology: Topology, task_id: TaskId, topics: Collection[str], counts: Mapping[str, int]
+    topology: Topology,
+    task_id: TaskId,
+    topics: Collection[str],
+    counts: Mapping[str, int],
+    timing: Timing,
 ) -> Plan:
     """The plan of a task that is assigned these topics; `counts`: of all topics' partitions.
 
@@ -38,7 +51,7 @@ def plan_progress(
     """
     sub_topology = topology.sub_topologies[task_id.sub_topology]
     sources = [source for source in sub_topology.sources if source.is_repartition]
-    reads = {s.topic.name: _read(topology, s, sources, topics, counts) for s in sources}
+    reads = {s.topic.name: _read(topology, s, topics, counts) for s in sources}
     follows_marks = topology.needs_marks(sub_topology, counts)
     for read in reads.values():
         if follows_marks and len(read.writers) > WRITERS_MAX:
@@ -53,7 +66,18 @@ def plan_progress(
         partition_counts=counts,
         follows_marks=follows_marks,
         needs_time=any(is_awaited(source.node) for source in sub_topology.sources),
-        loops_fed=loops_fed(topology, sub_topology) if follows_marks else {},
+        streams=[
+            source.topic.name
+            for source in sub_topology.sources
+            if source.moves_time and not source.is_repartition and source.topic.name in topics
+            if sub_topology.shares_time
+        ],
+        plain_writes=[
+            one.topic.name
+            for one in sub_topology.writes
+            if len(topics) == 1 and not (sources or one.holders or one.delay_ms)
+            if topology.is_merged_by_time(one.topic.name)
+        ],
         tables={
             source.topic.name
             for source in sub_topology.sources
@@ -61,48 +85,63 @@ def plan_progress(
         },
         lookups=sub_topology.topics_only_looked_up([one.node for one in sub_topology.writes]),
         idle_close=_idle_close(topology, sub_topology),
+        timing=timing,
     )
 
 
-def longer_ways(topology: Topology, sub_topology: SubTopology) -> set[str]:
-    """The repartition topics before its own, if it goes by time and some records pass more than others."""
-    own = _forward_topics(topology, sub_topology)
-    is_uneven = len({count for topic in own for count in topology.hop_counts(topic)}) > 1
-    if not (is_uneven and any(is_awaited(source.node) for source in sub_topology.sources)):
-        return set()
-    found, last = set[str](), own
-    while last:
-        writers = [writer for topic in last for writer in topology.writers_of(topic)]
-        last = {topic for one in writers for topic in _forward_topics(topology, one)} - found
-        found |= last
+def watched_writers(
+    topology: Topology, counts: Mapping[str, int]
+) -> dict[str, list[WatchedWriter]]:
+    """The writers of the repartition topics that lead to a step which goes by time or order.
+
+    A topic comes after those that its writers wait for.
+    """
+    found: dict[str, list[WatchedWriter]] = {}
+
+    def add(topic: str) -> None:
+        inputs = _writer_inputs(topology, topic)
+        for name in {name for names in inputs.values() for name in names}:
+            if name not in found and topology.writers_of(name):
+                add(name)
+        found[topic] = [
+            WatchedWriter(
+                n, task, [t for t in inputs[task.sub_topology] if task.partition < counts[t]]
+            )
+            for n, task in enumerate(topology.writer_tasks(topic, counts))
+            if task != NO_TASK
+        ]
+
+    for part in topology.sub_topologies:
+        follows_clock = any(stage.node.has_wall_timers for stage in part.stages)
+        is_timed = follows_clock or any(is_awaited(source.node) for source in part.sources)
+        for name in (source.topic.name for source in part.sources if source.is_repartition):
+            is_needed = is_timed or topology.is_merged_by_time(name) or topology.is_in_loop(name)
+            if is_needed and name not in found:
+                add(name)
     return found
 
 
-def _forward_topics(topology: Topology, sub_topology: SubTopology) -> set[str]:
-    read = (source.topic.name for source in sub_topology.sources if source.is_repartition)
-    return {topic for topic in read if not topology.is_in_loop(topic)}
+def _writer_inputs(topology: Topology, topic: str) -> dict[int, list[str]]:
+    """By sub-topology that writes a topic, its inputs except those that wait for that topic."""
+    return {
+        part.number: [t for t in part.topics if t not in inputs_behind(topology, part, written)]
+        for part in topology.writers_of(topic)
+        for written in part.writes
+        if written.topic.name == topic
+    }
 
 
 def _read(
-    topology: Topology,
-    source: Source,
-    sources: Collection[Source],
-    topics: Collection[str],
-    counts: Mapping[str, int],
+    topology: Topology, source: Source, topics: Collection[str], counts: Mapping[str, int]
 ) -> ReadTopic:
     name = source.topic.name
     writers = topology.writer_tasks(name, counts)
-    extra_hops = None
-    if topology.needs_order(name):
-        most = max(max(topology.hop_counts(one.topic.name)) for one in sources)
-        extra_hops = most - min(topology.hop_counts(name))
     return ReadTopic(
         name=name,
         writers=writers,
         absent={number for number, task in enumerate(writers) if task == NO_TASK},
-        reports_progress=topology.reports_progress(name),
+        writer_inputs=_writer_inputs(topology, name),
         is_sorted=name in topics and topology.is_merged_by_time(name),
-        extra_hops=extra_hops if len(writers) > 1 or extra_hops else None,
         has_equal_writers=len(topology.writers_of(name)) == 1,
         is_in_loop=topology.is_in_loop(name),
         backdating=_backdating(topology, name),
@@ -123,7 +162,6 @@ def _written(
     name = written.topic.name
     writers = topology.writer_tasks(name, counts)
     grace_ms = written.grace_ms if len(writers) > 1 else None
-    reports_progress = topology.reports_progress(name)
     sub_topology = topology.sub_topologies[task_id.sub_topology]
     return WrittenTopic(
         name=name,
@@ -133,8 +171,7 @@ def _written(
         delay_ms=written.delay_ms or 0,
         holders=written.holders,
         is_awaited=written.is_awaited,
-        reports_progress=reports_progress,
-        wakes_readers=reports_progress or (len(writers) > 1 and written.is_awaited),
+        reports_progress=topology.reports_progress(name),
         loop_inputs=inputs_behind(topology, sub_topology, written),
         has_own_clock=bool(waiting_pairs(topology, sub_topology, written)),
         is_in_loop=topology.is_in_loop(name),

@@ -30,7 +30,9 @@ def compile_rows(sub_topology: SubTopology, table: StoreNode, steps: Collection[
     has_marks = any(one.is_repartition for one in sub_topology.sources)
     repartitions = {one.node: one.topic for one in sub_topology.writes}
     name = f"rows of {table.name} for {', '.join(child.name for child in own.children)}"
-    return Fuser(name, repartitions, has_marks=has_marks).fuse_updates(own)
+    return Fuser(
+        name, repartitions, has_marks=has_marks, shares_time=sub_topology.shares_time
+    ).fuse_updates(own)
 
 
 def target_name(step: Node) -> str:

@@ -65,7 +65,10 @@ class PartialFuser(Fuser):
         parts = topology.sub_topologies
         written = {one.node: one.topic for sub in parts for one in sub.writes}
         super().__init__(
-            name, written, has_marks=any(s.is_repartition for s in sub_topology.sources)
+            name,
+            written,
+            has_marks=any(s.is_repartition for s in sub_topology.sources),
+            shares_time=sub_topology.shares_time,
         )
         self._off, self._checks = off, checks or {}
         self._unread = {one.topic.name for sub in parts for one in sub.sources if one.node in off}

@@ -153,6 +153,11 @@ class SubTopology:
         """The topics that it reads; none if it stands for a pattern."""
         return [source.topic.name for source in self.sources if source.topic is not self.pattern]
 
+    @property
+    def shares_time(self) -> bool:
+        """Whether the timestamps of one topic cannot move its stream time alone."""
+        return shares_time([(one.is_repartition, one.moves_time) for one in self.sources])
+
     def task_count(self, partition_counts: Mapping[str, int]) -> int:
         """How many tasks it has: as many as the largest of its topics has partitions."""
         return max((partition_counts[topic] for topic in self.topics), default=0)
@@ -394,6 +399,7 @@ class Topology:
                 others
                 or writer.pattern is not None
                 or sum(source.moves_time for source in sub_topology.sources) > 1
+                or sum(source.moves_time for source in writer.sources) > 1
                 or writer.task_count(partition_counts) > 1
                 or any(w.topic.name == topic and w.delay_ms is not None for w in writer.writes)
                 or self.is_in_loop(topic)
@@ -441,17 +447,6 @@ class Topology:
             self.reports_progress(written.topic.name) for written in behind
         )
 
-    def hop_counts(self, repartition_topic: str) -> set[int]:
-        """How many repartition topics its records have passed, this one included; loops apart."""
-        counts = set()
-        for writer in self.writers_of(repartition_topic):
-            for source in writer.sources:
-                if not source.is_repartition or self.is_in_loop(source.topic.name):
-                    counts.add(1)
-                else:
-                    counts |= {count + 1 for count in self.hop_counts(source.topic.name)}
-        return counts
-
     def is_in_loop(self, repartition_topic: str) -> bool:
         """Whether the topic's writers read results derived from its records."""
         left, seen = [self.sub_topology_of(repartition_topic)], set[int]()
@@ -480,6 +475,11 @@ class Topology:
     def changelog_of(self, node: StoreNode) -> str:
         """The topic that a table is restored from."""
         return changelog_topic(self.app, node.name)
+
+
+def shares_time(sources: Sequence[tuple[bool, bool]]) -> bool:
+    """See `SubTopology.shares_time`. For each source: is it a repartition topic, does it move time?"""
+    return any(is_own for is_own, _ in sources) or sum(moves for _, moves in sources) > 1
 
 
 def internal_partition_counts(topology: Topology, known: Mapping[str, int]) -> dict[str, int]:

@@ -19,7 +19,7 @@ from flowlog.streams.runtime.memory.worker import MemoryWorker
 from flowlog.streams.topology.resources import Fakes
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.memory.cluster import START_MS, VirtualClock
-from flowlog.testing.workers import QUIET_S, WORKERS_MAX, Faults, WorkerSimulation
+from flowlog.testing.workers import WORKERS_MAX, Faults, WorkerSimulation
 
 from .inputs import Advance, Send
 from .results import Results, results_of
@@ -76,7 +76,7 @@ class Runs:
         topology = self._app.topology()
         self.variables = Variables(app.topology())  # without the fakes: all workers share those
         is_timed = any(node.depends_on_time for _, node in topology.stores())
-        self._quiet_s = QUIET_S if is_timed else 0.25
+        self._quiet_s = None if is_timed else 0.25
 
     def run(self, kind: Kind, seed: int = 0, *, shares_variables: bool = False) -> Results:
         """Raises whatever stops a worker. Without faults the workers always share variables."""

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from flowlog.streams.progress.joint_marks import SPREAD_MS, JointMarks, Report
-from flowlog.streams.progress.marks import AT_END, BEHIND, IDLE, NEAR_END, pack_mark
+from flowlog.streams.progress.marks import BUSY, FILTERING, IDLE, pack_mark
 from flowlog.streams.progress.writers import Writers
 from flowlog.streams.transports.memory.log import Message
 
@@ -41,7 +41,13 @@ class Readers:
 
 
 def summary(writers):
-    return writers.time_ms, writers.until_ms, writers.latest_ms, writers.has_idle, writers.has_busy
+    return (
+        writers.limit_ms,
+        writers.processed_ms(~writers.passed),
+        writers.latest_ms,
+        writers.passed,
+        writers.has_busy,
+    )
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -51,13 +57,13 @@ def test_joint_marks_say_at_most_what_single_ones_do_and_the_same_once_repeated(
         marks = {}
         for number in draw.sample(range(COUNT), draw.randint(1, COUNT)):
             times[number] += draw.choice([0, 1, 50, 900, SPREAD_MS])
-            state = draw.choice([AT_END, AT_END, AT_END, IDLE, IDLE, NEAR_END, BEHIND])
-            lag_ms = draw.randrange(100) if state in (BEHIND, NEAR_END) else 0
+            state = draw.choice([BUSY, BUSY, BUSY, BUSY, IDLE, IDLE, FILTERING])
+            lag_ms = draw.randrange(100) if state == BUSY else 0
             marks[number] = state, times[number], max(0, times[number] - lag_ms)
         readers.commit(marks)
         single, joint = readers.single, readers.joint
-        assert joint.until_ms <= single.until_ms
-        assert single.time_ms is None or joint.time_ms <= single.time_ms
+        assert joint.processed_ms(-1) <= single.processed_ms(-1)
+        assert joint.limit_ms <= single.limit_ms
         assert summary(joint)[2:] == summary(single)[2:]
         if draw.random() < 0.3:
             for _ in range(COUNT):
@@ -70,29 +76,28 @@ def test_a_release_that_ignores_the_header_waits_for_the_slowest_writer():
     readers = Readers()
     for number in range(COUNT):
         readers.commit({number: (IDLE, 100, 100)})
-    readers.commit({3: (AT_END, 300, 300), 5: (AT_END, 200, 200), 7: (AT_END, 400, 400)})
-    assert readers.earlier.time_ms == 200
-    readers.commit({3: (AT_END, 500, 500), 5: (AT_END, 600, 600), 7: (AT_END, 700, 700)})
-    assert readers.earlier.time_ms <= readers.joint.time_ms == 500
+    readers.commit({3: (BUSY, 300, 300), 5: (BUSY, 200, 200), 7: (BUSY, 400, 400)})
+    assert readers.earlier.limit_ms == 200
+    readers.commit({3: (BUSY, 500, 500), 5: (BUSY, 600, 600), 7: (BUSY, 700, 700)})
+    assert readers.earlier.limit_ms <= readers.joint.limit_ms == 500
 
 
 def test_writers_that_keep_up_share_one_mark_and_one_row():
     readers = Readers()
     for now_ms in range(0, 5_000, 100):
-        readers.commit({n: (AT_END, now_ms + n, now_ms + n) for n in range(COUNT)})
+        readers.commit({n: (BUSY, now_ms + n, now_ms + n) for n in range(COUNT)})
     assert (readers.row_count, len(readers.joint.rows)) == (50, 1)
 
 
 def test_a_writer_that_is_far_ahead_has_its_own_mark():
     readers = Readers()
-    readers.commit({n: (AT_END, ms, ms) for n, ms in enumerate([0, SPREAD_MS, SPREAD_MS + 1])})
+    readers.commit({n: (BUSY, ms, ms) for n, ms in enumerate([0, SPREAD_MS, SPREAD_MS + 1])})
     assert (readers.row_count, readers.understated) == (2, {1})
 
 
 def test_a_commit_keeps_the_rows_of_joint_marks():
     readers, restored = Readers(), Writers(COUNT)
-    readers.commit({n: (IDLE if n % 3 else AT_END, 108, 108) for n in range(COUNT - 1)})
+    readers.commit({n: (IDLE if n % 3 else BUSY, 108, 108) for n in range(COUNT - 1)})
     restored.restore_times(readers.joint.pack_times(100), 100)
-    restored.restore_finished(readers.joint.pack_finished())
     assert restored.pack_times(100) == readers.single.pack_times(100)
-    assert restored.slowest() == [COUNT - 1]
+    assert restored.slowest() == COUNT - 1

@@ -18,17 +18,13 @@ from flowlog.records.record import Record
 from flowlog.streams.progress import merged_input
 from flowlog.streams.progress.inputs import Inputs, InputTopic
 from flowlog.streams.progress.marks import (
-    AT_END,
-    BEHIND,
-    EVERYTHING,
+    BUSY,
     IDLE,
-    NEAR_END,
     pack_mark,
     signature,
 )
 from flowlog.streams.progress.merged_input import MergedInput
-from flowlog.streams.progress.order import ReorderDelay, TopicOrder
-from flowlog.streams.progress.timing import TIMING
+from flowlog.streams.progress.writer_commits import WriterCommits
 from flowlog.streams.progress.writers import Writers
 from flowlog.streams.transports.memory.log import Message
 from tests.records.fuzz_sorted_rows import fuzz_sorted_rows
@@ -46,7 +42,7 @@ class Log:
         value = f"{writer}:{len(self.messages)}".encode()
         self._append((b"k", value + signature(writer), time_ms, None, None))
 
-    def mark(self, writer: int, time_ms: int, state: int = BEHIND) -> None:
+    def mark(self, writer: int, time_ms: int, state: int = BUSY) -> None:
         self._append((None, pack_mark(writer, time_ms, state), time_ms, None, None))
 
     def _append(self, row: tuple[bytes | None, bytes, int, None, None]) -> None:
@@ -58,16 +54,20 @@ class Log:
 
 
 def merged(writer_count: int, *, offset: int = 0, done: str = "") -> MergedInput:
-    order = TopicOrder(Writers(writer_count))
-    return MergedInput(TOPIC, order, is_table=False, offset=offset, done=done)
+    writers, commits = Writers(writer_count), WriterCommits(range(writer_count))
+    return MergedInput(
+        TOPIC, writers, commits, arrival_s=0.05, is_table=False, offset=offset, done=done
+    )
 
 
-def tick(topic: MergedInput, now_s: float) -> None:
-    topic.order.tick(now_s, topic.progress)
-
-
-def given_up(topic: MergedInput, now_s: float, *, is_held: bool = False) -> list[int]:
-    return topic.order.give_up_silent(now_s, topic.progress, is_held=is_held)
+def fetch(inputs: Inputs, topic: str, messages: Sequence[Message], now_s: float) -> None:
+    """The client has all that is in the partition at this time."""
+    progress = inputs.progress[topic]
+    if messages:
+        progress.note_arrival(messages[-1].offset() + 1, now_s)
+        inputs.add(topic, messages)
+    progress.note_end(progress.received_offset)
+    progress.sample(progress.received_offset, now_s, now_s)
 
 
 def records(messages: Sequence[Message]) -> list[str]:
@@ -83,26 +83,22 @@ def take_all(inputs: Inputs, limit: int = 3) -> list[Message]:
 
 def test_a_record_waits_until_nothing_earlier_is_on_its_way() -> None:
     log, direct = Log(), InputTopic("customers", lambda message: message.timestamp()[1])
-    inputs = Inputs([direct, merged(2)])
-    inputs.add("customers", [Message("customers", 0, 0, (b"k", b"row", 5, None, None))])
-    inputs.note_end("customers")
+    inputs = Inputs([direct, topic := merged(2)], 0.05)
+    fetch(inputs, "customers", [Message("customers", 0, 0, (b"k", b"row", 5, None, None))], 1)
+    fetch(inputs, "customers", [], 9)
     log.record(0, 4)
     log.record(0, 6)
     log.mark(0, 6)
-    inputs.add(TOPIC, log.read())
-    inputs.note_end(TOPIC)
+    fetch(inputs, TOPIC, log.read(), 1)
     assert inputs.take(9) is None
-    assert inputs.is_held, "the other writer may have something earlier"
+    assert inputs.is_waiting, "the other writer may have something earlier"
     log.record(1, 3)
     log.mark(1, 5)
-    inputs.add(TOPIC, log.read(3))
-    inputs.note_end(TOPIC)
+    fetch(inputs, TOPIC, log.read(3), 2)
     assert [m.timestamp()[1] for m in take_all(inputs)] == [3, 4, 5, 5]
-    assert inputs.is_held
-    log.mark(1, 5, AT_END)
-    log.mark(0, 6, AT_END)
-    inputs.add(TOPIC, log.read(5))
-    inputs.note_end(TOPIC)
+    assert (inputs.is_waiting, topic.awaited_writers >> 1) == (True, 1)
+    topic.commits.note(1, since_s=2.5, complete_s=2.5, next_ms=None)
+    fetch(inputs, TOPIC, [], 3)
     assert records(take_all(inputs)) == ["0:1"]
     assert inputs.is_idle
 
@@ -128,43 +124,15 @@ def test_a_time_far_ahead_holds_up_only_what_waits_behind_it() -> None:
     assert records(found.take(9)) == ["0:3", "1:4"]
 
 
-def test_old_marks_of_a_writer_that_has_more_to_read_by_now_are_not_trusted() -> None:
-    log, progress = Log(), Writers(1)
-    log.mark(0, 7, AT_END)
-    progress.doubt(0b1, end_offset=1)
-    progress.note(log.read()[0])
-    assert progress.until_ms == 7, "it has come that far, though"
-    log.mark(0, 9, AT_END)
-    progress.note(log.read()[1])
-    assert progress.slowest() == []
-
-
-def test_a_writer_that_says_nothing_is_not_waited_for_for_ever() -> None:
-    log, found = Log(), merged(3)
-    log.mark(1, 7)
-    log.mark(2, 7, AT_END)
-    found.add(log.read())
-    assert given_up(found, 100.0, is_held=True) == []
-    assert given_up(found, 99.0 + TIMING.patience_s, is_held=True) == []
-    assert given_up(found, 100.0 + TIMING.patience_s, is_held=True) == [0]
-    assert found.until_ms == 7
-    assert given_up(found, 101.0 + TIMING.patience_s, is_held=True) == []
-    assert given_up(found, 300.0, is_held=False) == [], "nothing waits"
-    assert given_up(found, 301.0, is_held=True) == []
-    log.mark(0, 3)
-    found.add(log.read(2))
-    assert found.until_ms == 3, "it is back"
-
-
 def test_of_too_many_messages_the_earliest_do_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(merged_input, "HELD_MAX", 10)
     log, found = Log(), merged(2)
     for time_ms in range(11):
         log.record(0, time_ms)
     found.add(log.read())
-    assert found.ready_count == 11
-    assert records(found.take(1)) == ["0:0"]
-    assert found.ready_count == 0
+    inputs = Inputs([found])
+    assert records(take_all(inputs)) == ["0:0"]
+    assert found.has_overflowed
 
 
 @given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 9)), max_size=40), st.randoms())
@@ -201,10 +169,10 @@ def test_what_is_done_is_not_done_again_after_a_restart(
 def test_clearing_forgets_the_marks_that_were_not_processed() -> None:
     log, topic = Log(), merged(1)
     log.record(0, 4)
-    log.mark(0, 4, AT_END)
+    log.mark(0, 4)
     topic.add(log.read())
     topic.clear()
-    assert (len(topic), topic.next_offset, topic.until_ms) == (0, 0, -1)
+    assert (len(topic), topic.next_offset, topic.until_ms(0.0)) == (0, 0, -1)
 
 
 def test_a_turn_ends_at_a_time_or_a_limit_but_takes_one_message() -> None:
@@ -229,124 +197,60 @@ def test_a_turn_ends_at_a_time_or_a_limit_but_takes_one_message() -> None:
     assert topic.take(9)[-1].key() is None, "a mark follows the records of its writer"
 
 
-def test_each_mark_of_the_slowest_writer_renews_the_wait() -> None:
-    log, topic = Log(), merged(1)
-    for offset in range(3):
-        log.mark(0, offset)
-        topic.add(log.read(offset))
-        assert given_up(topic, offset * TIMING.patience_s, is_held=True) == []
-    assert given_up(topic, 3 * TIMING.patience_s, is_held=True) == [0]
-    assert topic.order.processed.slowest() == []
-
-
-def delayed(other_state: int) -> tuple[Log, MergedInput, Inputs]:
-    """Writer 0 has sent a record, after the last mark of writer 1."""
+def live(other_state: int = BUSY) -> tuple[Log, MergedInput, Inputs]:
+    """Writer 0 has committed a record, which came at second 1, after the last mark of writer 1."""
     log, topic = Log(), merged(2)
-    topic.order.delay = ReorderDelay(topic.order.received)
-    inputs = Inputs([topic])
-    inputs.waits_to_settle = True
+    inputs = Inputs([topic], 0.05)
     log.mark(1, 1, other_state)
     log.record(0, 9)
-    log.mark(0, 9, AT_END)
-    inputs.add(TOPIC, log.read())
+    log.mark(0, 9)
+    fetch(inputs, TOPIC, log.read(), 1)
+    topic.commits.note(0, since_s=1, complete_s=99, next_ms=None)
     return log, topic, inputs
 
 
-@pytest.mark.parametrize(
-    ("state", "tick_count"), [(IDLE, TIMING.delay_commits), (AT_END, 50)], ids=["idle", "dead"]
-)
-def test_a_live_record_waits_for_an_earlier_one_of_another_writer(
-    state: int, tick_count: int
+@pytest.mark.parametrize("state", [IDLE, BUSY])
+def test_a_live_record_waits_for_a_writer_with_earlier_input_however_long_it_takes(
+    state: int,
 ) -> None:
-    log, topic, inputs = delayed(state)
-    for _ in range(tick_count):
-        tick(topic, 0.0)
+    log, topic, inputs = live(state)
+    topic.commits.note(1, since_s=0, complete_s=0.5, next_ms=None)
+    for now_s in 2, 60, 86_400:
+        fetch(inputs, TOPIC, [], now_s)
         assert records(take_all(inputs)) == []
     log.record(1, 5)
-    log.mark(1, 5, AT_END)
-    inputs.add(TOPIC, log.read(3))
-    tick(topic, 0.0)
+    log.mark(1, 5)
+    topic.commits.note(1, since_s=86_401, complete_s=86_401, next_ms=None)
+    assert records(take_all(inputs)) == [], "its commit is known, but not fetched"
+    fetch(inputs, TOPIC, log.read(3), 86_402)
     assert records(take_all(inputs)) == ["1:3", "0:1"]
 
 
-def test_a_live_record_does_not_wait_for_ever_for_a_dead_writer() -> None:
-    _, topic, inputs = delayed(AT_END)
-    for _ in range(TIMING.delay_commits + 1):
-        tick(topic, 0.0)
-    assert [given_up(topic, now_s) for now_s in (0, TIMING.patience_s - 1, TIMING.patience_s)] == [
-        [],
-        [],
-        [1],
-    ]
-    tick(topic, TIMING.patience_s)
+def test_a_writer_without_input_holds_up_no_record_even_if_it_is_dead() -> None:
+    _, topic, inputs = live()
+    topic.commits.note(1, since_s=0, complete_s=1.1, next_ms=None)
+    fetch(inputs, TOPIC, [], 1.1)
     assert records(take_all(inputs)) == ["0:1"]
 
 
-def test_writers_are_not_silent_while_their_topic_is_paused() -> None:
-    _, topic, _ = delayed(AT_END)
-    topic.progress.is_paused = True
-    for now_s in range(0, 4 * int(TIMING.patience_s), 10):
-        tick(topic, now_s)
-        assert given_up(topic, now_s, is_held=True) == []
-    topic.progress.is_paused = False
-    for later_s in 1, 2:
-        tick(topic, now_s + later_s)
-        assert given_up(topic, now_s + later_s) == []
-    assert given_up(topic, now_s + 2 + TIMING.patience_s) == [1]
+@pytest.mark.parametrize(("next_ms", "taken"), [(8, []), (10, ["0:1"])])
+def test_a_writer_whose_next_record_is_known_to_be_later_holds_up_no_record(
+    next_ms: int, taken: list[str]
+) -> None:
+    _, topic, inputs = live()
+    topic.commits.note(1, since_s=0, complete_s=0.5, next_ms=next_ms)
+    fetch(inputs, TOPIC, [], 1.1)
+    assert records(take_all(inputs)) == taken
 
 
-def test_a_live_record_waits_for_a_writer_that_still_has_earlier_input() -> None:
-    log, topic, inputs = delayed(AT_END)
-    log.mark(1, 2, NEAR_END)
-    inputs.add(TOPIC, log.read(3))
-    for _ in range(10):
-        tick(topic, 0.0)
-    assert records(take_all(inputs)) == []
-    log.record(1, 5)
-    log.mark(1, 9, NEAR_END)
-    inputs.add(TOPIC, log.read(4))
-    assert records(take_all(inputs)) == ["1:4", "0:1"]
-
-
-def test_a_writer_whose_times_stay_behind_delays_the_others_only_briefly() -> None:
-    log, topic, inputs = delayed(AT_END)
-    for now_s in (0.0, 0.1, 0.2, TIMING.near_end_s):
-        assert records(take_all(inputs)) == []
-        tick(topic, now_s)
-        log.mark(1, 2, NEAR_END)
-        inputs.add(TOPIC, log.read()[-1:])
-    assert records(take_all(inputs)) == ["0:1"]
-
-
-def test_a_task_that_has_just_started_waits_for_the_writers_that_were_busy() -> None:
-    log, topic = Log(), merged(2)
-    topic.order.received.give_up(1)
-    topic.order.delay = ReorderDelay(topic.order.received, busy=0b10)
-    log.record(0, 9)
-    log.mark(0, 9, AT_END)
-    topic.add(log.read())
-    for _ in range(10):
-        tick(topic, 0.0)
-    assert topic.undelayed_count == 0
-
-
-@pytest.mark.parametrize("end", ["mark", "drain"])
-def test_other_topics_wait_for_a_writer_that_kept_up_and_is_silent(end: str) -> None:
-    log, topic = Log(), merged(2)
-    tick(topic, 0.0)
-    log.mark(0, 3, IDLE)
-    log.mark(1, 5, NEAR_END)
-    topic.add(log.read())
-    tick(topic, TIMING.stall_s)
-    assert (topic.until_ms, topic.order.received.row_of(1).is_stalled) == (EVERYTHING, False)
-    tick(topic, TIMING.stall_s + 0.1)
-    assert (topic.until_ms, topic.order.received.row_of(1).is_stalled) == (5, True)
-    if end == "mark":
-        log.mark(1, 9, AT_END)
-        topic.add(log.read(2))
-    else:
-        topic.order.received.expect_no_marks()
-    assert topic.until_ms == EVERYTHING
+def test_a_writer_whose_times_stay_behind_delays_the_others_only_for_a_commit() -> None:
+    log, topic, inputs = live()
+    for now_s, taken in (1.1, ["1:3"]), (1.2, ["1:5", "0:1"]):
+        log.record(1, 2)
+        log.mark(1, 2)
+        topic.commits.note(1, since_s=now_s - 0.01, complete_s=now_s - 0.1, next_ms=None)
+        fetch(inputs, TOPIC, log.read()[-2:], now_s)
+        assert records(take_all(inputs)) == taken
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -375,15 +279,11 @@ def test_the_native_buffer_sorts_like_the_one_in_python() -> None:
     fuzz_sorted_rows(codec, seed=0, rounds=2_000)
 
 
-@pytest.mark.parametrize(("state", "taken"), [(BEHIND, ["0:0"]), (AT_END, []), (IDLE, [])])
-def test_records_are_not_delayed_while_all_writers_are_behind(state: int, taken: list[str]) -> None:
-    log, topic = Log(), merged(2)
-    topic.order.delay = ReorderDelay(topic.order.received)
-    inputs = Inputs([topic])
-    inputs.waits_to_settle = True
+def test_on_a_backlog_the_marks_alone_release_records() -> None:
+    log, inputs = Log(), Inputs([merged(2)])
     log.record(0, 4)
     log.record(0, 9)
     log.mark(0, 9)
-    log.mark(1, 5, state)
+    log.mark(1, 5)
     inputs.add(TOPIC, log.read())
-    assert records(take_all(inputs)) == taken
+    assert records(take_all(inputs)) == ["0:0"]

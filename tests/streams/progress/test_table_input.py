@@ -9,15 +9,14 @@ from hypothesis import strategies as st
 from flowlog.streams.progress import table_input
 from flowlog.streams.progress.inputs import Inputs, InputTopic
 from flowlog.streams.progress.table_input import FoldedInput, TableInput
+from flowlog.streams.progress.timing import TIMING
 
-from .test_inputs import arrive, sample, taken
+from .test_inputs import arrive, end, sample, taken
 
 
 def joined() -> Inputs:
     """Rows are even numbers and records odd ones, each its own timestamp."""
-    both = Inputs([InputTopic("orders", int), TableInput("prices", int)])
-    both.waits_to_settle = True
-    return both
+    return Inputs([InputTopic("orders", int), TableInput("prices", int)], TIMING.arrival_s)
 
 
 @given(
@@ -30,12 +29,12 @@ def test_a_record_comes_after_every_older_row_and_no_more_than_it_must(
     both, rows = joined(), [row for fetch in fetches for row in fetch]
     arrive(both, "orders", orders, 0)
     both.note_end("orders")
-    sample(both["orders"], 0, 1)
-    sample(both["prices"], len(fetches), 1)
+    sample(both["orders"], 1)
+    sample(both["prices"], 0, len(rows))
+    sample(both["prices"], 1, len(rows))
     merged = []
-    for count, fetch in enumerate(fetches, 1):
-        both.add("prices", fetch)
-        both.progress["prices"].note_arrival(count, 0)
+    for fetch in fetches:
+        arrive(both, "prices", fetch)
         merged += taken(both)
     both.note_end("prices")
     merged += taken(both)
@@ -50,7 +49,8 @@ def test_a_row_that_was_too_far_behind_is_reported(
 ) -> None:
     monkeypatch.setattr(table_input, "LOOK_AHEAD", 2)
     both = joined()
-    sample(both["prices"], 3, 1)
+    sample(both["prices"], 0, 3)
+    sample(both["prices"], 1, 3)
     arrive(both, "orders", [1, 21], 0)
     arrive(both, "prices", [4, 6], 0)
     assert taken(both) == [1, 4, 6]
@@ -67,9 +67,9 @@ def test_a_folded_record_that_a_join_has_missed_on_a_backlog_is_reported(
 ) -> None:
     both = Inputs([InputTopic("orders", int), FoldedInput("deposits", int)])
     arrive(both, "orders", [5], 0)
-    both.note_end("orders")
+    end(both, "orders")
     for fetch in fetches:
         arrive(both, "deposits", fetch, 0)
-        both.note_end("deposits")
+        end(both, "deposits")
         taken(both)
     assert ("deposits is folded into a joined table" in caplog.text) == is_reported

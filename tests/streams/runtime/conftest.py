@@ -4,12 +4,12 @@ from tests.streams.runtime.stepped_worker import SteppedWorker
 
 
 @pytest.fixture
-def start(monkeypatch):
+def start():
     """Start a worker, and run it until the tasks of these partitions have committed once."""
     runs = []
 
     def start(app, *parts, **options):
-        runs.append(run := SteppedWorker(monkeypatch, app, **options))
+        runs.append(run := SteppedWorker(app, **options))
         if parts:
             run.assign(*parts)
             run.step()

@@ -1,15 +1,11 @@
 """One worker on a cluster in memory. The test decides its partitions, its input and the time."""
 
-from math import inf
-
 from msgspec.structs import replace
 
 from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.ports import CommitRefusedError, Committed
-from flowlog.streams.progress import polls
 from flowlog.streams.progress.marks import mark_in
-from flowlog.streams.progress.timing import Timing
 from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.runtime.memory.worker import MemoryWorker
 from flowlog.streams.runtime.readiness import unready_reason
@@ -25,9 +21,7 @@ ROW = b"k", b"1", 5, None, None
 class SteppedWorker:
     """All topics have two partitions. Time stands still unless a test moves `now_s`."""
 
-    def __init__(self, patch, app, *, is_incremental=True, versions=None, **options):
-        # A jump in time stands for polls without messages.
-        patch.setattr(polls, "TIMING", Timing(gap_s=inf))
+    def __init__(self, app, *, is_incremental=True, versions=None, **options):
         self.cluster = MemoryCluster(is_incremental=is_incremental)
         self.topology = app.topology()
         prepare_topics(MemoryAdmin(self.cluster), self.topology, partitions=2)

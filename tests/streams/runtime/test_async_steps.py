@@ -33,7 +33,7 @@ class Bench(SteppedWorker):
 
         self.call = call
         build(self, app, app.topic("in", key=str, value=int))
-        super().__init__(patch, app, **options)
+        super().__init__(app, **options)
         self.worker.machine.call_s = self._durations.popleft
         self.assign(*parts)
         self.run(0.5)

@@ -5,7 +5,6 @@ import logging
 import random
 from collections import Counter
 from dataclasses import dataclass
-from math import inf
 
 import pytest
 
@@ -18,8 +17,6 @@ from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.ports import CommitRefusedError
-from flowlog.streams.progress import polls
-from flowlog.streams.progress.timing import Timing
 from flowlog.streams.runtime.memory.disk import Disk
 from flowlog.streams.runtime.memory.worker import MemoryWorker
 from flowlog.streams.transports.memory.admin import MemoryAdmin
@@ -32,11 +29,6 @@ pytestmark = pytest.mark.thorough
 
 KEYS = "abcde"
 PARTITIONS = 2
-
-
-@pytest.fixture(autouse=True)
-def jumps_in_time_are_no_freeze(monkeypatch):
-    monkeypatch.setattr(polls, "TIMING", Timing(gap_s=inf))
 
 
 class World:

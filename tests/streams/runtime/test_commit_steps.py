@@ -153,7 +153,7 @@ def test_a_task_learns_of_each_commit_once_and_writes_marks_only_if_it_stays(sta
     run.step({FIRST: 1, SECOND: 1})
     progress = [run.tasks[one].progress for one in (ONE, TWO)]
     notes, starts = (
-        [spy(one, name) for one in progress] for name in ("note_commit", "start_marks")
+        [spy(one, name) for one in progress] for name in ("begin_commit", "start_marks")
     )
     run.session.committer.commit(released=[ONE])
     assert [one.call_count for one in notes + starts] == [1, 1, 0, 1]
@@ -300,7 +300,7 @@ def test_another_task_leaves_without_waiting_for_the_calls_of_one_that_stays(mon
 @pytest.mark.parametrize("shape", [after_state, after_table])
 def test_a_leaving_task_commits_as_soon_as_its_call_has_ended(monkeypatch, shape):
     bench = waiting(monkeypatch, shape, 5)
-    started_s, note = bench.now_s, spy(bench.task.progress, "note_commit")
+    started_s, note = bench.now_s, spy(bench.task.progress, "begin_commit")
     assert bench.session.committer.commit(released=[ONE])
     assert (bench.results(), bench.committed[FIRST]) == ([5], 1)
     assert bench.now_s - started_s < 6
@@ -393,16 +393,6 @@ def test_no_step_is_flushed_once_the_cluster_has_lost_commits(start):
     with pytest.raises(CommitsLostError):
         run.session.committer.commit()
     flush.assert_not_called()
-
-
-def test_new_tasks_learn_of_backlogs_before_their_first_commit(start, monkeypatch):
-    run = start(rekeying())
-    monkeypatch.setattr(committer, "detect_backlogs", lambda *_: run.points.append("backlogs"))
-    run.assign(FIRST)
-    run.step()
-    assert [one for one in run.points if one in ("backlogs", "committed")] == [
-        *("backlogs", "committed", "committed")
-    ]
 
 
 def test_a_commit_tells_the_steps_whether_to_release_what_they_hold_back(start, monkeypatch):

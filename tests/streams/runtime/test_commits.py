@@ -7,8 +7,8 @@ from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import StateError, TableMovingError
 from flowlog.streams.ports import BATCH_RECORDS, Committed
 from flowlog.streams.progress import task_progress
-from flowlog.streams.progress.marks import BEHIND, IDLE, pack_mark
-from flowlog.streams.runtime import committer, step_runner, task_loop
+from flowlog.streams.progress.marks import BUSY, IDLE, pack_mark
+from flowlog.streams.runtime import committer, pacing, step_runner
 from flowlog.streams.runtime.readiness import is_stuck
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.topology import TaskId
@@ -60,12 +60,12 @@ def test_changed_tasks_commit_when_the_interval_is_over(start):
     unchanged = run.position(SECOND)
     run.step({FIRST: 2})
     run.step(after_s=0.1875)
-    assert run.worker.machine.poll_wait_s == pytest.approx(0.0625 - 0.25 * task_loop.EARLY_SHARE)
+    assert run.worker.machine.poll_wait_s == pytest.approx(0.0625 - 0.25 * pacing.EARLY_SHARE)
     assert (run.commit_count(), stored_count(run)) == (0, None)
     run.step(after_s=0.063)
     assert (run.committed[FIRST], stored_count(run), run.position(SECOND)) == (2, 2, unchanged)
     run.step(after_s=0.5)
-    assert (run.commit_count(), run.worker.machine.poll_wait_s) == (1, task_loop.IDLE_POLL_S)
+    assert (run.commit_count(), run.worker.machine.poll_wait_s) == (1, pacing.IDLE_POLL_S)
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_input_that_is_on_time_does_not_wait_for_the_backlog_of_a_repartition_to
 def test_a_join_whose_rows_expire_commits_a_backlog_later(
     start, monkeypatch, count, since_s, is_due
 ):
-    monkeypatch.setattr(task_loop, "TURNOVER_ROWS", 2)
+    monkeypatch.setattr(pacing, "TURNOVER_ROWS", 2)
     app = fl.App("app")
 
     @app.join(app.topic("in", value=int), app.topic("other", value=int), within="1s", to="out")
@@ -110,10 +110,11 @@ def test_a_join_whose_rows_expire_commits_a_backlog_later(
         return left + right
 
     run = start(app, FIRST, OTHER)
-    run.task.inputs.waits_to_settle = False
+    run.task.inputs._arrival_s = 0
     run.step({FIRST: 2}, after_s=0.2)
     assert (run.commit_count(), run.committed[FIRST]) == (1, 2)
     run.write(FIRST, count, (b"k", b"1", 60_000, None, None))
+    run.write(OTHER, 1, (b"j", b"1", 60_000, None, None))
     run.step(after_s=since_s)
     assert run.commit_count() == is_due
 
@@ -130,11 +131,11 @@ def test_the_transaction_of_a_backlog_has_marks_between_its_records(start, monke
     times = [one.timestamp()[1] for one in messages]
     assert run.commit_count() == 1
     assert times == sorted(times), "no mark overtakes a record"
-    assert 3 <= run.marks().count(BEHIND) <= 12
+    assert 3 <= run.marks().count(BUSY) <= 12
 
 
 def test_many_changed_keys_force_a_commit(start, monkeypatch):
-    monkeypatch.setattr(task_loop, "DIRTY_KEYS_MAX", 2)
+    monkeypatch.setattr(pacing, "DIRTY_KEYS_MAX", 2)
     run = start(counting(), FIRST, SECOND)
     run.step({FIRST: BATCH_RECORDS}, after_s=0.5)
     assert run.commit_count() == 0
@@ -204,20 +205,21 @@ def test_a_worker_rejoins_when_a_topic_has_grown(start):
     assert len(joins) == 1
 
 
-def test_backlogs_are_checked_again_after_a_rollback(start):
-    """Recreated tasks would trust old idle marks, and run ahead of writers with a backlog."""
+@pytest.mark.parametrize("has_input", [True, False])
+def test_old_idle_marks_do_not_let_time_pass_a_writer_with_input(start, has_input):
+    """Its worker is away, and this worker's tasks have started again."""
     app = fl.App("app")
     app.topic("in", value=int).by(str, name="keyed").count(name="n", window=fl.tumbling(10))
     part = "app-keyed-repartition", 0
     run = start(app, part)
-    for writer in 0, 1:
-        run.write(part, row=(None, pack_mark(writer, 5, IDLE), 5, None, None))
-    run.step(after_s=0.15)
-    assert run.tasks[TaskId(1, 0)].progress.upstream.are_writers_idle
-    run.write(FIRST)
+    for writer, time_ms in enumerate([5, 90]):
+        run.write(part, row=(None, pack_mark(writer, time_ms, IDLE), time_ms, None, None))
+        run.commit_for("app", ("in", writer), 0, TaskPosition(sent={part[0]: time_ms}))
+    run.write(FIRST, has_input)
     run.session.committer.roll_back()
-    run.step()
-    assert not run.tasks[TaskId(1, 0)].progress.upstream.are_writers_idle
+    for _ in range(20):
+        run.step(after_s=0.25)
+    assert run.tasks[TaskId(1, 0)].stream_time_ms == (-1 if has_input else 90)
 
 
 def test_a_worker_waits_two_minutes_for_a_moving_table(start):

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from flowlog.streams.ports import BATCH_RECORDS
 from flowlog.streams.progress.marks import mark_in
 from flowlog.streams.progress.timing import TIMING
-from flowlog.streams.runtime import mark_readers, task_loop
+from flowlog.streams.runtime import mark_readers, pacing
 from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, joining, rekeying
 
 
@@ -23,12 +23,13 @@ def test_a_trickle_arrives_until_shortly_before_the_next_commit(start):
     run = start(counting(), FIRST)
     run.step({FIRST: 1}, after_s=1)
     assert run.commit_count() == 1, "after a pause, a record is committed at once"
-    assert gathered_s(run, {FIRST: 1}) == pytest.approx(0.1 * (1 - task_loop.EARLY_SHARE))
+    assert gathered_s(run, {FIRST: 1}) == pytest.approx(0.1 * (1 - pacing.EARLY_SHARE))
 
 
 def test_a_join_looks_at_its_topics_more_often(start):
     run = start(joining(), FIRST, OTHER)
     run.step({OTHER: 1}, after_s=1)
+    run.step(after_s=0.1)
     assert gathered_s(run) == TIMING.arrival_s / 2
 
 
@@ -58,7 +59,7 @@ def test_a_worker_without_input_looks_at_its_tasks_less_often(start):
     for after_s, count in (2, 0), (1, 0), (TIMING.busy_s, 0), (0, 1), (1, 0), (1, 0):
         run.step({FIRST: count}, after_s=after_s)
         waits_s.append(run.worker.machine.poll_wait_s)
-    assert (waits_s[2], waits_s[-1]) == (task_loop.QUIET_POLL_S, task_loop.IDLE_POLL_S)
+    assert (waits_s[2], waits_s[-1]) == (pacing.QUIET_POLL_S, pacing.IDLE_POLL_S)
 
 
 def writers_of_new_marks(run):

@@ -10,7 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.runtime import intake, task_loop
+from flowlog.streams.runtime import intake, pacing, task_loop
 from flowlog.streams.runtime.memory import lockstep, worker
 from flowlog.streams.state import budget
 from flowlog.streams.state.budget import MemoryUse, StateMemory
@@ -105,7 +105,7 @@ def test_the_objects_of_tables_windows_timers_and_joins_stay_within_the_budget(m
 def test_input_that_waits_is_paused_at_its_share(memory, monkeypatch):
     monkeypatch.setattr(intake, "KEPT_BYTES", 1_000)
     for name in "POLL_RECORDS", "COLUMN_POLL_RECORDS":
-        monkeypatch.setattr(task_loop, name, 40)
+        monkeypatch.setattr(pacing, name, 40)
     app = fl.App("app", partitions=4)
     app.topic("in", key=str, value=int).count(name="counts").to("out")
     with closing(WorkerSimulation(app, 0, faults=Faults(slows_workers=False))) as simulation:

@@ -118,10 +118,12 @@ def test_after_a_rebalance_a_record_waits_until_the_other_topic_is_fetched_again
     run = start(joining(), FIRST, OTHER)
     run.step({OTHER: 1})
     run.assign(SECOND, ("other", 1))
+    run.input.cut_off = {OTHER}  # A client takes a while to fetch again after a rebalance.
     run.step({FIRST: 1, ("other", 1): 1})
     run.step({SECOND: 2})
     run.step(after_s=1)
     assert len(run.sent) == 2, "the new task was not paused"
+    run.input.cut_off = set()
     run.step(after_s=1)
     assert len(run.sent) == 3
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import flowlog as fl
-from flowlog.streams.runtime import intake, step_runner, task_loop
+from flowlog.streams.runtime import intake, step_runner, task_loop, workload
 from flowlog.streams.runtime.tasks.pace import Pace
 from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, joining
 
@@ -14,6 +14,7 @@ from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, joining
 def slow_worker(start, monkeypatch):
     """Ten records count as a full poll."""
     monkeypatch.setattr(task_loop, "BATCH_RECORDS", 10)
+    monkeypatch.setattr(workload, "BATCH_RECORDS", 10)
     monkeypatch.setattr(intake, "BATCH_RECORDS", 10)
 
     def slow_worker(record_s=2, **options):
@@ -66,7 +67,7 @@ def test_a_paused_task_trusts_neither_its_last_record_nor_its_last_end_offset(sl
     paused_s, inputs = run.now_s, run.task.inputs
     for _ in range(15):
         run.step(after_s=0.2)
-        assert not run.task.progress._keeps_up(run.session.loop._timekeeper.polls, run.now_s)
+        assert not inputs["in"].progress.is_silent
     assert (len(run.sent), inputs.is_idle) == (11, False)
     assert inputs["in"].progress.complete_s < paused_s
     resume([FIRST])
@@ -152,7 +153,7 @@ def test_a_worker_does_not_spin_while_all_that_waits_does_so_for_others(start):
     run.hide(OTHER)
     run.step({FIRST: 2_000}, after_s=0.1)
     assert run.task.inputs.waiting("in") == 2_000, "a poll for a join takes more than a batch"
-    for _ in range(2):
+    for _ in range(4):
         run.step(after_s=0.2)
     assert run.worker.machine.poll_wait_s > 0
 

@@ -9,15 +9,13 @@ import pytest
 import flowlog as fl
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.losses import noted_losses
-from flowlog.streams.progress import polls
-from flowlog.streams.progress.marks import AT_END, BEHIND, IDLE, NEAR_END, pack_mark
-from flowlog.streams.progress.timing import TIMING
+from flowlog.streams.progress.marks import BUSY, IDLE, pack_mark
 from flowlog.streams.runtime import intake, step_runner
-from flowlog.streams.runtime.task_loop import POLL_RECORDS
+from flowlog.streams.runtime.pacing import POLL_RECORDS
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.versions import Versions
-from flowlog.streams.topology.topology import TaskId
 from tests.streams.runtime.small_apps import FIRST, OTHER, SECOND, counting, joining, rekeying
+from tests.streams.spying import spy
 
 STOPPING = Versions(number=7, next=2, step="stopping")
 BUILDING = Versions(number=6, next=2, step="building", followed=("in", "other"))
@@ -25,40 +23,36 @@ BUILDING = Versions(number=6, next=2, step="building", followed=("in", "other"))
 # Idleness
 
 
-@pytest.mark.parametrize("obstacle", ["", "input", "broker error", "rebuild"])
-def test_a_task_is_idle_after_a_second_without_input(start, obstacle):
-    run = start(counting(), FIRST)
-    if obstacle == "broker error":
-        run.input.last_error_s = run.now_s
-    elif obstacle == "rebuild":
-        run.versions = STOPPING
-    run.step({FIRST: int(obstacle == "input")}, after_s=0.75)
+@pytest.mark.parametrize("obstacle", ["", "input", "silent leader", "transaction"])
+def test_a_task_is_idle_after_the_apps_wait_without_input(start, obstacle):
+    run = start(counting(wait="4s"), FIRST)
+    run.step(after_s=0.25)
+    run.input.cut_off = {FIRST} if obstacle == "silent leader" else set()
+    end = run.hide(FIRST) if obstacle == "transaction" else Mock()
+    run.step({FIRST: int(obstacle == "input")}, after_s=3)
     assert not run.position(FIRST).is_idle
-    run.step(after_s=0.26)
+    run.step(after_s=1.1)
     assert run.position(FIRST).is_idle == (not obstacle)
-    run.step(after_s=0.75)
-    assert run.position(FIRST).is_idle == (obstacle != "rebuild")
-    assert run.position(FIRST).finished == (7 if obstacle == "rebuild" else 0)
+    run.input.cut_off = set()
+    end()
+    pass_time(run, 4.5)
+    assert run.position(FIRST).is_idle
 
 
-@pytest.mark.parametrize("has_state", [True, False])
-def test_idle_time_counts_from_when_a_task_can_run(start, has_state):
-    app = counting() if has_state else fl.App("app")
-    if not has_state:
-        app.topic("in", value=int).to("out")
-    run = start(app)
+def test_silence_counts_from_when_a_task_can_run(start):
+    run = start(counting())
     run.assign(FIRST)
     run.step(after_s=1)
     run.step(after_s=0.25)
-    assert run.position(FIRST).is_idle != has_state
+    assert not run.position(FIRST).is_idle
 
 
 def test_tasks_are_told_the_time_five_times_a_second(start):
     run = start(counting(), FIRST)
-    note_time = run.task.progress.note_time = Mock()
+    check = spy(run.task.progress, "check")
     for _ in range(3):
         run.step(after_s=0.125)
-    assert note_time.mock_calls == [call(pytest.approx(run.now_s - 0.125), is_restoring=False)]
+    assert [one.args for one in check.mock_calls] == [(pytest.approx(run.now_s - 0.125),)]
 
 
 def test_windows_close_when_their_task_has_been_idle(start):
@@ -72,6 +66,19 @@ def test_windows_close_when_their_task_has_been_idle(start):
     assert run.sent == []
     run.step(after_s=0.26)
     assert run.sent == [("out", ANY)]
+
+
+@pytest.mark.parametrize("has_input", [True, False])
+def test_idle_close_waits_for_the_input_of_a_writer_whose_worker_is_away(start, has_input):
+    part = "app-keyed-repartition", 0
+    run = start(windowed(idle_close="1s"), part)
+    run.write(part)
+    for writer in 0, 1:
+        run.write(part, row=(None, pack_mark(writer, 5, IDLE), 5, None, None))
+        run.commit_for("app", ("in", writer), 0, TaskPosition(sent={part[0]: 5}))
+    run.write(SECOND, has_input)
+    pass_time(run, 5)
+    assert run.sent == ([] if has_input else [("out", b"1")])
 
 
 @pytest.mark.parametrize("table", ["at its end", "busy", "behind", "counted"])
@@ -100,8 +107,8 @@ def test_updates_of_a_joined_table_do_not_keep_windows_open(start, table):
 # Wall-clock timers
 
 
-@pytest.mark.parametrize("obstacle", ["", "backlog", "broker", "rebalance", "freeze"])
-def test_wall_clock_timers_wait_until_the_task_has_seen_its_input(start, obstacle, monkeypatch):
+@pytest.mark.parametrize("obstacle", ["", "backlog", "silent leader"])
+def test_wall_clock_timers_wait_until_the_task_has_seen_its_input(start, obstacle):
     app = fl.App("app")
 
     @app.stream(app.topic("in", value=int), to="out")
@@ -114,17 +121,12 @@ def test_wall_clock_timers_wait_until_the_task_has_seen_its_input(start, obstacl
     run.step({FIRST: 1})
     run.step(after_s=0.9)
     abort = run.hide(FIRST) if obstacle == "backlog" else Mock()
-    if obstacle == "broker":
-        run.input.last_error_s = run.now_s
-    elif obstacle == "rebalance":
-        run.assign(SECOND)
-    elif obstacle == "freeze":
-        monkeypatch.setattr(polls, "TIMING", TIMING)
-        run.step(after_s=3)
+    run.input.cut_off = {FIRST} if obstacle == "silent leader" else set()
     for _ in range(2):
         run.step(after_s=0.22)
     assert run.sent == ([] if obstacle else [("out", b"silent")])
     abort(is_aborted=True)
+    run.input.cut_off = set()
     for _ in range(4):
         run.step(after_s=0.9)
     assert run.sent == [("out", b"silent")]
@@ -153,59 +155,7 @@ def test_wall_clock_timers_follow_a_task_that_never_catches_up(start, caplog):
 # Marks
 
 
-@pytest.mark.parametrize("state", ["not fetched", "at the end", "behind"])
-def test_a_writer_is_recent_if_it_reaches_the_last_known_end(start, state):
-    app = fl.App("app")
-    rekeyed = app.topic("in", value=int).by(str, name="rekeyed")
-    app.join(rekeyed, app.table("other", value=int), name="add")(lambda left, right: left)
-    run = start(app)
-    if state == "not fetched":
-        run.input.cut_off = {FIRST}
-    elif state == "behind":
-        run.hide(FIRST, 9)
-    run.assign(FIRST)
-    for _ in range(6):
-        run.step(after_s=0.25)
-    [task] = run.tasks.values()
-    assert task.progress.marks.is_recent == (state == "at the end")
-
-
-@pytest.mark.parametrize(
-    ("step_s", "state"),
-    [(0, AT_END), (0.5, NEAR_END), (3, BEHIND)],
-    ids=["quick", "slow", "stalls"],
-)
-def test_an_idle_writer_reports_new_input_before_it_starts_on_it(start, step_s, state):
-    """And its next mark says that more may have arrived while the step ran."""
-    app = fl.App("app")
-
-    @app.stream(app.topic("in", value=int))
-    def slow(number: int) -> int:
-        run.now_s += step_s
-        return number
-
-    slow.by(str, name="keyed").to_table(name="latest")
-    run = start(app, FIRST)
-    run.step(after_s=2)
-    assert run.marks()[-1] == IDLE
-    run.step({FIRST: 1}, after_s=TIMING.quiet_s)
-    assert (run.sent, run.marks()[-1] == IDLE) == ([], False)
-    run.step(after_s=0.2)
-    assert (len(run.sent), run.marks()[-1]) == (1, state)
-
-
-def test_a_writer_is_not_at_its_end_while_a_rebalance_pauses_its_partition(start):
-    run = start(rekeying(), FIRST)
-    run.step({FIRST: 1})
-    run.assign(SECOND)
-    states = []
-    for _ in range(3):
-        run.step(after_s=0.6)
-        states.append(run.marks()[-1])
-    assert states == [NEAR_END, BEHIND, IDLE]
-
-
-@pytest.mark.parametrize(("count", "state"), [(0, IDLE), (1, BEHIND)])
+@pytest.mark.parametrize(("count", "state"), [(0, IDLE), (1, BUSY)])
 def test_a_writer_is_not_idle_while_its_input_waits_behind_a_backlog(start, count, state):
     run = start(rekeying(), FIRST, SECOND)
     run.step({FIRST: 1})
@@ -224,13 +174,13 @@ def test_a_writer_that_gets_only_the_rows_of_a_table_counts_as_idle(start, busy)
 
     nothing.by(str, name="keyed").count(name="seen", window=fl.tumbling("1m"))
     run = start(app, FIRST, OTHER)
-    for _ in range(4 * int(TIMING.quiet_s) + 4):
+    for _ in range(8):
         run.step({busy: 1}, after_s=0.125)
         run.step(after_s=0.125)
     assert (run.marks()[-1] == IDLE) == (busy == OTHER)
 
 
-@pytest.mark.parametrize("state", [IDLE, AT_END])
+@pytest.mark.parametrize("state", [IDLE, BUSY])
 def test_marks_that_an_idle_writer_repeats_do_not_keep_the_next_task_busy(start, state):
     app = fl.App("app")
     first = app.topic("in", value=int).by(str, name="first").count(name="counts")
@@ -259,7 +209,7 @@ def test_a_row_that_is_only_looked_up_does_not_wake_an_idle_writer(start, part):
 
     add.by(str, name="keyed").count(name="seen", window=fl.tumbling("1m"))
     run = start(app, FIRST, OTHER)
-    for _ in range(4 * int(TIMING.quiet_s) + 4):
+    for _ in range(8):
         run.step(after_s=0.25)
     run.step({part: 1}, after_s=0.25)
     assert (run.marks()[-1] == IDLE) == (part == OTHER)
@@ -269,17 +219,14 @@ def test_a_row_that_is_only_looked_up_does_not_wake_an_idle_writer(start, part):
 def test_a_writer_never_claims_the_end_while_transactions_hide_records(start, topic_count, caplog):
     run = start(rekeying(topic_count), *[FIRST, OTHER][:topic_count])
     for _ in range(2):
-        run.step(after_s=TIMING.quiet_s)
+        run.step(after_s=1)
     assert run.marks()[-1] == IDLE
     commits = [run.hide(FIRST) for _ in range(5)]
-    for _ in range(2):
-        run.step(after_s=0.11)
-    assert run.marks()[-1] == NEAR_END
     for ends_one in (False, False, True) * 4:  # Each ends when the next has been open for long.
         if ends_one:
             commits.pop(0)()
         run.step(after_s=0.3)
-        assert run.marks()[-1] == BEHIND
+        assert not run.task.progress.marks.is_idle
     assert (len(run.sent), caplog.text) == (4, "")
     run.step(after_s=30)
     assert "waited 33 s for the records of in-0 from offset 4" in caplog.text
@@ -290,12 +237,12 @@ def test_a_writer_never_claims_the_end_while_transactions_hide_records(start, to
 
 
 @pytest.mark.parametrize("was_idle", [True, False])
-def test_a_writer_whose_leader_is_silent_is_behind(start, was_idle):
+def test_a_writer_whose_leader_is_silent_does_not_become_idle(start, was_idle):
     run = start(rekeying(), FIRST)
     for count in [1, *[0] * (9 if was_idle else 2)]:
         run.step({FIRST: count}, after_s=0.21)
-    assert run.marks()[-1] == (IDLE if was_idle else AT_END)
-    for cut_off, state in ({FIRST}, BEHIND), (set(), IDLE):
+    assert run.marks()[-1] == (IDLE if was_idle else BUSY)
+    for cut_off, state in ({FIRST}, run.marks()[-1]), (set(), IDLE):
         run.input.cut_off = cut_off
         for _ in range(9):
             run.step(after_s=0.21)
@@ -345,9 +292,12 @@ def test_a_busy_partition_is_not_idle_after_its_leader_has_failed(
     replace_leader(run, silent_s=silent_s)
     count = len(run.marks())
     pass_time(run, 14 if is_awaited else 1.5)
-    assert (IDLE in run.marks()[count:]) != is_awaited
+    assert (IDLE in run.marks()[count - (not is_awaited) :]) != is_awaited
     if is_awaited:
-        assert str(run.task.progress.waits_for()) == "the producers of in-0 to find its new leader"
+        assert (
+            str(run.task.progress.hindrances.waits_for())
+            == "the producers of in-0 to find its new leader"
+        )
         pass_time(run, 1.5)
     assert run.marks()[-1] == IDLE
 
@@ -404,13 +354,29 @@ def test_no_record_is_late_that_a_producer_held_for_a_failed_leader(
     assert set(noted_losses() - before) == ({"late"} if is_lost else set())
 
 
+@pytest.mark.parametrize(
+    ("line", "closes"), [(b"fine", True), (b"error", False)], ids=["filtered out", "old records"]
+)
+def test_windows_do_not_wait_for_a_busy_partition_that_sends_nothing(start, line, closes):
+    app = fl.App("app", wait="3s")
+    errors = app.topic("in", value=str).filter(lambda line: line == "error").by(len, name="keyed")
+    errors.count(name="counts", window=fl.tumbling(100), emit="close").to("out")
+    run = start(app, *[(topic, n) for topic in app.topology().source_topics() for n in (0, 1)])
+    for second in range(8):
+        assert second >= 3 or "out" not in dict(run.sent)
+        run.write(FIRST, row=(None, b"error", 1_000 * second, None, None))
+        run.write(SECOND, row=(None, line, 1_000 * second if closes else 1, None, None))
+        pass_time(run, 1)
+    assert ("out" in dict(run.sent)) == closes
+
+
 def test_a_task_keeps_up_with_a_partition_that_gets_only_aborted_transactions(start):
     run = start(rekeying(), FIRST)
     for _ in range(9):
         abort = run.hide(FIRST)
         run.step(after_s=0.21)
         abort(is_aborted=True)
-    assert run.task.progress.marks.is_recent
+    assert run.task.progress.processed_s > run.now_s - 0.5
 
 
 # Joins
@@ -465,14 +431,14 @@ def test_a_join_finds_a_row_that_is_written_before_the_cut_is_noticed(start, old
     run.write(OTHER, row=(b"k", b"41", 5, None, None))
     for count in 1, 0, 0, 0:
         run.step({FIRST: count}, after_s=0.15)
-        assert run.input.ask_leaders.call_args == call([OTHER])
-    assert (run.sent, str(run.task.progress.waits_for())) == (
+        assert run.input.ask_leaders.call_args == call([FIRST, OTHER])
+    assert (run.sent, str(run.task.progress.hindrances.waits_for())) == (
         [],
         "earlier records that may be on their way in other-0",
     )
     run.input.cut_off = set()
     run.step(after_s=0.1)
-    assert (run.sent, run.task.progress.waits_for()) == ([("out", b"42")], None)
+    assert (run.sent, run.task.progress.hindrances.waits_for()) == ([("out", b"42")], None)
 
 
 @pytest.mark.parametrize("reason", ["leader", "transaction", "table_load"])
@@ -488,38 +454,8 @@ def test_a_task_says_what_it_waits_for(start, reason):
     else:
         run.hide(OTHER)
     run.step({FIRST: 1}, after_s=0.1)
-    wait = run.task.progress.waits_for()
+    wait = run.task.progress.hindrances.waits_for()
     assert (wait.reason, wait.topic, wait.partition) == (reason, *OTHER)
-
-
-def test_a_doubted_writer_is_waited_for_even_by_a_task_that_has_long_been_idle(start):
-    app = fl.App("app")
-    app.topic("in", value=int).by(str, name="keyed").count(name="seen", window=fl.tumbling(10))
-    part = ("app-keyed-repartition", 0)
-    run = start(app, part)
-    for writer in 0, 1:
-        run.write(part, row=(None, pack_mark(writer, 5, IDLE), 5, None, None))
-    for _ in range(3):
-        run.step(after_s=TIMING.patience_s)
-    [task] = run.tasks.values()
-    task.progress.doubt([TaskId(0, 1)], {part[0]: 2})
-    for after_s, is_awaited in (0.25, True), (TIMING.patience_s - 1, True), (2, False):
-        run.step(after_s=after_s)
-        assert task.expects_records() == is_awaited
-
-
-def test_after_a_start_time_passes_no_idle_writer_before_the_earlier_marks_are_read(start):
-    app = fl.App("app")
-    app.topic("in", value=int).by(str, name="keyed").count(name="seen", window=fl.tumbling(10))
-    part = ("app-keyed-repartition", 0)
-    run = start(app, part)
-    [task] = run.tasks.values()
-    task.progress.catch_up_to({part[0]: 3})
-    for writer, time_ms, expected_ms in (1, 5, -1), (0, 90, 5), (1, 50, 90):
-        run.write(part, row=(None, pack_mark(writer, time_ms, IDLE), time_ms, None, None))
-        for _ in range(3):
-            run.step(after_s=TIMING.settle_s)
-        assert task.stream_time_ms == expected_ms
 
 
 def test_a_topic_that_was_not_fetched_yet_is_not_complete(start):

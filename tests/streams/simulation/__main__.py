@@ -4,10 +4,11 @@ Up to three workers run a random app on a cluster in memory. They start, stop, d
 also within commits. Commits are refused, state folders are lost, and input is in open and aborted
 transactions. The real reset, rebuild and connector loops are killed after each change that they make.
 
-The results must equal a batch computation, except where the guide promises none: with live input, the row
-that a join sees after `by`; with faults too, the order after `by`; in a rebuild, also the row of any join
-without `history=`. Random faults rarely show the two planted bugs that trust outdated marks, so the tests
-find these by stalling a task.
+The results must equal a batch computation, except where the guide promises none: at the switch of a
+rebuild, the order after `by`, and the row of any join without `history=`. Random faults rarely show the
+planted bugs that trust outdated marks, so the tests find these by stalling a task.
+
+With --lagging the producers lag, pause and load files too, and a model says which records may be late.
 """
 
 import argparse
@@ -16,6 +17,7 @@ from functools import partial
 from multiprocessing import Pool
 
 from tests.streams.accepted_apps import accepted_app
+from tests.streams.simulation import lagging
 from tests.streams.simulation.aggregating import AggregatingApp
 from tests.streams.simulation.planted import BUGS
 from tests.streams.simulation.runs import problem, run
@@ -46,13 +48,16 @@ if __name__ == "__main__":
     parser.add_argument("--schedule", type=int, default=0, help="with --replay")
     parser.add_argument("--refresh", choices=BUGS, metavar="BUG", help="a seed for planted.py")
     parser.add_argument("--declared", action="store_true", help="apps that run on columns")
+    parser.add_argument("--lagging", action="store_true", help="producers that are out of step")
+    parser.add_argument("--first", type=int, default=0, help="the first seed")
     options = parser.parse_args()
-    make_app = AggregatingApp if options.declared else accepted_app
+    chosen = partial(run, make_app=AggregatingApp if options.declared else accepted_app)
+    chosen = lagging.run if options.lagging else chosen
     if options.refresh:
         print(best_seed(options.refresh, options.seeds))
         sys.exit()
     if options.replay is not None:
-        print(outcome := run(options.replay, schedule=options.schedule, make_app=make_app))
+        print(outcome := chosen(options.replay, schedule=options.schedule))
         sys.exit(bool(outcome.differences))
     with Pool() as pool:
         if options.planted:
@@ -60,7 +65,9 @@ if __name__ == "__main__":
             for name, text in zip(BUGS, found, strict=True):
                 print(f"{name}: {text or 'NOT FOUND'}")
             sys.exit(not all(found))
-        check = partial(problem, make_app=make_app)
-        problems = [*filter(None, pool.imap(check, range(options.seeds), chunksize=10))]
-    print(*problems, f"{options.seeds - len(problems)} passed, {len(problems)} failed", sep="\n")
+        seeds, problems = range(options.first, options.first + options.seeds), []
+        for found in filter(None, pool.imap(partial(problem, run=chosen), seeds, chunksize=10)):
+            problems.append(found)
+            print(found, flush=True)
+    print(f"{options.seeds - len(problems)} passed, {len(problems)} failed")
     sys.exit(bool(problems))

@@ -96,28 +96,31 @@ BUGS = {
         is_found=False,
     ),
     # Progress
-    "stale marks are trusted": Bug(
-        "runtime.tasks.backlogs:detect_backlogs",
-        "doubt(behind, ",
-        "doubt((), ",
+    "a writer that says it is idle is believed": Bug(
+        "progress.stream_time:StreamTime._passes_some",
+        "if writers.passed:",
+        "if False:",
         stall=writer_starts_late,
     ),
-    "an idle mark is trusted although later marks are unread": Bug(
-        "progress.writers:Writers.catch_up_to", "= end_offset", "= 0", stall=reader_was_away
+    "a writer's commit counts before its records are read": Bug(
+        "progress.task_progress:TaskProgress._processed_at",
+        "received_s = self._buffers[topic].taken_s",
+        "received_s = inf",
+        stall=reader_was_away,
     ),
     "an open transaction counts as the end of the input": Bug(
         "progress.input_progress:InputProgress.sample",
-        "high_watermark if limit is None else min(high_watermark, limit)",
-        "0",
+        "self.ends.note(high_watermark,",
+        "self.ends.note(self.fetched_offset,",
         31,
     ),
     "a commit forgets which writer's records are processed": Bug(
         "progress.merged_input:MergedInput.pack_done", "if end > offset and", "if False and"
     ),
     "records are sorted up to the fastest writer": Bug(
-        "progress.writers:Writers._sum_up",
-        "self.until_ms = until_ms",
-        "self.until_ms = max(row.until_ms for row in self.rows)",
+        "progress.writers:Writers.processed_ms",
+        "return min(",
+        "return max(",
         9,
     ),
 }

@@ -112,8 +112,8 @@ def repartition(simulation, app):
 DRIVES = {
     repartition: Promises(),
     backlog: Promises(),
-    live: Promises(rows_after_by=False),
-    live_with_faults: Promises(rows_after_by=False, order_after_by=False),
+    live: Promises(),
+    live_with_faults: Promises(),
     rebuild: Promises(rows=False, rows_after_by=False, order_after_by=False),
 }
 """The ways to run an app, each with what the guide promises for it."""
@@ -142,19 +142,21 @@ def run(seed, drive=None, schedule=0, make_app=accepted_app):
                 simulation.disturb(1, fault_count=1)
             simulation.settle()
 
-        def read(topic):
-            return [
-                (m.timestamp()[1], (m.key() or b"").decode(), int(m.value() or 0) or None)
-                for m in simulation.cluster.read(topic)
-            ]
-
-        return Outcome(app, simulation, list(app.differences(read)), list(warnings))
+        differences = list(app.differences(partial(read, simulation)))
+        return Outcome(app, simulation, differences, list(warnings))
 
 
-def problem(seed, schedule=0, make_app=accepted_app):
+def read(simulation, topic):
+    return [
+        (m.timestamp()[1], (m.key() or b"").decode(), int(m.value() or 0) or None)
+        for m in simulation.cluster.read(topic)
+    ]
+
+
+def problem(seed, schedule=0, run=run):
     """What went wrong with this seed; "" if nothing did."""
     try:
-        differences = run(seed, schedule=schedule, make_app=make_app).differences
+        differences = run(seed, schedule=schedule).differences
     except Exception as error:
         differences = [repr(error)]
     return f"seed {seed}, schedule {schedule}: {differences[0]}" if differences else ""

@@ -8,6 +8,7 @@ import flowlog as fl
 from flowlog.cli.doctor.missing_data import check_letters
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.losses import noted_losses
+from flowlog.testing.workers import Faults
 from tests.streams.simulation import commands
 from tests.streams.simulation.test_repartition import Story, append, started
 from tests.streams.simulation.test_switches import refused
@@ -53,10 +54,12 @@ def test_no_standby_is_made_from_such_a_changelog():
 
     with closing(Story(lists())) as story:
         simulation = story.simulation
-        simulation._keeps_standbys = True
+        simulation._keeps_standbys, simulation._faults = True, Faults(loses_disks=False)
         story.send(2)
         story.settle()
-        simulation.deploy(lists())  # on the same disks
+        assert kept().keys() == {0, 1}
+        for slot in simulation._slots[:2]:
+            simulation._stop(slot)  # A kill could cost a store its last rows.
         story.cluster.log("a-seen-changelog", 0).start_offset = 1
         story.settle()
         session = kept()[0]

@@ -43,6 +43,7 @@ def test_a_reset_deletes_the_topics_of_a_removed_table(simulation, step):
     count_once(simulation, deriving(step))
     count_once(simulation, deriving())
     simulation.stop_workers()
+    simulation.run_for(6)  # A killed worker leaves its group.
     run(simulation, commands.reset(deriving()))
     assert not [one for one in simulation.cluster.topics if "derived" in one or "-by-" in one]
 

@@ -24,8 +24,8 @@ def test_no_standby_opens_the_store_of_a_task_that_is_starting(monkeypatch):
         story.send(2)
         story.settle()
         simulation.run_for(10)
-        simulation.deploy(lists(), is_rolling=True)
-        story.settle()
+        simulation._stop(simulation._slots[0])  # The other worker gets its tasks.
+        simulation.run_for(10)
         assert raced
 
 

@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from tests.streams.simulation import lagging
 from tests.streams.simulation.planted import BUGS
 from tests.streams.simulation.runs import TURNS, problem, run
 
@@ -13,6 +14,12 @@ from tests.streams.simulation.runs import TURNS, problem, run
 def test_a_random_app_gives_the_batch_results(seed):
     outcome = run(seed)
     assert not outcome.differences, str(outcome)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(40))
+def test_only_what_the_rule_allows_is_late_when_producers_lag_pause_and_load_files(seed):
+    assert not lagging.problem(seed)
 
 
 @pytest.mark.thorough

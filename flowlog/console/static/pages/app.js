@@ -118,6 +118,15 @@ function progressOf(task) {
     ${format.count(task.remaining)} records to restore</span>`;
 }
 
+function TimeNotice({ tasks }) {
+  const [task] = tasks.filter((one) => one.held_by?.length).sort((a, b) => b.held_s - a.held_s);
+  if (!task || (task.behind_s ?? Infinity) < 1) return null;
+  const behind = task.behind_s == null ? "" : `, and is ${format.duration(task.behind_s)} behind the other input`;
+  return html`<${Notice} tone=${task.held_s > 60 && !(task.behind_s < 60) ? "warn" : undefined}>
+    Time has waited for <b>${task.held_by.join(", ")}</b> for ${format.duration(task.held_s)}${behind}.
+  <//>`;
+}
+
 const TASK_COLUMNS = [
   { title: "Task", cell: (task) => html`<code class="nowrap">${task.id}</code>` },
   { title: "State", cell: (task) => html`<${State} of=${task.state} />` },
@@ -240,6 +249,7 @@ function App({ app, query }) {
       silent < workers.length &&
       html`<${Notice} tone="warn">These numbers leave out ${format.plural(silent, "worker")} without a report.<//>`
     }
+    <${TimeNotice} tasks=${tasks} />
     <${Tabs} path=${["apps", app.name]} current=${query.tab} tabs=${[
       { id: "topology", title: "Topology", show: () => html`<${Steps} app=${app} openLetters=${openLetters} /><${Connectors} app=${app} />` },
       {

@@ -90,7 +90,6 @@ class Backfills(Share):
     def set_range(self, offset: int, end_offset: int) -> None:
         """Move the running backfill. It ends when nothing is left."""
         self.task.progress.needs_commit = True
-        self.task.progress.marks.heartbeat()
         self.pending[0] = replace(self.pending[0], offset=offset, end_offset=end_offset)
         if offset >= end_offset:
             del self.pending[0]

@@ -50,6 +50,7 @@ class EndShare(Share):
         """Let `emit=fl.every(...)` hold nothing back, and let timers have results in the future."""
         self.has_input_ended = self.task.progress.needs_commit = True
         self.task.times.input.limit_ms = TIMESTAMP_MAX_MS
+        self.task.progress.end_input()
         self.task.shares.refresh()
 
     def closing_of(self, stage: OperatorStage) -> tuple[OperatorStage, int] | None:
@@ -115,6 +116,10 @@ class EndJob(Job[EndShare]):
 
     def _plan(self, shares: Sequence[EndShare]) -> bool:
         """Choose the next step; False if all have closed."""
+        if not self._end.closes_steps:
+            for share in shares:
+                share.task.progress.end_input()
+            return False
         if new := [one for one in shares if not one.has_input_ended]:
             for share in new:
                 share.begin()
@@ -133,7 +138,7 @@ class EndJob(Job[EndShare]):
 def _has_nothing_to_do(task: Task) -> bool:
     shares = task.shares
     has_job = shares.holds_input or shares.holds_handover or shares.held_times or shares.is_filling
-    return task.is_at_commit and not (has_job or task.calls.is_running)
+    return task.is_at_commit and task.progress.is_settled and not (has_job or task.calls.is_running)
 
 
 def _in_order_of_flow(topology: Topology) -> list[Node]:

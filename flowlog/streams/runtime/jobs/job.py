@@ -50,6 +50,8 @@ class InputEnd:
     """How a worker's owner asks for `jobs.ending`, from any thread. It outlasts the sessions."""
 
     is_requested: bool = False
+    closes_steps: bool = True
+    """If not, the input only counts as silent at once, because a later run goes on with it."""
     is_reached: bool = False
     """Whether all steps have closed, and all that followed from it is committed."""
 

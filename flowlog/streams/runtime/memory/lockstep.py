@@ -24,12 +24,11 @@ from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.ports import BY_KEY, OutRow
 from flowlog.streams.queries.local import LocalTables, QueryService
 from flowlog.streams.runtime.jobs.job import InputEnd
-from flowlog.streams.runtime.lockstep_loop import LockstepLoop
+from flowlog.streams.runtime.pacing import LockstepPacing
 from flowlog.streams.runtime.restoring.event_indexer import EventIndexer
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.results.counters import Counters
 from flowlog.streams.runtime.session import Session, SessionOptions
-from flowlog.streams.runtime.tasks.backlogs import detect_backlogs
 from flowlog.streams.runtime.tasks.pace import OneByOne
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.budget import StateMemory
@@ -47,6 +46,8 @@ from flowlog.streams.transports.memory.transport import MemoryTransport
 from .calls import SteppedCalls
 
 ALL: Final = 2**31
+TICK_S: Final = 2**-20
+"""Each step has a moment of its own, so that its poll comes after the commit of the step before."""
 
 
 class _TwoClocks(VirtualClock):
@@ -109,8 +110,6 @@ class LockstepWorker:
         self.counters = Counters()
         """Those of the last session."""
         self._app = _App(topology.app, topology, partitions)
-        self._written_count = 0
-        """The records since all work was last done."""
         self._stores: dict[tuple[str, int], MemoryStore] = defaultdict(MemoryStore)
         self._transport = _Transport(self.cluster)
         self._transport.machine.fetch_limit = lambda limit: ALL
@@ -143,7 +142,6 @@ class LockstepWorker:
     def write(self, topic: str, row: OutRow, partition: int = BY_KEY) -> Message:
         """Append a record. Raises as `logs`."""
         self.logs(topic)
-        self._written_count += 1
         return self.cluster.write(topic, row, partition)
 
     def maybe_add_topic(self, name: str) -> None:
@@ -211,12 +209,11 @@ class LockstepWorker:
             return
         self.session.scheduler.catch_up(self.cluster.topics)
         while True:
-            loop = self._step(self.session, holds_commits=not commit)
+            self._step(self.session, holds_commits=not commit)
             if commit and self._has_unread_input(self.session):
                 continue
-            if (pause_s := loop.next_pause_s()) == inf:
-                if commit:
-                    self._written_count = 0
+            pause_s = _pacing_of(self.session).next_pause_s(*self._now(), self.session.loop.load)
+            if pause_s == inf:
                 return
             self._clock.advance(pause_s)
 
@@ -231,7 +228,6 @@ class LockstepWorker:
             self.run(commit=commit)
         except ProcessingError:  # The rest of its batch is lost, so go back to the last commit.
             self.start()
-            self.detect_backlogs()
             self.run(commit=commit)
             raise
         finally:
@@ -252,9 +248,9 @@ class LockstepWorker:
                 return
 
     def begin_pause(self) -> None:
-        """See `LockstepLoop.begin_pause`."""
+        """See `LockstepPacing.begin_pause`."""
         if self.session is not None:
-            _loop_of(self.session).begin_pause()
+            _pacing_of(self.session).begin_pause(*self._now())
 
     def work(self, records: int) -> None:
         """Process at most so many records of each task, without committing."""
@@ -265,12 +261,6 @@ class LockstepWorker:
         """Commit what is processed."""
         if self.session is not None:
             self.session.committer.commit()
-
-    def detect_backlogs(self) -> None:
-        """Tell the tasks which writers have a backlog, as a starting worker does."""
-        if self.session is not None:
-            links = self.session.links
-            detect_backlogs(links.admin, self.topology, links.topics.counts, self.running())
 
     def crash(self, at: str = "now") -> None:
         """End the session: at once, or at a `Point` of a commit."""
@@ -300,12 +290,13 @@ class LockstepWorker:
         idleness = (task.progress.idleness for task in self.running().values())
         if session is not None and any(one.has_idle_close for one in idleness):
             with self._input_paused(session):
-                self._clock.advance(_loop_of(session).begin_pause(duration_ms))
+                self._clock.advance(_pacing_of(session).begin_pause(*self._now()))
                 self._step(session, holds_commits=True, turns=0)
 
     def next_idle_close_ms(self) -> float:
         """When an `idle_close` is next due; inf if none is."""
-        return inf if self.session is None else _loop_of(self.session).next_idle_close_ms()
+        idleness = (task.progress.idleness for task in self.running().values())
+        return min((one.next_due_ms(self._clock.now_ms()) for one in idleness), default=inf)
 
     # TaskHost
 
@@ -330,13 +321,15 @@ class LockstepWorker:
         with self._indexing:  # Async calls read histories in threads.
             return self._indexer.updated_index_of(part)
 
-    def _step(self, session: Session, *, holds_commits: bool, turns: float = inf) -> LockstepLoop:
-        loop = _loop_of(session)
-        loop.holds_commits, loop.turns_left = holds_commits, turns
-        loop.has_several_records = self._written_count > 1
+    def _step(self, session: Session, *, holds_commits: bool, turns: float = inf) -> None:
+        pacing = _pacing_of(session)
+        pacing.holds_commits, pacing.turns_left = holds_commits, turns
+        self._clock.now_s += TICK_S
         self._transport.machine.run_background()
-        loop.step()
-        return loop
+        session.loop.step()
+
+    def _now(self) -> tuple[float, int]:
+        return self._clock.monotonic_s(), self._clock.now_ms()
 
     def _take_tasks(self, session: Session) -> None:
         """Start the assigned tasks together, and have them take their turns in the order of their ids.
@@ -371,6 +364,6 @@ class LockstepWorker:
         )
 
 
-def _loop_of(session: Session) -> LockstepLoop:
-    assert isinstance(session.loop, LockstepLoop)
-    return session.loop
+def _pacing_of(session: Session) -> LockstepPacing:
+    assert isinstance(session.loop.pacing, LockstepPacing)
+    return session.loop.pacing

@@ -12,7 +12,7 @@ from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
 from flowlog.streams.control.commands.repartition.repartition import prepare_repartition
 from flowlog.streams.control.waiting import Pause
 from flowlog.streams.errors import StateError
-from flowlog.streams.runtime.lockstep_loop import PAUSE_S
+from flowlog.streams.runtime.pacing import PAUSE_S
 from flowlog.streams.topology.names import name_and_version
 
 from .lockstep import LockstepWorker
@@ -67,7 +67,6 @@ class LockstepSwitch:
     def _new_worker(self) -> Iterator[Pause]:
         try:
             self._new.start()
-            self._new.detect_backlogs()
             yield self._pause
         finally:
             self._new.crash()

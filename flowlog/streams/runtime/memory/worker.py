@@ -5,8 +5,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
+from typing import Final
 
 from flowlog.client.settings import ClientSettings
+from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.session import COMMIT_INTERVAL_MS, Session, SessionOptions
@@ -18,6 +21,9 @@ from flowlog.streams.transports.memory.transport import MemoryTransport
 
 from .calls import SteppedCalls
 from .disk import Disk
+
+WAIT_S: Final = 1.0
+"""For an app without `wait=`. A simulation has to step through every silence."""
 
 
 class MemoryWorker:
@@ -49,6 +55,7 @@ class MemoryWorker:
             open_calls=lambda _: SteppedCalls(self.machine),
             connectors=self.connectors if runs_connectors else None,
             warm_up_records=warm_up_records,
+            timing=replace(TIMING, wait_s=WAIT_S),
         )
         self.input_end = self._options.input_end
         self._stop = threading.Event()

@@ -74,6 +74,12 @@ def _counters(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...],
         {(one.name, kind): one.outcomes.get(kind, 0) for one in steps for kind in OUTCOMES},
     )
     yield (
+        "newer_rows",
+        "Committed records that a lookup without history= joined with a row newer than the record.",
+        ("step",),
+        {(one.name,): one.outcomes.get("newer_rows", 0) for one in steps},
+    )
+    yield (
         "records_read",
         "Committed records read from a topic.",
         ("topic",),
@@ -142,6 +148,19 @@ def _gauges(report: WorkerReport) -> Iterator[tuple[str, str, tuple[str, ...], V
         "Tasks whose results are not current, by what they wait for.",
         ("reason",),
         {(reason,): reasons[reason] for reason in WAIT_REASONS},
+    )
+    held = [(name, task) for task in report.tasks for name in task.held_by]
+    yield (
+        "time_held_seconds",
+        "For how long a partition has kept stream time behind the app's other input.",
+        ("partition",),
+        dict(sorted(((name,), task.held_s) for name, task in held)),
+    )
+    yield (
+        "time_behind_seconds",
+        "By how much event time it is behind. Absent if it has had no record.",
+        ("partition",),
+        dict(sorted(((name,), task.behind_s) for name, task in held if task.behind_s is not None)),
     )
     yield (
         "connector_state",

@@ -8,6 +8,9 @@ import uuid
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict
+from typing import Final
+
+from msgspec.structs import replace
 
 from flowlog.base.version import __version__
 from flowlog.streams.activity.connector_status import ConnectorStatus
@@ -24,6 +27,9 @@ from flowlog.streams.topology.topology import TaskId, Topology
 
 from .graph import graph_of
 from .sampler import Sampler, Times
+
+HELD_MIN_S: Final = 1.0
+"""Some partition is always the slowest. Where all keep in step, it is another one each moment."""
 
 
 class Reporter:
@@ -112,8 +118,9 @@ def _tasks(session: Session, counts: Mapping[TaskId, TaskCounts]) -> tuple[TaskR
     found = {
         job.task_id: _restoring(session.topology, job) for job in session.tasks.restoring_jobs()
     }
+    now_s = session.links.clock.monotonic_s()
     for task in list(session.tasks.running.values()):
-        found[task.id] = _running(task, counts.get(task.id, TaskCounts()))
+        found[task.id] = _running(task, counts.get(task.id, TaskCounts()), now_s)
     return tuple(found[task_id] for task_id in sorted(found))
 
 
@@ -132,10 +139,10 @@ def _restoring(topology: Topology, job: RestoreJob) -> TaskReport:
     )
 
 
-def _running(task: Task, counts: TaskCounts) -> TaskReport:
+def _running(task: Task, counts: TaskCounts, now_s: float) -> TaskReport:
     state: TaskState = "backfilling" if task.shares.is_filling else "running"
     reason, text = _wait_of(task)
-    return TaskReport(
+    report = TaskReport(
         str(task.id),
         state if task.is_loaded else "loading",
         task.topics,
@@ -145,6 +152,12 @@ def _running(task: Task, counts: TaskCounts) -> TaskReport:
         wait_reason=reason,
         stream_time_ms=task.stream_time_ms,
     )
+    if (lag := task.progress.hindrances.time_lag) is None or now_s - lag.since_s < HELD_MIN_S:
+        return report
+    behind_s = None if lag.behind_ms is None else lag.behind_ms / 1000
+    return replace(
+        report, held_by=lag.wait.partitions, held_s=now_s - lag.since_s, behind_s=behind_s
+    )
 
 
 def _wait_of(task: Task) -> tuple[str, str]:
@@ -152,7 +165,7 @@ def _wait_of(task: Task) -> tuple[str, str]:
     if steps := [stage.node.name for stage in task.calls.stages if stage.is_waiting]:
         return "calls", f"the calls of {', '.join(steps)}"
     try:
-        wait = task.progress.waits_for()
+        wait = task.progress.hindrances.waits_for()
     except (RuntimeError, LookupError, ValueError):  # The task thread changed what it was reading.
         wait = None
     return ("", "") if wait is None else (wait.reason.value, str(wait))

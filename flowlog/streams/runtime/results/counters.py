@@ -15,7 +15,9 @@ from typing import Final, Literal
 from flowlog.streams.activity.report import ErrorReport
 from flowlog.streams.topology.topology import TaskId
 
-Outcome = Literal["records", "late", "set_aside", "dropped", "unmatched", "skipped", "dead_letters"]
+Outcome = Literal[
+    "records", "late", "set_aside", "dropped", "unmatched", "skipped", "dead_letters", "newer_rows"
+]
 
 ERRORS_KEPT: Final = 10
 """For each step, so that one that always fails does not hide the errors of the others."""
@@ -31,6 +33,7 @@ class StepCounts:
     dropped: without a key, or without a value.
     unmatched: left out by an inner join with a table, which had no row for them.
     skipped, dead_letters: failed, and handled by `on_error=`.
+    newer_rows: joined, by a lookup without `history=`, with a row that is newer than the record.
     """
 
     records: int | None = None
@@ -40,6 +43,7 @@ class StepCounts:
     skipped: int = 0
     dead_letters: int = 0
     unmatched: int = 0
+    newer_rows: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -88,9 +88,9 @@ class Outputs:
             return 0.0
         return now_s - self._quiet_since_s.setdefault(topic, now_s)
 
-    def forget_quiet(self) -> None:
-        """Let `quiet_s` count from its next call."""
-        self._quiet_since_s.clear()
+    def last_row(self, topic: str) -> OutRow | None:
+        """Of those that wait to be sent."""
+        return rows[-1] if (rows := self._rows.get(topic)) else None
 
     def drain(self, sender: Sender) -> None:
         """Pass all buffered rows to the sender."""

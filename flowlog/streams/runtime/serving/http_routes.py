@@ -56,8 +56,8 @@ An answer has `warnings` if a parameter was ignored or windows may be missing. I
 past the retention, `complete_since` is the time from which none is.
 
 A running task has counts of what it has committed in this worker, in all and for each of its `steps`:
-`records`, `late`, `set_aside`, `dropped` (no key or no value), `unmatched`, `skipped` and
-`dead_letters`. A step's `records` is null before its first.
+`records`, `late`, `set_aside`, `dropped` (no key or no value), `unmatched`, `skipped`,
+`dead_letters` and `newer_rows` (joined with a row that is newer than the record). A step's `records` is null before its first.
 
 400: invalid query. 401: the token or the login is missing or wrong.
 403: the caller lacks a right, or the request's host name is not allowed; see `--http-allow-host`.

@@ -8,7 +8,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from flowlog.streams.on_error import STOP
-from flowlog.streams.operators.late_warning import LateWarning
 from flowlog.streams.operators.order_watch import OrderWatch
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.operators.timers import source_message
@@ -18,6 +17,7 @@ from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.state.budget import USUAL_ROW_BYTES
 from flowlog.streams.topology.nodes import Node, OperatorNode, StepContext
 
+from .late_records import DROPPED, PARTLY_LATE, LateRecords
 from .stages import Late, OperatorStage, delayed_ms
 from .surroundings import Surroundings
 
@@ -75,6 +75,7 @@ class OperatorStages:
                 partial(self._follow, node),
                 delay_ms=self._delays_ms[node],
                 late=[self._late(node, serde) for serde in node.input_serdes],
+                partly_late=self._late_records(node, PARTLY_LATE),
                 counts=self._pipeline.tally.steps[node.name],
                 drops=self._drops,
                 old_records=self._pipeline.old_records,
@@ -102,10 +103,16 @@ class OperatorStages:
             return None
         return OrderWatch(node.name, node.order_remedy, self._out_of_order)
 
+    def _late_records(self, node: OperatorNode, message: str) -> LateRecords:
+        pipeline = self._pipeline
+        return LateRecords(
+            message, node.name, pipeline.id.partition, lambda ms: pipeline.why_late(ms)
+        )
+
     def _late(self, node: OperatorNode, serde: Serde[Any] | None) -> Late:
         """Writes late rows to their topic; without one, warns that they are dropped."""
         if node.late_topic is None:
-            return LateWarning(node.name, self._pipeline.id.partition)
+            return self._late_records(node, DROPPED)
         writer = self._pipeline.writer
         append, failures = writer.append_to(node.late_topic), writer.failures
         if (

@@ -12,9 +12,11 @@ from msgspec import structs
 from flowlog.streams.context import Ctx
 from flowlog.streams.operators.cron_clock import CronClock
 from flowlog.streams.operators.frame_step import FrameStep
+from flowlog.streams.progress.waits import Lateness
 from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.results.counters import Tally, TaskCounts
 from flowlog.streams.runtime.results.drops import Drops
+from flowlog.streams.runtime.results.newer_rows import NewerRows
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import Flushed
@@ -74,6 +76,8 @@ class Pipeline:
         self._held_times, self._end_times = held_times, end_times
         self.time_before_loop: Callable[[Node], int] = lambda step: -1
         """The task sets it; see `MarkWriter.time_before_loop`."""
+        self.why_late: Callable[[int], Lateness] = lambda time_ms: "disorder"
+        """The task sets it; see `Hindrances.why_late`."""
         self.tally = Tally()
         """What it has counted since the last commit."""
         self.writer = StepWriter(
@@ -86,6 +90,7 @@ class Pipeline:
         self.writer.failures.is_erased = self.old_records.is_old_failure
         self._ids = self.writer.inputs.ids
         self._drops = Drops(self.tally)
+        self._newer_rows = NewerRows(topology, self.tally, around.joined_newer_rows)
         self._written_changelogs: set[str] = set()
         self._logged_numbers: dict[str, int] = {}
         """By store, the last commit that this task has written to its changelog."""
@@ -202,6 +207,11 @@ class Pipeline:
                 self._process(self._in_order)
         else:
             run(messages)
+            self._process(self._after_turn)
+
+    def follow_time(self) -> None:
+        """Stream time has moved after a `run`."""
+        if not (self.calls.stages and self.calls.is_waiting):
             self._process(self._after_turn)
 
     def process_stages(self) -> None:
@@ -427,6 +437,7 @@ class Pipeline:
         arguments["fail"] = self.writer.on_segment_failure(bound, origin)
         arguments["pulse"] = self._around.pulse
         arguments["dropped"] = self._drops.without_value
+        arguments["newer_row"] = self._newer_rows.note
         arguments["keyless"] = self._drops.without_key
         for parameter, written in bound.sinks.items():
             arguments[parameter] = self.writer.append_to(written)

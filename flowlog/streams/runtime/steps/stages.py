@@ -12,7 +12,6 @@ from typing import Any, Protocol
 
 from flowlog.streams.operators.column_batch import ColumnBatch
 from flowlog.streams.operators.group_fold import GroupFold
-from flowlog.streams.operators.late_warning import PARTLY_LATE, LateWarning
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.order_watch import OrderWatch
 from flowlog.streams.operators.rows import OnFailure, Row
@@ -27,6 +26,7 @@ from flowlog.streams.state.store import Store
 from flowlog.streams.topology.nodes import OperatorNode, StepContext, UserStateNode
 from flowlog.streams.topology.nodes.base import RecordNeeds
 
+from .late_records import LateRecords
 from .old_records import OldRecords
 
 Continue = Callable[[Sequence[Any]], None]
@@ -61,6 +61,7 @@ class OperatorStage:
         *,
         delay_ms: int | None,
         late: Sequence[Late],
+        partly_late: LateRecords,
         counts: Counter[Outcome],
         drops: Drops,
         old_records: OldRecords,
@@ -88,7 +89,8 @@ class OperatorStage:
         self._late, self._order = late, order
         self._needs = node.in_view.needs if node.in_view else None
         self._on_failure = on_failure
-        self._partly_late = LateWarning(node.name, context.partition, PARTLY_LATE)
+        self._partly_late = partly_late
+        self._warnings = [one for one in (*late, partly_late) if isinstance(one, LateRecords)]
         self._counts = counts
         self._drops = drops
         self._context, self._old_records = context, old_records
@@ -319,6 +321,8 @@ class OperatorStage:
 
     def written(self, stream_time_ms: int, memory: StateMemory, shrink: Callable[[], None]) -> None:
         """The commit is done. The row cache is resized to fit the memory budget; see `MemoryUse`."""
+        for warning in self._warnings:
+            warning.maybe_warn()
         if self._erased.changes:
             self._erased = Flushed()
             self._build_on(self._context.stores, self.now_ms)

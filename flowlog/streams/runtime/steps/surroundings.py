@@ -7,6 +7,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from flowlog.streams.operators.sealed_events import Keyring
+from flowlog.streams.progress.timing import Timing
+from flowlog.streams.progress.writer_commits import WriterCommits
 from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.restoring.global_tables import GlobalRows
 from flowlog.streams.runtime.results.counters import Counters
@@ -34,10 +36,17 @@ class Surroundings:
     erased: ErasedKeys
     secrets: Callable[[str], Callable[[bytes, int], bytes]]
     """Returns the `Keyring.find` for a topic of secrets."""
+    timing: Timing
+    commits: Mapping[str, WriterCommits]
+    """By repartition topic."""
+    idle_clock_ms: Callable[[float], float] | None = None
+    """See `Idleness.clock_ms`."""
     has_transactions: bool = False
     """Without them, a worker that has lost its task could write old rows again over newer ones."""
     rewrites: dict[tuple[str, int], Rewrite] = field(default_factory=dict)
     """By store and partition. They outlast a rollback, which makes the tasks anew."""
+    joined_newer_rows: set[str] = field(default_factory=set)
+    """The steps that have; see `NewerRows`."""
     out_of_order: dict[str, str] = field(default_factory=dict)
     """By step, the warning that its records have come out of order; see `OrderWatch`."""
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 from flowlog.streams.progress.inputs import Inputs, InputTopic, UnorderedInputs
 from flowlog.streams.progress.joint_marks import JointMarks
 from flowlog.streams.progress.merged_input import MergedInput
+from flowlog.streams.progress.plan import Plan
 from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
@@ -93,22 +94,29 @@ class Task:
         self.record_count = 0
         self._topology = topology
         self._topic_ids = around.topic_ids
-        plan = plan_progress(topology, self.id, topics, around.partition_counts)
-        upstream = Upstream(plan, position)
+        plan = plan_progress(topology, self.id, topics, around.partition_counts, around.timing)
+        upstream = Upstream(plan, position, around.commits)
         sources = [source for source in sub_topology.sources if source.topic.name in topics]
         kind = UnorderedInputs if any(node.replays for node in sub_topology.stores) else Inputs
-        self.inputs = kind([self._input(source, upstream, position) for source in sources])
+        self.inputs = kind(
+            [self._input(source, plan, upstream, position) for source in sources],
+            plan.timing.arrival_s,
+        )
         self._merged = {one.name: one for one in self.inputs.topics if isinstance(one, MergedInput)}
         self.progress = TaskProgress(
             plan,
             position,
             upstream,
+            around.commits,
             buffers=self.inputs,
             steps=self.pipeline,
             outbox=self.outputs,
             next_offsets=self.next_offsets,
         )
+        if around.idle_clock_ms is not None:
+            self.progress.idleness.clock_ms = around.idle_clock_ms
         self.pipeline.time_before_loop = self.progress.marks.time_before_loop
+        self.pipeline.why_late = self.progress.hindrances.why_late
         self.times = TimeChecks(self, topology.time_rules, tasks, position.first_times)
         self.external_topics = [topic for topic in topics if topic not in plan.reads]
         """Its inputs, except repartition topics."""
@@ -121,7 +129,7 @@ class Task:
         self.pipeline.bind(self.time_arguments)
         self.shares.start()
         self.wall_timers = WallTimers(
-            (self.app, str(self.id)), self.pipeline, self.progress.waits_for, wall_clock
+            (self.app, str(self.id)), self.pipeline, self.progress.hindrances.waits_for, wall_clock
         )
         self.is_loaded = not self.inputs.is_loading
         """Whether its tables can be queried: their initial contents are read and committed."""
@@ -163,10 +171,7 @@ class Task:
     @property
     def is_resting(self) -> bool:
         """Whether `process` would find nothing to do, and nothing to note."""
-        inputs = self.inputs
-        if self.wall_timers.may_be_due or inputs.is_held or inputs.is_settling or self.calls.stages:
-            return False
-        return not any(inputs.topics)
+        return not (self.wall_timers.may_be_due or self.calls.stages or any(self.inputs.topics))
 
     def process(self, limit: int = ALL) -> int:
         """Process the next messages or wall-clock timers, at most `limit`; return how many.
@@ -200,8 +205,10 @@ class Task:
             self.next_offsets[topic] = messages[-1].offset() + 1
         self.record_count += len(messages)
         before_ms = self.stream_time_ms
+        self.progress.begin_batch(topic, messages)
         self.pipeline.run(topic, messages)
-        self.progress.note_batch(topic)
+        if self.progress.end_batch(topic):
+            self.pipeline.follow_time()
         if self.stream_time_ms - before_ms > self.times.ahead_ms:
             self.times.note_jump(topic, messages)
         return len(messages)
@@ -253,12 +260,8 @@ class Task:
         """The position to store in the commit metadata."""
         written = {*self.outputs.topics, *self.committed_position.own_inputs}
         senders = {*self.pipeline.command_senders(), *self.committed_position.command_senders}
-        progress = self.progress
         position = TaskPosition(
             stream_time_ms=self.stream_time_ms,
-            seen_ms=-1 if progress.upstream.time is None else progress.upstream.time.unreached_ms,
-            writers=progress.upstream.pack_times(),
-            progress=progress.upstream.pack_finished(),
             done={name: one.pack_done() for name, one in self._merged.items()},
             own_inputs=tuple(sorted(self._stream_topics & written)),
             command_senders=tuple(sorted(senders)),
@@ -269,26 +272,25 @@ class Task:
             },
             placement=self._topology.placement.number,
             loading=self.inputs.loading,
-            sent={topic: sent.time_ms for topic, sent in progress.marks.sent.items()},
             first_times=self.times.first_times(),
             owner=owner,
             producer=producer,
-            finished=progress.finished,
-            is_idle=(self.committed_position if progress.defers_marks else progress.marks).is_idle,
             member=member,
             reads_joint_marks=self._has_repartitions,
+            **self.progress.position_fields(),
             **self.shares.position_fields(),
         )
         return self._stamp.apply(position)
 
-    def written(self, position: TaskPosition) -> None:
+    def written(self, position: TaskPosition, now_s: float = 0.0) -> None:
         """The commit with this position is durable: write the stores."""
         self.pipeline.written(self._inputs_read(), self._stamp.number)
         self.committed_offsets = dict(self.next_offsets)
         self.committed_position = position
         self.shares.written()
         self._stamp.number += 1
-        self._is_dirty = self.progress.needs_commit = False
+        self._is_dirty = False
+        self.progress.written(position, now_s)
         self.is_loaded = self.is_loaded or not self.inputs.is_loading
 
     def announce(self) -> None:
@@ -304,14 +306,8 @@ class Task:
             store.close()
 
     def expects_records(self) -> bool:
-        """Whether in-flight records may still need the current rows of this task's tables.
-
-        Writers that seem idle may have had input at the same moment as this task.
-        """
-        progress = self.progress
-        return self.is_loaded and not (
-            progress.marks.is_idle and progress.upstream.are_writers_idle
-        )
+        """Whether in-flight records may still need the current rows of this task's tables."""
+        return self.is_loaded and self.progress.expects_loop_records
 
     # Wiring
 
@@ -335,20 +331,26 @@ class Task:
             arguments[parameter] = self.times.unit_check(step)
         return arguments
 
-    def _input(self, source: Source, upstream: Upstream, position: TaskPosition) -> InputTopic:
+    def _input(
+        self, source: Source, plan: Plan, upstream: Upstream, position: TaskPosition
+    ) -> InputTopic:
         name = source.topic.name
         offset, done = self.committed_offsets.get(name, 0), position.done.get(name, "")
         is_new = source.node.name not in position.stores and not offset
         loads = source.node.mirrors_topic and (
             is_new or name in position.loading or self._is_awaited()
         )
-        plan = plan_input(self._topology, source)
-        if source.route is not None:
-            origin = source.node.topic.name, position.routed.get(name, {})
-            options: Any = {"is_table": plan.is_table, "offset": offset, "done": done}
-            options["checks_order"] = checks_key_order(self._topology, source)
-            return RoutedInput(name, upstream.orders[name], *origin, is_loading=loads, **options)
-        return plan.open(upstream, lambda _: self.stream_time_ms, offset, done, loads=loads)
+        own = plan_input(self._topology, source)
+        if name not in plan.reads or not plan.reads[name].is_sorted:
+            return own.open(lambda _: self.stream_time_ms, loads=loads)
+        writers = name, upstream.writers[name], upstream.commits[name]
+        options: Any = {"is_table": own.is_table, "offset": offset, "done": done}
+        options["arrival_s"] = plan.timing.arrival_s
+        if source.route is None:
+            return MergedInput(*writers, **options)
+        origin = source.node.topic.name, position.routed.get(name, {})
+        options["checks_order"] = checks_key_order(self._topology, source)
+        return RoutedInput(*writers, *origin, is_loading=loads, **options)
 
     def _is_awaited(self) -> bool:
         """Whether the task is a single table that steps of other tasks may query.

@@ -82,8 +82,6 @@ class TaskSet:
             False
         )
         """Whether a worker has committed these topics of a task, which had no commit at its start."""
-        self.waits_to_settle = True
-        """See `Inputs`."""
         self.running: dict[TaskId, Task] = {}
         self.counters = around.counters
         self._topology = around.topology
@@ -360,9 +358,6 @@ class TaskSet:
             join_jobs=self._join_jobs,
             tasks=self.running.values(),
         )
-        task.inputs.waits_to_settle = self.waits_to_settle
-        if not self.waits_to_settle and (time := task.progress.upstream.time):
-            time.skip_checks()
         task.announce()
         return task
 

@@ -425,6 +425,11 @@ class Node:
         return self.waits_for_time or self.measures_gaps
 
     @property
+    def refuses_ahead(self) -> bool:
+        """Whether a record that is too far ahead is set aside, because it would harm later ones."""
+        return self.depends_on_time
+
+    @property
     def holds_results(self) -> bool:
         """Whether it may keep results beyond a commit."""
         return self.waits_for_time
@@ -706,11 +711,12 @@ class StoreNode(OperatorNode, ABC):
         return (f"rows of {table.name}" for table in self.tables_of_rows)
 
     def lookup(self, context: StepContext) -> Callable[..., Any]:
-        """A function that returns a key's value, or None.
+        """A function that returns a key's value or None, and the row's time.
 
         With `expiring_tables` it also takes the stream time; for a history, the record's time.
+        These two return only the value.
         """
-        return context.operator_of(self, Table).lookup
+        return context.operator_of(self, Table).row_of
 
     def checked_serde(
         self, context: StepContext, serde: Serde[Any], *, keeps_shapes: bool = False

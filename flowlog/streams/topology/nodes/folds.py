@@ -154,6 +154,11 @@ class FoldNode(UserStateNode):
         )
 
     @property
+    def refuses_ahead(self) -> bool:
+        keeps_latest = self.aggregation is not None and self.aggregation.keeps_latest
+        return self.depends_on_time or (keeps_latest and not self.folds_rows)
+
+    @property
     def order_remedy(self) -> str:
         if self.aggregation is not None and self.aggregation.needs_order:
             return f"use fl.earliest and fl.latest for fl.first and fl.last, or {SORT_FIRST}"

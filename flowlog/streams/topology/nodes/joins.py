@@ -174,8 +174,8 @@ class TableJoinNode(StoreNode):
 
     def lookup(self, context: StepContext) -> Callable[..., Any]:
         expiring = [context.operator_of(table, ExpiringTable) for table in self.expiring_tables]
-        lookup = super().lookup(context)
-        return partial(read_at, expiring, lookup) if expiring else lookup
+        table = context.operator_of(self, Table)
+        return partial(read_at, expiring, table.lookup) if expiring else table.row_of
 
     def declare_rows(self) -> StoreLayout:
         return rows_layout(self.window_of_rows)

@@ -142,6 +142,7 @@ class LatestNode(KeyedFoldNode):
     ties: Ties
 
     order_remedy = ""
+    refuses_ahead = True
 
     @property
     def needs_order(self) -> bool:

@@ -38,6 +38,8 @@ class MemoryReader:
         self._positions: dict[TopicPart, int] = {}
         self._reported_ends: dict[TopicPart, int] = {}
         self._seen_ends: dict[TopicPart, int] = {}
+        self.seen_s: dict[TopicPart, float] = {}
+        """When each partition was last fetched."""
         self._turn = 0
 
     def assign(self, offsets: Mapping[TopicPart, int]) -> None:
@@ -67,6 +69,7 @@ class MemoryReader:
             if offset > log.end_offset:  # out of range
                 offset = self._positions[part] = 0
             self._seen_ends[part], stable_offset = log.end_offset, log.stable_offset
+            self.seen_s[part] = self._cluster.clock.now_s
             if offset < stable_offset:
                 messages, offset = log.read(offset, self._machine.fetch_limit(limit))
                 self._positions[part] = offset
@@ -164,7 +167,7 @@ class MemoryInput:
         return self.cut_off.intersection(parts)
 
     def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
-        return -inf if part in self.cut_off else self._cluster.clock.now_s
+        return self._reader.seen_s.get(part, -inf)
 
     def leader_epoch(self, part: TopicPart) -> int:
         return self.leader_epochs.get(part, 0)

@@ -3,7 +3,7 @@
 from flowlog.streams.operators import foreign_key_join
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.jobs import backfill, due_results, scans, scheduler
-from flowlog.streams.runtime.task_loop import TaskLoop
+from flowlog.streams.runtime.pacing import LivePacing
 from flowlog.streams.state import indexing
 
 
@@ -16,11 +16,9 @@ def small_steps(monkeypatch):
     monkeypatch.setattr(due_results, "CHUNK_ROWS", 2)
     monkeypatch.setattr(foreign_key_join, "PAGE_ROWS", 3)
     monkeypatch.setattr(scheduler, "WORK_S", 0)
-    maybe_commit = TaskLoop._maybe_commit
+    is_commit_due = LivePacing.is_commit_due
 
-    def commit_after_steps(loop, *, is_behind):
-        if loop._scheduler.is_busy:
-            loop._commit()
-        maybe_commit(loop, is_behind=is_behind)
+    def commit_after_steps(pacing, now_s, load):
+        return load.has_busy_job or is_commit_due(pacing, now_s, load)
 
-    monkeypatch.setattr(TaskLoop, "_maybe_commit", commit_after_steps)
+    monkeypatch.setattr(LivePacing, "is_commit_due", commit_after_steps)

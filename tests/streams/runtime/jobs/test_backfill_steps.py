@@ -248,10 +248,10 @@ def test_only_the_time_of_a_new_window_is_that_of_its_backfill(start, monkeypatc
 
 def test_the_marks_of_a_writer_name_the_topic_that_it_backfills(start):
     run = start(rekeyed(), FIRST)
-    beat, share = spy(run.task.progress.marks, "heartbeat"), due(run, 5)
+    share = due(run, 5)
     assert run.task.progress.marks.backfilled == {KEYED}
     share.set_range(5, 5)
-    assert (run.task.progress.marks.backfilled, beat.call_count) == (set(), 1)
+    assert run.task.progress.marks.backfilled == set()
 
 
 def test_a_table_behind_a_new_key_is_complete_when_it_has_all_that_the_writers_sent(start):

@@ -196,7 +196,7 @@ def test_columns_give_what_single_records_give(taken, only_extremes):
 @pytest.mark.thorough
 def test_columns_give_the_right_results_on_workers_with_faults(taken):
     for seed in range(7):
-        assert not runs.problem(seed, make_app=AggregatingApp)
+        assert not runs.run(seed, make_app=AggregatingApp).differences
     assert taken["in"] > 500
 
 

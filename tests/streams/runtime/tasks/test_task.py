@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import flowlog as fl
-from flowlog.streams.progress.marks import BEHIND, IDLE, pack_mark
 from flowlog.streams.runtime.tasks.task import Task
 from tests.streams.sandbox import Sandbox
 
@@ -34,12 +33,13 @@ def test_a_task_with_input_left_is_not_idle() -> None:
     sandbox.start()
     [task] = sandbox.running().values()
     task.add("lines", [sandbox.write("lines", (b"k", b'"a"', 5, None, None))])
-    task.progress.note_idle()
+    task.progress.note_silence()
     assert not task.is_dirty, "it has nothing to tell yet"
     task.process()
     task.written(task.position())
     task.note_end("lines", 1)
-    task.progress.note_idle()
+    task.progress.inputs["lines"].sample(1, 99.0, 99.0)
+    task.progress.note_silence()
     assert task.is_dirty
     sandbox.close()
 
@@ -115,23 +115,6 @@ def counting() -> tuple[Sandbox, Task]:
     [task] = sandbox.running().values()
     task.written(task.position())
     return sandbox, task
-
-
-def test_time_moves_past_an_idle_writer_while_the_task_has_work_to_commit() -> None:
-    app = fl.App("app")
-    app.topic("lines", value=str).by(len, name="by-length", partitions=1).count(name="counts")
-    sandbox = Sandbox(app.topology(), partitions=2, now_ms=0)
-    sandbox.start()
-    [task] = [task for task in sandbox.running().values() if task.stores]
-    [topic] = task.topics
-    marks = [pack_mark(0, -1, IDLE), pack_mark(1, 500, BEHIND)]
-    task.add(topic, [sandbox.write(topic, (None, mark, 0, None, None)) for mark in marks])
-    task.process()
-    assert task.is_dirty
-    for now_s in (1.0, 2.0):
-        task.progress.note_time(now_s, is_restoring=False)
-    assert task.stream_time_ms == 500
-    sandbox.close()
 
 
 def test_commit_numbers_grow_across_restarts_even_if_the_clock_does_not() -> None:

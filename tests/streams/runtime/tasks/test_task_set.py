@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import Any
 
 import pytest
@@ -12,6 +13,8 @@ import flowlog as fl
 from flowlog.base.clock import SystemClock
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Committed
+from flowlog.streams.progress.timing import TIMING
+from flowlog.streams.progress.writer_commits import WriterCommits
 from flowlog.streams.runtime.results.counters import Counters
 from flowlog.streams.runtime.steps.pulse import Pulse
 from flowlog.streams.runtime.steps.surroundings import Surroundings
@@ -75,7 +78,10 @@ def tasks_of(
     ids = {"lines": "new", "app-seen-changelog": "new"}
     shared = SystemClock().now_ms, memory or StateMemory(), Pulse(), Counters()
     erased = ErasedKeys(app.topology(), ids)
-    around = Surroundings(app.topology(), counts, ids, nothing, nothing, *shared, erased, nothing)
+    commits = defaultdict(lambda: WriterCommits(()))
+    around = Surroundings(
+        app.topology(), counts, ids, nothing, nothing, *shared, erased, nothing, TIMING, commits
+    )
     definitions = {"text": Definition({"seen": StoreDefinition("str json none")})}
     check = StateCheck(around, definitions.get, cluster_id, "", define(around.topology, {}))
     return TaskSet(

@@ -1,13 +1,14 @@
 """When stream time waits for an upstream task, and the warning about it."""
 
 from contextlib import closing
-from typing import Any
 
 import pytest
 
 import flowlog as fl
-from flowlog.streams.progress.marks import BEHIND, HOLDING, IDLE, pack_mark
+from flowlog.streams.progress import inputs
+from flowlog.streams.progress.marks import BUSY, HOLDING, IDLE, pack_mark
 from flowlog.streams.runtime.timekeeper import log_alerts
+from flowlog.streams.topology.topology import TaskId
 from tests.streams.sandbox import Sandbox
 
 
@@ -15,8 +16,8 @@ from tests.streams.sandbox import Sandbox
     ("state", "time_ms", "hint", "counts"),
     [
         (HOLDING, 5, "idle_close=", [0, 0, 1, 1, 2]),
-        (BEHIND, 5, "filtered out", [0, 0, 1, 1, 2]),
-        (BEHIND, -1, "filtered out", [0, 0, 1, 1, 1]),
+        (BUSY, 5, "producers lag", [0, 0, 1, 1, 2]),
+        (BUSY, -1, "producers lag", [0, 0, 1, 1, 1]),
         (IDLE, 5, "", [0, 0, 0, 0, 0]),
     ],
 )
@@ -31,60 +32,54 @@ def test_a_writer_that_stalls_windows_is_named(
         sandbox.start()
         [task] = [task for task in sandbox.running().values() if task.stores]
         for now_s, ahead_ms in (0, 500), (29, 500), (31, 500), (70, 900), (110, 2_000):
-            for mark in pack_mark(0, ahead_ms, BEHIND), pack_mark(1, time_ms, state):
+            for mark in pack_mark(0, ahead_ms, BUSY), pack_mark(1, time_ms, state):
                 sandbox.write(task.topics[0], (None, mark, 0, None, None))
             sandbox.process(task, limit=2)
-            task.progress.note_time(now_s, is_restoring=False)
+            task.progress.check(now_s, may_idle=False, is_draining=False)
             log_alerts(task)
             found.append(len(caplog.messages))
     assert found == counts
     assert all("wait for task 0_1" in line and hint in line for line in caplog.messages)
 
 
-def error_counts(**options: Any) -> Sandbox:
+def joined():
     app = fl.App("app")
-    errors = app.topic("lines", value=str).filter(lambda line: line == "error")
-    by_length = errors.by(len, name="by-length", partitions=1)
-    by_length.count(name="counts", window=fl.tumbling(100), emit="close", **options).to("closed")
-    sandbox = Sandbox(app.topology(), partitions=2, now_ms=0)
-    sandbox.start()
-    return sandbox
+    orders, customers = app.topic("orders", value=str), app.table("customers", value=str)
+    app.join(orders.by(str.lower, name="by-customer"), customers, name="pack")(lambda a, b: a + b)
+    return app
 
 
-def work_without_idling(sandbox: Sandbox, now_s: float) -> None:
-    for _ in range(2):
-        sandbox.run(commit=False)
-        for task in sandbox.running().values():
-            task.progress.note_time(now_s, is_restoring=False)
+def test_writers_far_ahead_wait_while_too_much_of_theirs_is_held_back(monkeypatch):
+    monkeypatch.setattr(inputs, "MANY_MESSAGES", 10)
+    with closing(Sandbox(joined().topology(), partitions=2, now_ms=0)) as sandbox:
+        for number in range(20):
+            sandbox.write("orders", (None, b'"a"', 1_000 + number, None, None), partition=0)
+            sandbox.write("orders", (None, b'"a"', number, None, None), partition=1)
+        sandbox.start()
+
+        def hasty():
+            return {
+                one for task in sandbox.running().values() for one in task.progress.writers_ahead()
+            }
+
+        sandbox.work(12)
         sandbox.commit()
-
-
-@pytest.mark.parametrize(
-    ("line", "keeps_up", "closes"),
-    [(b"fine", True, True), (b"fine", False, False), (b"error", True, False)],
-    ids=["filtered out", "filtered out on a backlog", "sends old records"],
-)
-def test_windows_do_not_wait_for_a_busy_partition_that_sends_nothing(
-    line: bytes, keeps_up: bool, closes: bool
-) -> None:
-    with closing(error_counts()) as sandbox:
-        for task in sandbox.running().values():
-            task.progress.marks.is_recent = keeps_up
-        for now_s in range(15):
-            sandbox.write("lines", (None, b"error", 1_000 * now_s, None, None), 0)
-            sandbox.write("lines", (None, line, 1, None, None), 1)
-            work_without_idling(sandbox, now_s)
-            assert now_s >= 10 or not any(sandbox.topic("closed"))
-        assert any(sandbox.topic("closed")) == closes
-
-
-def test_idle_close_waits_for_a_writer_that_died_while_it_was_busy() -> None:
-    with closing(error_counts(idle_close="1s")) as sandbox:
-        sandbox.write("lines", (None, b"error", 5, None, None), 0)
-        work_without_idling(sandbox, 0)
-        sandbox.advance(5_000)
-        sandbox.write("lines", (None, b"error", 6, None, None), 0)
+        assert hasty() == set()
+        sandbox.work(1)
+        assert hasty() == {TaskId(sandbox.topology.sub_topology_of("orders").number, 0)}
         sandbox.run()
-        sandbox.advance(5_000)
+        assert hasty() == set()
+
+
+def test_an_idle_task_commits_the_markers_that_end_its_topics_once():
+    with closing(Sandbox(joined().topology(), partitions=1, now_ms=0)) as sandbox:
+        sandbox.start()
         sandbox.run()
-        assert [one.value() for log in sandbox.topic("closed") for one in log] == [b"2"]
+        [reader] = [one for one in sandbox.running().values() if one.progress.upstream.writers]
+        [topic] = reader.progress.upstream.writers
+        end_offset = reader.next_offsets[topic] + 1
+        for is_new in True, False:
+            reader.note_end(topic, end_offset)
+            assert reader.is_dirty == is_new
+            sandbox.commit()
+            assert reader.committed_offsets[topic] == end_offset

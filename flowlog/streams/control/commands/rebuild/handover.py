@@ -152,7 +152,7 @@ def _has_same_input_times(
 ) -> bool:
     """Whether both versions give the same times to the inputs before a topic's readers.
 
-    Only the time of a task without repartition topics shows that. For the others, the code must.
+    Only the time of a task that reads one stream directly shows that. For the others, the code must.
     """
     timed = (node for node in topology.sub_topology_of(topic).stores if node.depends_on_time)
     inputs = {topic, *(name for node in timed for name in source_topics(node))}
@@ -161,7 +161,7 @@ def _has_same_input_times(
     direct = {
         name
         for sub in topology.sub_topologies
-        if not any(one.is_repartition for one in sub.sources)
+        if not (sub.shares_time or any(one.is_repartition for one in sub.sources))
         for name in inputs.intersection(sub.topics)
     }
     shared = [part for part in now.new.times if part.topic in direct and part in now.live.times]

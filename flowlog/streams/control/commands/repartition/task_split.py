@@ -103,9 +103,10 @@ class TaskSplit:
         position = replace(
             position,
             writers={},
-            progress={},
+            clocks={},
             done=dict.fromkeys(position.done, ""),
             is_idle=False,
+            silent=(),
             stores=tuple(node.name for node in sub_topology.stores),
             loading=tuple(sorted(loading)),
             routed={source.topic.name: self._taken(source, number) for source in routed},

@@ -1,0 +1,80 @@
+"""For `app.caught_up`: whether stream time has gone as far as it will go without new input.
+
+A task's time waits for a partition without newer records until that has been silent for `wait`.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterator, Mapping
+from typing import Final
+
+from flowlog.streams.ports import Admin, TopicPart
+from flowlog.streams.progress.timing import TIMING
+from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.delays import is_awaited
+from flowlog.streams.topology.topology import Topology
+
+from .following import Offsets
+
+MARGIN_S: Final = 2.0
+"""What a task needs after `wait`, to find that a partition is still silent and to commit."""
+
+
+class Settling:
+    """Follows the readers of some topics, from when they have committed the offsets `passed`."""
+
+    def __init__(
+        self, admin: Admin, topology: Topology, topics: Collection[str], passed: Offsets
+    ) -> None:
+        self._admin, self._topology = admin, topology
+        self._passed = {(part.topic, part.number): end for part, end in passed.items()}
+        wait_ms = topology.time_rules.wait_ms
+        wait_s = TIMING.wait_s if wait_ms is None else wait_ms / 1000
+        self._end_s = time.monotonic() + wait_s + MARGIN_S
+        self.extra_s = wait_s + MARGIN_S if wait_ms is None else 0.0
+        """Programs of releases without `wait` have timeouts that do not allow for the default."""
+        sources = (one for part in topology.sub_topologies for one in part.sources)
+        timed = {one.topic.name for one in sources if is_awaited(one.node)}.intersection(topics)
+        found = admin.positions(topology.app) if timed else {}
+        self.goals_ms = {
+            part: one.seen_ms
+            for part, one in found.items()
+            if part[0] in timed and one.seen_ms > one.stream_time_ms
+        }
+        """For the tasks whose time is behind some of their input, the time of that input."""
+
+    def missing(self) -> str:
+        """What a task still waits for. A partition that has new records may never fall silent."""
+        positions = self._admin.positions(self._topology.app)
+        for part, goal_ms in self.goals_ms.items():
+            if (task := positions.get(part)) is None or task.stream_time_ms >= goal_ms:
+                continue
+            has_new_records = False
+            for (topic, number), one in self._inputs_of(part, positions):
+                if one.offset > self._passed.get((topic, number), 0):
+                    has_new_records = True
+                elif one.member and not (one.is_idle or topic in one.silent):
+                    return (
+                        f"{topic}-{number} to be silent for the app's wait, so that time moves on"
+                    )
+            if task.is_settling and not (has_new_records and time.monotonic() > self._end_s):
+                return f"time in {part[0]}-{part[1]} to pass the silent partitions"
+        return ""
+
+    def _inputs_of(
+        self, part: TopicPart, positions: Mapping[TopicPart, TaskPosition]
+    ) -> Iterator[tuple[TopicPart, TaskPosition]]:
+        """The partitions of the app's input that the time of this partition's task depends on."""
+        topology = self._topology
+        own = topology.sub_topology_of(part[0])
+        upstream, left = set(own.topics), list(own.topics)
+        while left:
+            read = {topic for one in topology.writers_of(left.pop()) for topic in one.topics}
+            left += read - upstream
+            upstream |= read
+        streams = {one.topic.name for one in own.sources if one.moves_time}
+        for (topic, number), one in positions.items():
+            is_input = (topic in streams and number == part[1]) or upstream.intersection(one.sent)
+            if is_input and not topology.writers_of(topic):
+                yield (topic, number), one

@@ -1,0 +1,80 @@
+"""The end offsets of one partition over time, which say when its records were written.
+
+That the client reports the end of a partition does not prove that there is nothing more. The worker
+may have been frozen since, the leader may be silent, and an open transaction hides all records after
+it. So only a leader's answer counts, and only for the moment at which it was asked.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from math import inf
+from typing import Final
+
+ENDS_MAX: Final = 1_000
+"""Beyond this every other end is dropped, which only makes the answers more cautious."""
+
+
+class EndOffsets:
+    """High watermarks in ascending order, each with the first and the last moment that it was valid."""
+
+    __slots__ = ("_confirmed_s", "_offsets", "_seen_s")
+
+    def __init__(self) -> None:
+        self._offsets: list[int] = []
+        self._seen_s: list[float] = []
+        """The records below the offset had been written by this time."""
+        self._confirmed_s: list[float] = []
+        """No record from the offset on had been written at this time."""
+
+    def __bool__(self) -> bool:
+        return bool(self._offsets)
+
+    def note(self, end_offset: int, seen_s: float, confirmed_s: float = -inf) -> None:
+        """The partition had reached this end by `seen_s`, and had no more at `confirmed_s`."""
+        offsets, confirmed = self._offsets, self._confirmed_s
+        if not offsets or end_offset > offsets[-1]:
+            if len(offsets) >= ENDS_MAX:
+                for column in offsets, self._seen_s, confirmed:
+                    del column[1:-1:2]
+            offsets.append(end_offset)
+            self._seen_s.append(seen_s)
+            confirmed.append(max(confirmed_s, confirmed[-1]) if confirmed else confirmed_s)
+        elif end_offset == offsets[-1]:
+            confirmed[-1] = max(confirmed[-1], confirmed_s)
+        elif confirmed_s > self._seen_s[-1]:  # The log was truncated. Else the answer is just old.
+            at = bisect_left(offsets, end_offset)
+            del offsets[at:], self._seen_s[at:], confirmed[at:]
+            self.note(end_offset, seen_s, confirmed_s)
+
+    def forget_below(self, offset: int) -> None:
+        """No question will be about a lower offset."""
+        if (at := bisect_right(self._offsets, offset) - 1) > 0:
+            del self._offsets[:at], self._seen_s[:at], self._confirmed_s[:at]
+
+    @property
+    def last_offset(self) -> int:
+        """-1 if no end is known."""
+        return self._offsets[-1] if self._offsets else -1
+
+    @property
+    def unchanged_s(self) -> float:
+        """For how long the last end is known to have been the end."""
+        if not self._offsets:
+            return -inf
+        return inf if self._seen_s[-1] == -inf else self._confirmed_s[-1] - self._seen_s[-1]
+
+    def complete_s(self, offset: int) -> float:
+        """A time at which the partition had no record from this offset on; -inf if none is known."""
+        at = bisect_right(self._offsets, offset)
+        return self._confirmed_s[at - 1] if at else -inf
+
+    def written_s(self, offset: int) -> float:
+        """A time by which the record with this offset had been written; inf if none is known."""
+        at = bisect_right(self._offsets, offset)
+        return self._seen_s[at] if at < len(self._offsets) else inf
+
+    def end_at(self, time_s: float) -> int:
+        """The records below this offset are known to have been written by that time."""
+        at = bisect_right(self._seen_s, time_s)
+        return self._offsets[at - 1] if at else -1

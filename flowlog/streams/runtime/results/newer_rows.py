@@ -1,0 +1,35 @@
+"""Counts the records that a lookup has joined with a newer row, and warns once for each step."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from flowlog.streams.topology.nodes import MapNode, TableSourceNode
+from flowlog.streams.topology.topology import Topology
+
+from .counters import Tally
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+_NEWER_ROW: Final = (
+    "%s has joined a record with a row of %s that is %.1f s newer. If rows change, pass history= to"
+    " join the row as it was at the record's time"
+)
+
+
+class NewerRows:
+    """Those of one task."""
+
+    def __init__(self, topology: Topology, tally: Tally, warned: set[str]) -> None:
+        """`warned`: the steps, shared by the worker's tasks."""
+        self._steps, self._warned = tally.steps, warned
+        self._loaded = {one.topic.name for one in topology.connectors if one.kind == "source"}
+
+    def note(self, step: MapNode, lead_ms: int) -> None:
+        """A source gives a table's rows the time at which it reads them, so those get no warning."""
+        self._steps[step.name]["newer_rows"] += 1
+        if step.name not in self._warned and (table := step.table) is not None:
+            self._warned.add(step.name)
+            if not (isinstance(table, TableSourceNode) and table.topic.name in self._loaded):
+                log.warning(_NEWER_ROW, step.name, table.name, lead_ms / 1000)

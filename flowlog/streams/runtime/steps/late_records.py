@@ -1,0 +1,71 @@
+"""Warns of the records that a step has left out as late, and says what would have kept them."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from math import ceil, inf
+from typing import Final
+
+from flowlog.streams.durations import to_text
+from flowlog.streams.losses import note_loss
+from flowlog.streams.operators.rows import Row
+from flowlog.streams.progress.waits import Lateness, Silence
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+DROPPED: Final = (
+    "%s, partition %d: late records dropped so far: %d. %s; late= would keep them in a topic"
+)
+PARTLY_LATE: Final = (
+    "%s, partition %d: late records missing from some of their windows so far: %d. %s"
+)
+
+
+class LateRecords:
+    """Counts them, and warns of the first, and each time they double."""
+
+    def __init__(
+        self, message: str, step: str, partition: int, why: Callable[[int], Lateness]
+    ) -> None:
+        self._message, self._step, self._partition, self._why = message, step, partition, why
+        self._count = self._warned_count = self._most_ms = 0
+        self._last_ms = -1, -1
+        """The timestamp of the last one, and the stream time then."""
+
+    def __call__(self, rows: Sequence[Row]) -> None:
+        note_loss("late")
+        self._count += len(rows)
+        self._most_ms = max(self._most_ms, max(row[4] - row[2] for row in rows))
+        self._last_ms = rows[-1][2], rows[-1][4]
+
+    def maybe_warn(self) -> None:
+        """Called at a commit, because the end of a writer's silence is told after its records."""
+        if self._count and self._count >= 2 * self._warned_count:
+            self._warned_count = self._count
+            log.warning(self._message, self._step, self._partition, self._count, self._advice())
+
+    def _advice(self) -> str:
+        timestamp_ms, time_ms = self._last_ms
+        why, grace = self._why(time_ms), f'grace="{_rounded_up(self._most_ms / 1000)}"'
+        if why == "forced":
+            return "The last one came after idle_close had closed its window, so set a longer one"
+        if not isinstance(why, Silence):
+            return (
+                f"The last one came after a record of its own partition that is at least"
+                f" {(time_ms - timestamp_ms) / 1000:.1f} s newer. {grace} would have kept them"
+            )
+        if why.duration_s == inf:
+            silence, wait = "since before the task started", ""
+        else:
+            silence = f"for {why.duration_s:.0f} s"
+            wait = f'fl.App(wait="{_rounded_up(why.duration_s + 1)}") or '
+        return (
+            f"The last one came after {why} had been silent {silence}, so that time had moved"
+            f" on. {wait}{grace} would have kept them"
+        )
+
+
+def _rounded_up(duration_s: float) -> str:
+    unit_s = next(unit for unit in (3_600, 60, 1) if unit == 1 or duration_s > 2 * unit)
+    return to_text(max(1, ceil(duration_s / unit_s)) * unit_s * 1000)

@@ -1,0 +1,211 @@
+"""Finds out how far the writers of repartition topics have committed their input; see `WriterCommits`.
+
+For the worker's own tasks that needs no request. For the others it asks for the end offsets of their
+inputs and for their commits, in the background, and only while a task here has use for the answer.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from concurrent.futures import Future
+from functools import partial
+from math import inf
+from typing import Final, NamedTuple
+
+from flowlog.base.logs import RARELY
+from flowlog.client.errors import ClientError
+from flowlog.client.offsets import Partition
+from flowlog.streams.ports import Committed, TopicPart
+from flowlog.streams.progress.ends import EndOffsets
+from flowlog.streams.progress.timing import Timing
+from flowlog.streams.progress.writer_commits import WriterCommits
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.positions import TaskPosition, decode_position
+from flowlog.streams.topology.progress import WatchedWriter, watched_writers
+from flowlog.streams.topology.topology import TaskId
+
+from .links import Links
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+RETRY_S: Final = 1.0
+
+
+class _Answer(NamedTuple):
+    """The ends are from after `asked_s`, the commits from after those, and both from before `seen_s`."""
+
+    asked_s: float
+    ends: Mapping[Partition, int]
+    commits: Collection[Committed]
+    seen_s: float
+
+
+class _RemoteInput:
+    """A partition that a task on another worker reads."""
+
+    def __init__(self) -> None:
+        self.ends = EndOffsets()
+        self.offset = 0
+        self.position: TaskPosition | None = None
+        self.committed_s = inf
+        """When this commit was first seen. Those that change nothing for readers count as one."""
+        self.asked_s = -inf
+        """It was still the last commit at this time."""
+
+
+class UpstreamWatch:
+    """Used by the task thread only."""
+
+    def __init__(self, links: Links, timing: Timing) -> None:
+        self._links, self._timing = links, timing
+        topology = links.topics.topology
+        self._writers = watched_writers(topology, links.topics.counts)
+        self.commits: Mapping[str, WriterCommits] = {
+            written.topic.name: WriterCommits(
+                one.number for one in self._writers.get(written.topic.name, ())
+            )
+            for part in topology.sub_topologies
+            for written in part.writes
+        }
+        self.local_parts: list[TopicPart] = []
+        """Those that this worker reads, and whose ends matter to a reader."""
+        self._remote = defaultdict[TopicPart, _RemoteInput](_RemoteInput)
+        self._remote_parts: list[TopicPart] = []
+        self._running: set[TaskId] = set()
+        self._asking: Future[_Answer] | None = None
+        self._asked_s = self._failed_s = -inf
+        self._drain_request = 0
+
+    @property
+    def has_remote_writers(self) -> bool:
+        return bool(self._remote_parts)
+
+    def follow_tasks(self, running: Mapping[TaskId, Task]) -> None:
+        """Called before the tasks get their messages."""
+        if running.keys() == self._running or not self._writers:
+            return
+        self._running, local, remote = set(running), set[TopicPart](), set[TopicPart]()
+        for topic, writers in self._writers.items():
+            self.commits[topic].has_remote = any(one.task not in running for one in writers)
+            local.update(
+                part for task in running.values() for part in task.parts if part[0] == topic
+            )
+            for one in writers:
+                parts = ((name, one.task.partition) for name in one.inputs)
+                (local if one.task in running else remote).update(parts)
+        self.local_parts, self._remote_parts = sorted(local), sorted(remote)
+        for part in self._remote.keys() - remote:
+            del self._remote[part]
+
+    def update(self, running: Mapping[TaskId, Task], now_s: float) -> None:
+        """Called after the tasks have got their partitions' end offsets."""
+        if not self._writers:
+            return
+        if (request := self._links.guard.drain_request) != self._drain_request:
+            self._drain_request = request
+            for commits in self.commits.values():
+                commits.forget()
+        self._maybe_ask(running.values(), now_s)
+        if self._asking is not None and self._asking.done():
+            self._take_answer(self._asking, running.values())
+        for topic, writers in self._writers.items():  # Upstream topics come first.
+            commits = self.commits[topic]
+            for writer in writers:
+                if (task := running.get(writer.task)) is not None:
+                    self._note_local(commits, topic, writer, task)
+                elif self._remote:
+                    self._note_remote(commits, topic, writer)
+
+    def _note_local(
+        self, commits: WriterCommits, topic: str, writer: WatchedWriter, task: Task
+    ) -> None:
+        progress, offsets = task.progress, task.committed_offsets
+        if topic in progress.marks.backfilled or _owes_records(task.committed_position, topic):
+            return
+        complete_s = inf
+        for name in writer.inputs:
+            if one := progress.inputs.get(name):
+                complete_s = min(complete_s, self._complete_s(name, one.ends, offsets.get(name, 0)))
+        commits.note(writer.number, progress.committed_s, complete_s, progress.next_input_ms(topic))
+
+    def _note_remote(self, commits: WriterCommits, topic: str, writer: WatchedWriter) -> None:
+        since_s, complete_s, request = -inf, inf, self._drain_request
+        for name in writer.inputs:
+            one = self._remote[name, writer.task.partition]
+            if (at := one.position) is None or topic not in at.sent or _owes_records(at, topic):
+                return
+            since_s = max(since_s, one.committed_s)
+            if request and name not in self.commits and request in (at.stopped, at.finished):
+                complete_s = min(complete_s, one.asked_s)  # It reads no further in this version.
+            else:
+                complete_s = min(complete_s, self._complete_s(name, one.ends, one.offset))
+        commits.note(writer.number, since_s, complete_s, None)
+
+    def _complete_s(self, topic: str, ends: EndOffsets, offset: int) -> float:
+        """Of a task that has committed this offset of one of its inputs."""
+        received_s = ends.complete_s(offset)
+        return self.commits[topic].complete_s(received_s) if topic in self.commits else received_s
+
+    # Requests
+
+    def _maybe_ask(self, tasks: Collection[Task], now_s: float) -> None:
+        """A paused partition is not fetched, so its end offsets come from here too."""
+        timing = self._timing
+        if self._asking or now_s < max(self._asked_s + timing.arrival_s, self._failed_s + RETRY_S):
+            return
+        is_due = now_s >= self._asked_s + timing.check_s
+        paused = [part for task in tasks for part in self._paused(task)] if is_due else []
+        wants_remote = self._remote_parts and any(
+            one.progress.wants_news if is_due else one.progress.is_waiting for one in tasks
+        )
+        if paused or wants_remote:
+            self._asked_s = now_s
+            ask = partial(self._ask, self._remote_parts, paused, now_s)
+            self._asking = self._links.quick_admin.in_background(ask)
+
+    def _paused(self, task: Task) -> list[TopicPart]:
+        inputs = task.progress.inputs
+        return [p for p in task.parts if p[0] in self._writers and inputs[p[0]].is_paused]
+
+    def _ask(self, remote: list[TopicPart], paused: list[TopicPart], asked_s: float) -> _Answer:
+        admin = self._links.quick_admin
+        ends = admin.end_offsets([Partition(*part) for part in (*remote, *paused)])
+        commits = admin.commits(self._links.app, remote) if remote else ()
+        return _Answer(asked_s, ends, commits, self._links.clock.monotonic_s())
+
+    def _take_answer(self, asked: Future[_Answer], tasks: Collection[Task]) -> None:
+        self._asking = None
+        try:
+            answer = asked.result()
+        except ClientError as error:
+            log.warning("cannot find out how far the other tasks are: %s", error, extra=RARELY)
+            self._failed_s = self._links.clock.monotonic_s()
+            return
+        local = {part: task.progress.inputs[part[0]].ends for task in tasks for part in task.parts}
+        remote = set(self._remote_parts)
+        for partition, end in answer.ends.items():
+            if (part := (partition.topic, partition.number)) in remote:
+                self._remote[part].ends.note(end, answer.seen_s, answer.asked_s)
+            elif part in local and part[0] in self._writers:
+                local[part].note(end, answer.seen_s, answer.asked_s)
+        for entry in answer.commits:
+            if (entry.topic, entry.partition) in remote:
+                _note_commit(self._remote[entry.topic, entry.partition], entry, answer)
+
+
+def _note_commit(remote: _RemoteInput, entry: Committed, answer: _Answer) -> None:
+    before, position = remote.position, decode_position(entry.metadata)
+    offset = max(0, entry.offset)
+    if before is None or offset != remote.offset or before.due or before.backfills:
+        remote.committed_s = answer.seen_s
+    remote.offset, remote.position, remote.asked_s = offset, position, answer.asked_s
+    remote.ends.forget_below(offset)
+
+
+def _owes_records(position: TaskPosition, topic: str) -> bool:
+    """Whether a task has yet to write results of input that its offsets have passed."""
+    return bool(position.due) or any(
+        topic in one.targets or one.partition >= 0 for one in position.backfills
+    )
