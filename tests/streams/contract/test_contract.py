@@ -13,6 +13,7 @@ import pytest
 
 from flowlog.errors import FlowlogError
 from flowlog.streams.operators.operator import Operator
+from flowlog.streams.operators.table_history import TableHistory
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.windows.emit import When
 from flowlog.streams.windows.kinds import WindowKind
@@ -38,8 +39,8 @@ BY_DEFAULT = {
     "stream_joins-repartition-backlog",
     "totals-crash-backlog",
 }
-ONLY_WITHIN_A_BURST = {"parked record", "unanswered", "change to join"}
-"""No store has these rows at rest; tests/streams/runtime/jobs kills workers while they exist."""
+ONLY_WITHIN_A_BURST = {"parked record", "unanswered", "change to join", "replaced row"}
+"""No store has these rows at rest; tests/streams/runtime/jobs and the test of a loop kill workers while they exist."""
 WITHOUT_STORE = {"FrameStep"}
 
 
@@ -175,4 +176,7 @@ def test_each_declared_kind_of_row_is_stored_in_some_case():
 def test_the_first_records_after_a_pause_meet_the_rows_of_their_time_in_a_loop(seed):
     case = CASES["lookups_in_a_loop"]
     with Scenario(case, seed, disturbance=crash) as scenario:
-        assert scenario.run() == undisturbed(case, seed, False)[0]
+        flushes = scenario.results_of(TableHistory, "flush")
+        results = scenario.run()
+    assert results == undisturbed(case, seed, False)[0]
+    assert any(one.changes for one in flushes), "no replaced row was stored"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from flowlog.streams.topology.nodes import MapNode, TableSourceNode
+from flowlog.streams.topology.nodes import MapNode, source_topics
 from flowlog.streams.topology.topology import Topology
 
 from .counters import Tally
@@ -31,5 +31,5 @@ class NewerRows:
         self._steps[step.name]["newer_rows"] += 1
         if step.name not in self._warned and (table := step.table) is not None:
             self._warned.add(step.name)
-            if not (isinstance(table, TableSourceNode) and table.topic.name in self._loaded):
+            if not (table.mirrors_topic and self._loaded.issuperset(source_topics(table))):
                 log.warning(_NEWER_ROW, step.name, table.name, lead_ms / 1000)
