@@ -41,7 +41,8 @@ def accepted_app(seed, promises=None, kind=RandomApp):
                     MemoryAdmin(MemoryCluster()), app.app.topology(), partitions=app.partitions
                 )
         except TopologyError as error:
-            if error.code not in REFUSALS:
+            is_behind_sorter = "still holds back" in str(error)  # It has no code of its own.
+            if error.code not in REFUSALS and not is_behind_sorter:
                 raise
             continue
         unordered = re.findall(r"(\w+) gets a key's records out of timestamp order", str(lines))

@@ -78,10 +78,6 @@ class UpstreamWatch:
         self._asked_s = self._failed_s = -inf
         self._drain_request = 0
 
-    @property
-    def has_remote_writers(self) -> bool:
-        return bool(self._remote_parts)
-
     def follow_tasks(self, running: Mapping[TaskId, Task]) -> None:
         """Called before the tasks get their messages."""
         if running.keys() == self._running or not self._writers:
