@@ -100,7 +100,6 @@ ROWS: Final = {
     "Workers": (
         _top("Tasks", "none", "sum", "flowlog_stream_tasks", "app", "state"),
         _top("Waiting tasks", "none", "sum", "flowlog_stream_tasks_waiting", "app", "reason"),
-        _top("Partitions that hold time back", "s", "max", "flowlog_stream_time_behind_seconds", "app", "partition"),
         _top("Records to restore", "short", "sum", "flowlog_stream_restore_remaining_records", "app"),
         _rate("Rebalances", "cps", "flowlog_stream_rebalances_total", "app"),
     ),
