@@ -46,7 +46,7 @@ def rounds(count):
     start_ms = time.time_ns() // 10**9 * 1000 - 3_600_000
     for number in range(count):
         yield number, start_ms + round(number * ROUND_S * 1000)
-        time.sleep(ROUND_S)
+        time.sleep(ROUND_S)  # It paces the load, and waits for nothing.
 
 
 def test_a_join_finds_all_pairs_if_the_payments_are_five_seconds_behind(each_broker, tmp_path):

@@ -58,7 +58,7 @@ class FormatGate:
         self._next_check_s: dict[int, float] = {}
 
     def allows(self, number: int) -> bool:
-        """Whether data of this format may be written. Once it is true, it stays so in this session.
+        """Whether data of this format may be written. Once it is true, it stays so until the `Session` ends.
 
         Ask only if the app has a use for the format, because asking leads to the lock-out of earlier
         releases. Ask when the session begins, and then as often as you like.

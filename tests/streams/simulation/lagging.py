@@ -269,7 +269,10 @@ class TracedApp:
             return [[id_] for _, _, id_ in events]
         if self.kind == "join":
             left, right = ([one for one in self.records if one[1] == side] for side in "ab")
-            near = lambda a: [b[3] for b in right if a[2] == b[2] and abs(a[0] - b[0]) <= 20]  # noqa: E731
+
+            def near(a):
+                return [b[3] for b in right if a[2] == b[2] and abs(a[0] - b[0]) <= 20]
+
             return [sorted(ids) for a in left for ids in [[a[3], b] for b in near(a)] or [[a[3]]]]
         kind = "session" if self.kind == "sessions" else "tumbling"
         return [
