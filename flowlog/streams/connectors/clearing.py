@@ -1,12 +1,22 @@
-"""A sink whose target `flowlog dev` and `flowlog run` can empty, before the app computes its results again."""
+"""A sink whose rows `flowlog dev` and `flowlog run` can replace, when the app computes its results again."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Protocol, runtime_checkable
+from typing import Any, Protocol, runtime_checkable
 
-from .protocols import SinkRun
+from flowlog.errors import FlowlogError
+
+from .protocols import SinkRun, SinkWriter
+
+
+class DraftLostError(FlowlogError):
+    """What a draft has taken is gone, as with a lost connection. The run begins new drafts."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, code="CONNECTOR_FAILED")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,6 +29,8 @@ class TargetFacts:
     keeps_other_rows: clearing leaves those.
     may_repeat_rows: it appends, and the app may have written some of those rows under other ids.
     is_shared: another app writes it, or other data refers to its rows.
+    added_count: at least so many rows were added to it by others, and clearing would delete them.
+        It is known only if the sink was opened with `SinkRun.counts_rows`.
     """
 
     is_local: bool
@@ -27,10 +39,26 @@ class TargetFacts:
     keeps_other_rows: bool = False
     may_repeat_rows: bool = False
     is_shared: bool = False
+    added_count: int = 0
 
     @property
     def loses_other_rows(self) -> bool:
         return self.has_other_rows and not self.keeps_other_rows
+
+
+class Draft(Protocol):
+    """Takes a sink's writes during one run. Readers of the target see none of them before `publish`."""
+
+    def open(self, run: SinkRun) -> AbstractContextManager[SinkWriter]:
+        """As `Sink.open`, in the sink's thread. A later writer sees what the earlier ones wrote.
+
+        It and its writer raise `DraftLostError` once any of that is gone.
+        """
+        ...
+
+    def publish(self) -> None:
+        """Make the rows and the offsets those of the target, at once. No writer is open any more."""
+        ...
 
 
 @runtime_checkable
@@ -45,5 +73,20 @@ class ClearableSink(Protocol):
         """Delete the rows and the offsets, so that the sink opens as a new one. Safe to repeat.
 
         No worker writes the target meanwhile. `may_drop`: a table whose columns no longer fit goes too.
+        """
+        ...
+
+    def draft(
+        self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]
+    ) -> AbstractContextManager[Draft]:
+        """Begin a draft. Leaving the block, or a kill, discards all that is not published.
+
+        A run begins the drafts of all its sinks, lets the sinks write side by side, and then publishes
+        one draft after the other.
+
+        Args:
+            replaced_ids: the draft begins as the target is after `clear_target` with these ids and
+                `may_drop`. With None it begins as the target is now.
+            shared: the same for all these drafts, so that those of one database can share a transaction.
         """
         ...

@@ -249,6 +249,8 @@ class SinkRun:
     has_sessions: the windows are sessions, so a key's `end` is part of what identifies its row.
     is_resync: `flowlog sink resync` opens it, so a target that is gone is no error.
     key_names: the fields of the value that the key consists of, if that is known, as for a view.
+    counts_rows: `flowlog dev` or `flowlog run` opens it, and may later ask whether the target has got
+        rows from elsewhere.
     """
 
     id: str
@@ -260,6 +262,7 @@ class SinkRun:
     has_sessions: bool = False
     is_resync: bool = False
     key_names: tuple[str, ...] | None = None
+    counts_rows: bool = False
 
 
 class SinkRow(NamedTuple):
