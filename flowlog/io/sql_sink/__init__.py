@@ -2,7 +2,7 @@
 
 `writer` creates the tables, and writes each batch with its `offsets`. Each `dialect` knows which columns
 hold a value exactly, writes the rows, and classes its errors. `unique_values` and `postponed` deal with
-rows that collide in a second unique index.
+rows that collide in a second unique index. `drafts` holds a whole run's batches in one transaction.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.base.extras import require
 from flowlog.errors import ConfigError
 from flowlog.io.columns import KeyNames, layout_of
 from flowlog.io.sql_urls import DatabaseUrl
-from flowlog.streams.connectors.clearing import TargetFacts
+from flowlog.streams.connectors.clearing import Draft, TargetFacts
 from flowlog.streams.connectors.protocols import (
     Diagnosis,
     OutsideResource,
@@ -141,6 +141,15 @@ class _SqlSink:
 
         inspection = SqlInspection(self.url, *self._target_and_dialect(run), run.id)
         inspection.clear(own_ids, may_drop=may_drop)
+
+    def draft(
+        self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]
+    ) -> AbstractContextManager[Draft]:
+        from .drafts import open_draft
+        from .inspecting import SqlInspection
+
+        inspection = SqlInspection(self.url, *self._target_and_dialect(run), run.id)
+        return open_draft(inspection, run, replaced_ids, shared)
 
     def _target_and_dialect(self, run: SinkRun) -> tuple[Target, Dialect]:
         from .dialect import Target

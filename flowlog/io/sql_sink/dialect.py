@@ -133,6 +133,11 @@ class Dialect(ABC):
 
     is_legacy = False
     """Whether the release 02b56778 has written the target. The writer sets it."""
+    is_draft = False
+    """Whether its statements run in a draft's transaction, which stays open for many batches."""
+    has_row_locks = True
+    """Whether other apps can write to the database while a transaction is open."""
+    rolls_back_ddl = True
 
     @abstractmethod
     def column_type(self, column: Column) -> str:
@@ -146,6 +151,10 @@ class Dialect(ABC):
     def engine(self, url: DatabaseUrl) -> Engine:
         """It does not connect yet."""
 
+    def identity(self, url: DatabaseUrl) -> str:
+        """Equal for URLs that can share a connection. It may hold a password."""
+        return url.with_scheme(type(self).__name__)
+
     def has_database(self, url: DatabaseUrl) -> bool:
         """False if connecting would create it."""
         return True
@@ -153,6 +162,14 @@ class Dialect(ABC):
     @abstractmethod
     def begin_creating(self, connection: Connection) -> None:
         """Make other workers wait, so that only one creates the tables."""
+
+    @abstractmethod
+    def begin_draft(self, connection: Connection) -> None:
+        """Let the transaction be long and idle, and disturb readers as little as possible."""
+
+    def end_draft_step(self, connection: Connection) -> None:
+        """Check what a commit would check, and end the settings that it would end."""
+        return
 
     @abstractmethod
     def limit_lock_wait(self, connection: Connection) -> None:

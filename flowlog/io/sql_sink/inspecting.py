@@ -96,26 +96,35 @@ class SqlInspection:
         """See `ClearableSink.clear_target`. A table that no sink has opened is never dropped."""
         if not self.dialect.has_database(self.url):
             return
+        with self._transaction() as (connection, _):
+            self.clear_in(connection, own_ids, may_drop=may_drop)
+
+    def clear_in(
+        self, connection: sa.Connection, own_ids: Collection[str], *, may_drop: bool
+    ) -> None:
+        """As `clear`, within the connection's transaction."""
         target, table = self.target, table_of(self.target)
-        with self._transaction() as (connection, offsets):
-            has_table = exists(connection, table)
-            ids = offsets.sinks() if exists(connection, offsets.table) else set()
-            is_filled = has_table and has_rows(connection, target)
-            if is_filled and (referring := self.dialect.referring_tables(connection)):
-                raise ConnectorError(
-                    f"the rows of an earlier run cannot be deleted from {target.quoted}, because"
-                    f" foreign keys of {', '.join(referring)} refer to them",
-                    hint="write to another table",
-                )
-            # The offsets of other sinks stay true as long as none of their rows is deleted.
-            keeps_others = not is_filled and bool(ids - {*own_ids, FORMAT_MARK})
-            self._forget(connection, offsets, own_ids if keeps_others else ids - {FORMAT_MARK})
-            if not keeps_others and exists(connection, keys := keys_table(target.schema)):
-                connection.execute(keys.delete().where(keys.c.table_name == target.name))
-            if has_table and may_drop and ids and not self._fits(connection):
-                table.drop(connection)
-            elif is_filled:
-                delete_rows(connection, target)
+        offsets = StoredOffsets(connection, target, self.sink_id)
+        has_table = exists(connection, table)
+        ids = offsets.sinks() if exists(connection, offsets.table) else set()
+        is_filled = has_table and has_rows(connection, target)
+        if is_filled and (referring := self.dialect.referring_tables(connection)):
+            raise ConnectorError(
+                f"the rows of an earlier run cannot be deleted from {target.quoted}, because"
+                f" foreign keys of {', '.join(referring)} refer to them",
+                hint="write to another table",
+            )
+        # The offsets of other sinks stay true as long as none of their rows is deleted.
+        keeps_others = not is_filled and bool(ids - {*own_ids, FORMAT_MARK})
+        self._forget(connection, offsets, own_ids if keeps_others else ids - {FORMAT_MARK})
+        if not keeps_others and exists(connection, keys := keys_table(target.schema)):
+            connection.execute(keys.delete().where(keys.c.table_name == target.name))
+        if has_table and may_drop and ids and not self._fits(connection):
+            if self.dialect.is_draft:  # Its sink tries again.
+                self.dialect.limit_lock_wait(connection)
+            table.drop(connection)
+        elif is_filled:
+            delete_rows(connection, target)
 
     def _forget(
         self, connection: sa.Connection, offsets: StoredOffsets, ids: Collection[str]

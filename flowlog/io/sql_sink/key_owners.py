@@ -33,10 +33,13 @@ class StoredOwners:
         self._is_allowed = False
         with self._dialect.unless_denied(connection):
             table.create(connection, checkfirst=True)
-            self._insert({"": ""})
-            self._delete([""])
-            if is_new_target:
-                connection.execute(table.delete().where(table.c.table_name == self._name))
+            probe = self._digest("")  # Its own, because a draft keeps the row's lock.
+            self._insert({probe: ""})
+            self._delete([probe])
+            is_own = table.c.table_name == self._name
+            # In MySQL the DELETE would wait for every row that another sink's draft has locked.
+            if is_new_target and connection.execute(table.select().where(is_own).limit(1)).first():
+                connection.execute(table.delete().where(is_own))
             self._is_allowed = True
         if not self._is_allowed:
             log.warning(

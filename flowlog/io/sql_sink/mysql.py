@@ -76,6 +76,8 @@ _NEEDING: Final = {
 class MySql(Dialect):
     """See `Dialect`. DDL commits the transaction that it is part of."""
 
+    rolls_back_ddl = False
+
     def __init__(self, target: Target) -> None:
         self._target = target
         self._is_mariadb = False
@@ -106,6 +108,9 @@ class MySql(Dialect):
 
     def begin_creating(self, connection: sa.Connection) -> None:
         _session(connection).lock_for_creating()
+
+    def begin_draft(self, connection: sa.Connection) -> None:
+        _session(connection).begin_draft()
 
     def limit_lock_wait(self, connection: sa.Connection) -> None:
         _session(connection).query(f"SET lock_wait_timeout = {LOCK_WAIT_S}")

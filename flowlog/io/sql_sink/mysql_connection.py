@@ -67,6 +67,7 @@ class MySqlSession(_Connection):
 
     def __init__(self, url: DatabaseUrl) -> None:
         self.packet_bytes_max = 1 << 20
+        self._is_draft = False
         parts = sa.make_url(url.with_scheme("mysql"))
         super().__init__(
             host=parts.host,
@@ -98,11 +99,22 @@ class MySqlSession(_Connection):
         if len(data) + 1 >= self.packet_bytes_max:
             message = f"the row is larger than max_allowed_packet, {self.packet_bytes_max} bytes"
             raise pymysql.DataError(ER.NET_PACKET_TOO_LARGE, message)
+        # The server would commit the draft, even before it denies the statement.
+        if self._is_draft and data[:20].lstrip().startswith((b"CREATE", b"ALTER", b"DROP")):
+            message = (
+                "a table is missing or has changed, and a run cannot mend that while it writes"
+            )
+            raise pymysql.OperationalError(ER.TABLEACCESS_DENIED_ERROR, message)
         return super().query(data, unbuffered)
 
     def limit_idle_time(self) -> None:
         """The timeout frees the transaction's locks if this worker is paused."""
         self.query("SET wait_timeout = 30")
+
+    def begin_draft(self) -> None:
+        """The session ends with this transaction."""
+        self.query(f"SET {_IDLE_LIMITS}")
+        self._is_draft = True
 
     def lock_for_creating(self) -> None:
         if self.rows("SELECT GET_LOCK(%s, 60)", _CREATING_LOCK) != [(1,)]:

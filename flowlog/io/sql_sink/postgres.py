@@ -24,6 +24,14 @@ from .postgres_values import postgres_converter
 
 _NAME_BYTES_MAX: Final = 63
 _CREATING_LOCK: Final = int.from_bytes(b"flowlog")
+_DRAFT_LIMITS: Final = (
+    "SET LOCAL idle_in_transaction_session_timeout = 0; SET LOCAL lock_timeout = '60s'"
+)
+_LONG_TRANSACTION: Final = """
+SET LOCAL tcp_keepalives_idle = 30;
+SELECT set_config(name, '0', true) FROM pg_settings WHERE name = 'transaction_timeout'
+"""
+"""Keepalives free the locks of a machine that has vanished. The timeout exists since version 17."""
 
 _COLUMNS: Final = f"""
 SELECT attname::text, base.spelled,
@@ -77,6 +85,14 @@ class Postgres(Dialect):
 
     def begin_creating(self, connection: sa.Connection) -> None:
         _driver(connection).execute("SELECT pg_advisory_xact_lock(%s)", [_CREATING_LOCK])
+
+    def begin_draft(self, connection: sa.Connection) -> None:
+        _driver(connection).execute(f"{_DRAFT_LIMITS}; {_LONG_TRANSACTION}")
+
+    def end_draft_step(self, connection: sa.Connection) -> None:
+        """No statement restores each constraint's own mode, so all wait for the end of the next step."""
+        checks = "SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED"
+        _driver(connection).execute(f"{checks}; {_DRAFT_LIMITS}")
 
     def limit_lock_wait(self, connection: sa.Connection) -> None:
         _driver(connection).execute(f"SET LOCAL lock_timeout = '{LOCK_WAIT_S}s'")
@@ -178,9 +194,11 @@ class Postgres(Dialect):
         """Copy rows into a temporary table, whose name changes with the types of the columns."""
         digest = zlib.crc32(repr((self._target.quoted, names, self._found)).encode())
         staged = f"pg_temp.flowlog_{digest:08x}"
+        # Deleted rows stay until the commit, and each later batch of a draft would scan them.
+        empty = "TRUNCATE" if self.is_draft else "DELETE FROM"
         driver.execute(
             f"CREATE TEMPORARY TABLE IF NOT EXISTS {staged} ON COMMIT DELETE ROWS"
-            f" AS SELECT {names} FROM {self._target.quoted} WITH NO DATA; DELETE FROM {staged}"
+            f" AS SELECT {names} FROM {self._target.quoted} WITH NO DATA; {empty} {staged}"
         )
         _copy(driver, staged, rows)
         return staged

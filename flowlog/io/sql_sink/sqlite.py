@@ -77,6 +77,8 @@ _CLASSES: Final[Mapping[int, ErrorClass]] = {
 }
 """By primary result code. Any other stops the sink. Source: https://www.sqlite.org/rescode.html."""
 _CONFLICTS: Final = sqlite3.SQLITE_CONSTRAINT_UNIQUE, sqlite3.SQLITE_CONSTRAINT_PRIMARYKEY
+_DRAFT_PAGES: Final = 50_000
+"""So many changed pages, about 200 MB, wait in memory. Writing them to the file locks readers out."""
 _UNIQUE_INDEXES: Final = """
 SELECT name, partial, sql FROM pragma_index_list(?) LEFT JOIN sqlite_master USING (name)
 WHERE "unique" AND origin <> 'pk'
@@ -131,6 +133,8 @@ _CONVERTERS: Final[Mapping[Kind, Convert]] = {
 class Sqlite(Dialect):
     """See `Dialect`."""
 
+    has_row_locks = False
+
     def __init__(self, target: Target) -> None:
         self._target = target
         self._exact_match = " AND ".join(
@@ -148,15 +152,21 @@ class Sqlite(Dialect):
         sa.event.listen(engine, "begin", lambda one: one.exec_driver_sql("BEGIN IMMEDIATE"))
         return engine
 
+    def identity(self, url: DatabaseUrl) -> str:
+        return os.path.realpath(_path_of(url))
+
     def has_database(self, url: DatabaseUrl) -> bool:
         """Raises ConnectorError if the file is missing, and cannot be created."""
-        path = Path((sa.make_url(url.with_scheme("sqlite")).database or "").removeprefix("file:"))
+        path = _path_of(url)
         if not (path.exists() or os.access(path.parent, os.W_OK)):
             raise ConnectorError(f"{url}: the folder {path.parent} is missing or read-only")
         return path.exists()
 
     def begin_creating(self, connection: sa.Connection) -> None:
         """The transaction has the write lock already."""
+
+    def begin_draft(self, connection: sa.Connection) -> None:
+        connection.exec_driver_sql(f"PRAGMA cache_spill = {_DRAFT_PAGES}")
 
     def limit_lock_wait(self, connection: sa.Connection) -> None:
         """The driver limits every wait to 5 s."""
@@ -273,6 +283,10 @@ class Sqlite(Dialect):
         same = " AND ".join(f"{quoted(name)} IS ?" for name in self._target.names[: len(start)])
         query = f"SELECT 1 FROM {self._target.quoted} WHERE {same}"
         return bool(driver.execute(query, start).fetchall())
+
+
+def _path_of(url: DatabaseUrl) -> Path:
+    return Path((sa.make_url(url.with_scheme("sqlite")).database or "").removeprefix("file:"))
 
 
 def _run(driver: sqlite3.Connection, statement: str, rows: Sequence[Row]) -> tuple[int, int]:

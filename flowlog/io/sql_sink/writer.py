@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from typing import Any, Final
 
 import sqlalchemy as sa
@@ -24,7 +24,7 @@ from .connecting import connected, translated
 from .dialect import Convert, Dialect, Found, Row, Target
 from .key_owners import StoredOwners
 from .offsets import FORMAT_MARK, StoredOffsets
-from .own_tables import POSTPONED_TABLE, exists
+from .own_tables import POSTPONED_TABLE, exists, keys_table
 from .postponed import StoredPostponed
 from .table_checks import check_key, columns_to_add, converters_for
 from .target_rows import delete_rows, has_rows
@@ -52,8 +52,8 @@ def open_writer(
 ) -> Iterator[SqlWriter]:
     """Connect, create what is missing, and check what is there."""
     with connected(url, dialect) as connection:
-        writer = SqlWriter(url, target, dialect, connection, run.id)
-        writer.prepare(may_be_gone=run.is_resync)
+        writer = SqlWriter(url, target, dialect, connection, run)
+        writer.prepare()
         yield writer
 
 
@@ -66,8 +66,13 @@ class SqlWriter:
         target: Target,
         dialect: Dialect,
         connection: sa.Connection,
-        sink_id: str,
+        run: SinkRun,
+        begin: Callable[[], AbstractContextManager[Any]] | None = None,
     ) -> None:
+        """`begin`: what a draft has in place of the connection's transactions."""
+        sink_id = run.id
+        self._run = run
+        self._begin = begin or connection.begin
         self._url = url
         self._target = target
         self._dialect = dialect
@@ -82,14 +87,28 @@ class SqlWriter:
         self._converters: list[tuple[int, Convert]] = []
         """For the columns in `_found`, by place in a row."""
 
-    def prepare(self, *, may_be_gone: bool) -> None:
+    def create_own_tables(self) -> None:
+        """Before a draft, in which other apps would wait for them, or in which none can be created."""
+        connection, dialect = self._connection, self._dialect
+        with self._transaction():
+            dialect.begin_creating(connection)
+            self._offsets.table.create(connection, checkfirst=True)
+            if self._key_owners:
+                with dialect.unless_denied(connection):
+                    keys_table(self._target.schema).create(connection, checkfirst=True)
+            if self._target.is_keyed and not dialect.rolls_back_ddl:
+                with dialect.unless_denied(connection):
+                    self._postponed.table.create(connection, checkfirst=True)
+
+    def prepare(self) -> None:
         """Raises ConnectorError if the table is gone, or does not fit the rows."""
         connection, offsets = self._connection, self._offsets
         with self._transaction():
-            self._dialect.begin_creating(connection)
+            if not self._dialect.is_draft:  # It would keep all other sinks from opening.
+                self._dialect.begin_creating(connection)
             has_offsets_table, has_table = exists(connection, offsets.table), self._has_table()
             is_new = not (has_table or (has_offsets_table and offsets.read()))
-            if may_be_gone and not (is_new or has_table):
+            if self._run.is_resync and not (is_new or has_table):
                 return
             self._dialect.is_legacy = not is_new and has_offsets_table and offsets.is_legacy()
             # The checks come before any change, because MySQL cannot roll back DDL.
@@ -204,7 +223,7 @@ class SqlWriter:
 
     @contextmanager
     def _transaction(self, *, has_rows: bool = False) -> Iterator[None]:
-        with translated(self._url, self._dialect, has_rows=has_rows), self._connection.begin():
+        with translated(self._url, self._dialect, has_rows=has_rows), self._begin():
             yield
 
     def _may_postpone(self) -> bool:

@@ -1,6 +1,9 @@
 """Drives `fl.io.sql` without a worker."""
 
+import json
+
 import flowlog as fl
+from flowlog.streams.connectors.postponing import RowConflictError
 
 
 def run_of(value_type=int, *, key_type=str, is_table=True, sink="sink"):
@@ -32,3 +35,14 @@ def batch(pairs, stored=None):
 
 def write(writer, *pairs):
     writer.write(batch(pairs, writer.stored_offsets().get(0)))
+
+
+def send(writer, *pairs):
+    """Write as a worker does. Return the rows that stay postponed."""
+    rows = batch(pairs, writer.stored_offsets().get(0))
+    try:
+        writer.write(rows)
+    except RowConflictError:
+        writer.write_or_postpone(rows, [json.dumps(one).encode() for one in pairs])
+    left = writer.retry_postponed(lambda one: fl.io.SinkRow(*json.loads(one), 0, 0, ()))
+    return dict(map(json.loads, left))

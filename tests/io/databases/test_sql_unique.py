@@ -1,35 +1,22 @@
 """A target with a second unique column converges, and only a true duplicate is a bad row."""
 
-import json
 import random
 from contextlib import closing
 
 import pytest
 
 import flowlog as fl
-from flowlog.streams.connectors.postponing import RowConflictError
 from flowlog.streams.control.commands.connector_removal import prepare_removal
 from flowlog.streams.control.commands.driver import run_command
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.runtime.connectors.sinking import _SinkFeeder
 from flowlog.testing.workers import WorkerSimulation
 from tests.io.databases.database import Database
-from tests.io.databases.sinking import batch, opened
+from tests.io.databases.sinking import opened, send
 from tests.streams.simulation import commands
 
 servers, slow = pytest.mark.servers, pytest.mark.slow
 TABLE = "CREATE TABLE t (key text PRIMARY KEY, value text UNIQUE NOT NULL, note text)"
-
-
-def send(writer, *pairs):
-    """Write as a worker does. Return the rows that stay postponed."""
-    rows = batch(pairs, writer.stored_offsets().get(0))
-    try:
-        writer.write(rows)
-    except RowConflictError:
-        writer.write_or_postpone(rows, [json.dumps(one).encode() for one in pairs])
-    left = writer.retry_postponed(lambda one: fl.io.SinkRow(*json.loads(one), 0, 0, ()))
-    return dict(map(json.loads, left))
 
 
 def rows_of(db):
