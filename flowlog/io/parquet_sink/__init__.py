@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from flowlog.base.extras import require
 from flowlog.base.object_store import ObjectStore, ObjectStoreError
@@ -16,7 +16,7 @@ from flowlog.base.object_store.places import bucket_and_prefix, open_store
 from flowlog.errors import ConfigError
 from flowlog.io.arrow_options import ColumnOptions, Decimals, sink_info
 from flowlog.io.columns import KeyNames
-from flowlog.streams.connectors.clearing import TargetFacts
+from flowlog.streams.connectors.clearing import Draft, DraftLostError, TargetFacts
 from flowlog.streams.connectors.protocols import (
     ConnectorError,
     Diagnosis,
@@ -28,6 +28,7 @@ from flowlog.streams.connectors.protocols import (
 from flowlog.streams.durations import Duration
 
 from .commits import STATE_FOLDER, has_commits, has_other_files
+from .drafts import FolderDraft, as_published, finish_publishing
 
 _ENDPOINT: Final = re.compile(r"https?://(?:[\w.-]+|\[[\da-fA-F:]+])(?::\d+)?(?:/[^@?]*)?")
 _S3_SETTINGS: Final = (
@@ -107,6 +108,7 @@ class _ParquetSink:
         from .writer import ParquetWriter
 
         with self._store() as store:
+            finish_publishing(store)
             yield ParquetWriter(store, run, self.columns)
 
     def diagnose(self, run: SinkRun) -> Iterator[Diagnosis]:
@@ -120,36 +122,85 @@ class _ParquetSink:
                 check_writable(self.place)
                 check_writable(os.path.join(self.place, STATE_FOLDER))
                 yield Diagnosis("ok", f"{self.place} can be written")
-            yield from diagnose_folder(store, run, self.columns)
+            yield from diagnose_folder(as_published(store), run, self.columns)
 
     def describe_target(self, run: SinkRun, own_ids: Collection[str]) -> TargetFacts:
         """Each file names its sink, so those of others can stay."""
         with self._store() as store:
+            files = as_published(store)
             return TargetFacts(
                 is_local=not bucket_and_prefix(self.place),
-                has_own_offsets=any(has_commits(store, one) for one in own_ids),
-                has_other_rows=has_other_files(store, own_ids),
+                has_own_offsets=any(has_commits(files, one) for one in own_ids),
+                has_other_rows=has_other_files(files, own_ids),
                 keeps_other_rows=True,
-                may_repeat_rows=has_other_files(store, own_ids, of_sinks=True),
+                may_repeat_rows=has_other_files(files, own_ids, of_sinks=True),
             )
 
     def clear_target(self, run: SinkRun, own_ids: Collection[str], *, may_drop: bool) -> None:
         from .writer import clear_folder
 
         with self._store() as store:
-            for sink_id in own_ids:
-                clear_folder(store, sink_id)
+            finish_publishing(store)
+            clear_folder(store, own_ids)
+
+    @contextmanager
+    def draft(
+        self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]
+    ) -> Iterator[Draft]:
+        """The sinks of one folder share a draft, or each would delete what the other has published."""
+        from .writer import clear_folder
+
+        is_local = not bucket_and_prefix(self.place)
+        place = os.path.realpath(self.place) if is_local else self.place.rstrip("/")
+        key = "parquet", place, self.s3.get("endpoint_url")
+        with self._store() as store:
+            own = FolderDraft(store, run.id)
+            files = shared.setdefault(key, own)
+            try:
+                if files is own:
+                    files.begin()
+                if replaced_ids is not None:
+                    clear_folder(files, replaced_ids)
+                yield _ParquetDraft(files, self.columns)
+            finally:
+                shared.pop(key, None)
+                with suppress(ObjectStoreError):  # The next run cleans up.
+                    files.close()
 
     @contextmanager
     def _store(self) -> Iterator[ObjectStore]:
         scratch = f"{STATE_FOLDER}/temporary"
-        try:
+        with _translated():
             store = open_store(
                 self.place, self.s3, is_private=False, scratch=scratch, fails_fast=True
             )
             with closing(store):
                 yield store
-        except ObjectStoreError as error:
-            if error.is_lasting:
-                raise ConnectorError(str(error), hint=error.hint) from None
-            raise ConnectionError(str(error)) from None
+
+
+@dataclass(frozen=True, slots=True)
+class _ParquetDraft:
+    files: FolderDraft
+    columns: ColumnOptions
+
+    @contextmanager
+    def open(self, run: SinkRun) -> Iterator[SinkWriter]:
+        from .writer import ParquetWriter
+
+        with _translated():
+            yield ParquetWriter(self.files, run, self.columns)
+
+    def publish(self) -> None:
+        with _translated(passing=DraftLostError):
+            self.files.publish()
+
+
+@contextmanager
+def _translated(passing: Callable[[str], Exception] = ConnectionError) -> Iterator[None]:
+    """`passing`: the error for a failure that may pass."""
+    try:
+        yield
+    except ObjectStoreError as error:
+        if error.is_lasting:
+            raise ConnectorError(str(error), hint=error.hint) from None
+        raise passing(str(error)) from None

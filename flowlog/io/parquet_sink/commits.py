@@ -16,9 +16,7 @@ import hashlib
 import re
 import uuid
 from collections.abc import Iterable
-from typing import Final
-
-from flowlog.base.object_store import ObjectStore
+from typing import Final, Protocol
 
 STATE_FOLDER: Final = "_flowlog"
 _SINK_FILE: Final = re.compile(r"part-[0-9a-f]{16}-\d+-\d{20}-")
@@ -26,11 +24,29 @@ _KEPT_COMMITS: Final = 3
 """A listing may miss both a commit that is being added and one that is being deleted."""
 
 
+class Files(Protocol):
+    """The part of an `ObjectStore` that the sink uses, and that a draft has too."""
+
+    name: str
+
+    def create(self, path: str, content: bytes) -> bool: ...
+
+    def read_durable(self, path: str) -> bytes | None: ...
+
+    def sizes(self, folder: str, prefix: str = "") -> dict[str, int]: ...
+
+    def move(self, source: str, target: str) -> None: ...
+
+    def delete(self, path: str, *, durably: bool = False) -> None: ...
+
+    def delete_empty_folder(self, path: str) -> None: ...
+
+
 class PartitionCommits:
     """The commits of one partition of one sink."""
 
-    def __init__(self, store: ObjectStore, sink_id: str, partition: int) -> None:
-        sink = _short_id(sink_id)
+    def __init__(self, store: Files, sink_id: str, partition: int) -> None:
+        sink = short_id(sink_id)
         self._store = store
         self._partition = partition
         self._folder = f"{STATE_FOLDER}/{sink}/{partition}"
@@ -86,29 +102,29 @@ class PartitionCommits:
         return RuntimeError(f"another worker has written partition {self._partition}")
 
 
-def has_other_sinks(store: ObjectStore, sink_id: str) -> bool:
+def has_other_sinks(store: Files, sink_id: str) -> bool:
     """Whether another sink, or this one for an earlier topic, has committed to the folder."""
-    own = _short_id(sink_id)
+    own = short_id(sink_id)
     return any(len(name) == len(own) and name != own for name in store.sizes(STATE_FOLDER))
 
 
-def has_commits(store: ObjectStore, sink_id: str) -> bool:
-    return _short_id(sink_id) in store.sizes(STATE_FOLDER)
+def has_commits(store: Files, sink_id: str) -> bool:
+    return short_id(sink_id) in store.sizes(STATE_FOLDER)
 
 
-def has_other_files(store: ObjectStore, sink_ids: Iterable[str], *, of_sinks: bool = False) -> bool:
+def has_other_files(store: Files, sink_ids: Iterable[str], *, of_sinks: bool = False) -> bool:
     """Whether the folder has Parquet files that none of these sinks has written.
 
     `of_sinks`: count only those that are named like a sink's.
     """
-    own = tuple(f"part-{_short_id(one)}-" for one in sink_ids)
+    own = tuple(f"part-{short_id(one)}-" for one in sink_ids)
     others = (x for x in store.sizes("") if x.endswith(".parquet") and not x.startswith(own))
     return any(not of_sinks or _SINK_FILE.match(one) for one in others)
 
 
-def delete_files(store: ObjectStore, sink_id: str) -> bool:
+def delete_files(store: Files, sink_id: str) -> bool:
     """Delete a sink's files and commits; False if it has none. After a crash, call it again."""
-    sink = _short_id(sink_id)
+    sink = short_id(sink_id)
     folders = [f"{STATE_FOLDER}/{sink}/{one}" for one in store.sizes(f"{STATE_FOLDER}/{sink}")]
     paths = [*store.sizes("", f"part-{sink}-")]
     paths += (f"{folder}/{name}" for folder in folders for name in store.sizes(folder))
@@ -119,7 +135,7 @@ def delete_files(store: ObjectStore, sink_id: str) -> bool:
     return bool(paths)
 
 
-def _short_id(sink_id: str) -> str:
+def short_id(sink_id: str) -> str:
     return hashlib.sha256(sink_id.encode()).hexdigest()[:16]
 
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from flowlog.base.object_store import ObjectStore
 from flowlog.io.arrow import schema_of, table_of
 from flowlog.io.arrow_options import ColumnOptions
 from flowlog.io.columns import Column, layout_of
@@ -23,7 +22,14 @@ from flowlog.streams.connectors.protocols import (
     SinkRun,
 )
 
-from .commits import STATE_FOLDER, PartitionCommits, delete_files, has_other_sinks
+from .commits import (
+    STATE_FOLDER,
+    Files,
+    PartitionCommits,
+    delete_files,
+    has_other_files,
+    has_other_sinks,
+)
 
 log: Final = logging.getLogger("flowlog.io.parquet")
 
@@ -40,7 +46,7 @@ _CHANGE_COLUMNS: Final = (
 class ParquetWriter:
     """Writes a file for each batch."""
 
-    def __init__(self, store: ObjectStore, run: SinkRun, options: ColumnOptions) -> None:
+    def __init__(self, store: Files, run: SinkRun, options: ColumnOptions) -> None:
         """Raises ConnectorError if the folder has other columns."""
         self._run = run
         self._tuple_of, self._columns = _columns_of(run, options)
@@ -84,15 +90,14 @@ class ParquetWriter:
         return bytes(file.getvalue())
 
 
-def clear_folder(store: ObjectStore, sink_id: str) -> None:
+def clear_folder(store: Files, sink_ids: Collection[str]) -> None:
     """See `ClearableSink.clear_target`. A folder without files may then get other columns."""
-    if delete_files(store, sink_id) and not has_other_sinks(store, sink_id):
+    written = [one for one in sink_ids if delete_files(store, one)]
+    if (written or not has_other_files(store, ())) and not has_other_sinks(store, ""):
         store.delete(_COLUMNS_FILE)
 
 
-def diagnose_folder(
-    store: ObjectStore, run: SinkRun, options: ColumnOptions
-) -> Iterator[Diagnosis]:
+def diagnose_folder(store: Files, run: SinkRun, options: ColumnOptions) -> Iterator[Diagnosis]:
     """Check the columns as `ParquetWriter` does, but write nothing."""
     _, columns = _columns_of(run, options)
     schema_of(columns, options.decimals)

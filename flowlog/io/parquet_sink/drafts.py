@@ -1,0 +1,209 @@
+"""A run's draft of a folder. Writers use it as their store, and it notes what they would change.
+
+    _flowlog/draft-APP-TOKEN.open          1. says that the draft exists
+    _flowlog/draft-APP-TOKEN.N.staged      2. each new file, under a name that no reader matches
+    _flowlog/draft-APP-TOKEN.plan          3. created if absent: the files to delete and to move
+
+The plan decides. Whoever finds one carries it out, and then deletes the draft's files, the plan last. It
+deletes no file whose name a move fills, so it is safe to repeat. An empty plan discards the draft.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import threading
+import uuid
+from collections.abc import Iterable
+from itertools import count
+from typing import Final
+
+import msgspec
+
+from flowlog.base.object_store import ObjectStore
+from flowlog.streams.connectors.clearing import DraftLostError
+
+from .commits import STATE_FOLDER, Files, short_id
+
+_DRAFT: Final = "draft-"
+_PLAN: Final = ".plan"
+
+
+class _Plan(msgspec.Struct, frozen=True):
+    """`moved`: by a file's new path, its present one. `emptied`: folders, the inner ones first."""
+
+    deleted: list[str] = []
+    moved: dict[str, str] = {}
+    emptied: list[str] = []
+
+    def carry_out(self, files: Files) -> None:
+        """What readers see comes first, so that they see a mix for the shortest time."""
+        for is_state in False, True:
+            deleted = [one for one in self.deleted if ("/" in one) == is_state]
+            for path in deleted:
+                files.delete(path, durably=not is_state and path == deleted[-1])
+            for path, source in self.moved.items():
+                if ("/" in path) == is_state:
+                    files.move(source, path)
+        for folder in self.emptied:
+            files.delete_empty_folder(folder)
+
+
+class FolderDraft:
+    """The `Files` of a folder as they will be, for several threads. Only `create` writes to the store."""
+
+    def __init__(self, store: ObjectStore, sink_id: str = "") -> None:
+        self.name, self._store = store.name, store
+        self._app_prefix = f"{_DRAFT}{short_id(sink_id.partition('/')[0])}-"
+        self._draft = self._app_prefix + uuid.uuid4().hex
+        self._numbers = count()
+        self._lock = threading.RLock()
+        self._listings: dict[str, dict[str, int]] = {}
+        """Of the store's folders, as they were first seen."""
+        self._changes: dict[str, str | None] = {}
+        """By path, where the store has its content, or None if it is deleted."""
+        self._emptied: list[str] = []
+        self._is_over = self._is_published = False
+
+    def begin(self) -> None:
+        """Discard the app's earlier drafts, whose runs were killed."""
+        finish_publishing(self._store)
+        names = self._store.sizes(STATE_FOLDER, self._app_prefix)
+        for draft in {one.partition(".")[0] for one in names}:
+            _discard(self._store, draft)
+        self._store.create(self._path(".open"), b"")
+
+    def publish(self) -> None:
+        with self._lock:
+            if self._is_published:
+                return
+            moved = {path: source for path, source in self._changes.items() if source}
+            deleted = sorted(self._changes.keys() - moved.keys() - {*moved.values()})
+            self._check_store(moved.values())
+            self._is_over = True
+            plan = msgspec.json.encode(_Plan(deleted, moved, self._emptied))
+            if not self._store.create(self._path(_PLAN), plan):
+                raise self._lost()
+            _finish(self._store, self._draft)
+            self._is_published = True
+
+    def close(self) -> None:
+        with self._lock:
+            self._is_over = True
+            if not self._is_published:
+                _discard(self._store, self._draft)
+
+    def create(self, path: str, content: bytes) -> bool:
+        with self._lock:
+            if self._is_over:
+                raise self._lost()
+            if self._source_of(path):
+                return False
+            staged = self._path(f".{next(self._numbers)}.staged")
+            self._store.create(staged, content)
+            self._changes[path] = staged
+            return True
+
+    def read_durable(self, path: str) -> bytes | None:
+        with self._lock:
+            if (source := self._source_of(path)) is None:
+                return None
+            if (content := self._store.read_durable(source)) is None:
+                raise self._lost()
+            return content
+
+    def sizes(self, folder: str, prefix: str = "") -> dict[str, int]:
+        """The draft's own files have the size 0."""
+        start = posixpath.join(folder, "")
+        with self._lock:
+            found = {
+                name: size_bytes
+                for name, size_bytes in self._listing(folder).items()
+                if start + name not in self._changes and start + name not in self._emptied
+            }
+            new = (path for path, one in self._changes.items() if one and path.startswith(start))
+            found |= {path.removeprefix(start).partition("/")[0]: 0 for path in new}
+        return {name: size_bytes for name, size_bytes in found.items() if name.startswith(prefix)}
+
+    def move(self, source: str, target: str) -> None:
+        with self._lock:
+            if held := self._source_of(source):
+                self._changes[target] = held
+                self.delete(source)
+
+    def delete(self, path: str, *, durably: bool = False) -> None:
+        with self._lock:
+            if self._is_stored(path):
+                self._changes[path] = None
+            else:
+                self._changes.pop(path, None)
+
+    def delete_empty_folder(self, path: str) -> None:
+        with self._lock:
+            if not self.sizes(path):
+                self._emptied.append(path)
+
+    def _path(self, ending: str) -> str:
+        return f"{STATE_FOLDER}/{self._draft}{ending}"
+
+    def _listing(self, folder: str) -> dict[str, int]:
+        if folder not in self._listings:
+            self._listings[folder] = self._store.sizes(folder)
+        return self._listings[folder]
+
+    def _is_stored(self, path: str) -> bool:
+        folder, name = posixpath.split(path)
+        return name in self._listing(folder)
+
+    def _source_of(self, path: str) -> str | None:
+        return self._changes.get(path, path if self._is_stored(path) else None)
+
+    def _check_store(self, sources: Iterable[str]) -> None:
+        """Another run may have discarded the draft, and a worker may have committed to a partition."""
+        own = {f"{STATE_FOLDER}/{one}" for one in self._store.sizes(STATE_FOLDER, self._draft)}
+        needed = {one for one in (self._path(".open"), *sources) if one.startswith(self._path(""))}
+        partitions = {x: names for x, names in self._listings.items() if x.count("/") == 2}
+        is_moved = any(self._store.sizes(x) != names for x, names in partitions.items())
+        if self._is_over or is_moved or not needed <= own:
+            raise self._lost()
+
+    def _lost(self) -> DraftLostError:
+        return DraftLostError(f"another run or a worker has written {self.name} during this run")
+
+
+def finish_publishing(store: ObjectStore) -> None:
+    """Carry out the plans that killed runs have left."""
+    for draft in _decided(store):
+        _finish(store, draft)
+
+
+def as_published(store: ObjectStore) -> Files:
+    """The folder as it will be after `finish_publishing`, for a caller that must change nothing."""
+    if not (drafts := _decided(store)):
+        return store
+    files = FolderDraft(store)
+    for draft in drafts:
+        _plan_of(store, draft).carry_out(files)
+    return files
+
+
+def _decided(store: ObjectStore) -> list[str]:
+    names = store.sizes(STATE_FOLDER, _DRAFT)
+    return [one.removesuffix(_PLAN) for one in names if one.endswith(_PLAN)]
+
+
+def _plan_of(store: ObjectStore, draft: str) -> _Plan:
+    content = store.read_durable(f"{STATE_FOLDER}/{draft}{_PLAN}")
+    return msgspec.json.decode(content or b"{}", type=_Plan)
+
+
+def _discard(store: ObjectStore, draft: str) -> None:
+    """A draft that has a plan already is published instead."""
+    store.create(f"{STATE_FOLDER}/{draft}{_PLAN}", b"{}")
+    _finish(store, draft)
+
+
+def _finish(store: ObjectStore, draft: str) -> None:
+    _plan_of(store, draft).carry_out(store)
+    for name in store.sizes(STATE_FOLDER, draft).keys() - {draft + _PLAN}:
+        store.delete(f"{STATE_FOLDER}/{name}")
+    store.delete(f"{STATE_FOLDER}/{draft}{_PLAN}", durably=True)
