@@ -207,6 +207,11 @@ class Dialect(ABC):
             BadRowError, ConnectorError: a change had no effect.
         """
 
+    def count_with_keys(self, connection: Connection, target: Target, keys: Sequence[Row]) -> int:
+        """How many rows have one of these keys. It is called after `columns`."""
+        names = target.key_names
+        return len(set(look_up(connection, target, names, keys, names).values()))
+
     def check_constraints_at_once(self, connection: Connection) -> None:
         """Have each statement check the constraints that would wait for the commit."""
         return

@@ -18,7 +18,7 @@ from .dialect import Dialect, Target
 from .offsets import CHECKSUM_OF, FORMAT_MARK, REMOVED_MARK, StoredOffsets
 from .own_tables import OFFSETS_TABLE, exists, keys_table, postponed_table
 from .table_checks import check_key, columns_to_add, converters_for
-from .target_rows import delete_rows, has_rows, table_of
+from .target_rows import count_rows, delete_rows, has_rows, table_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,13 +78,19 @@ class SqlInspection:
             return TargetFacts(is_local=self.url.is_local)
         with self._transaction() as (connection, offsets):
             has_table = exists(connection, table_of(self.target))
-            ids = offsets.sinks() - {FORMAT_MARK} if exists(connection, offsets.table) else set()
+            has_offsets = exists(connection, offsets.table)
+            ids = offsets.sinks() - {FORMAT_MARK} if has_offsets else set()
             apps = {one.partition("/")[0] for one in {*ids, self.sink_id} - {REMOVED_MARK}}
             is_filled = has_table and has_rows(connection, self.target)
             app = self.sink_id.partition("/")[0]
             is_earlier = any(one.startswith(f"{app}/") for one in ids - set(own_ids))
+            own_count = offsets.row_count() if is_filled and has_offsets else None
+            added_count = (
+                0 if own_count is None else count_rows(connection, self.target) - own_count
+            )
             return TargetFacts(
                 is_local=self.url.is_local,
+                added_count=max(0, added_count),
                 may_repeat_rows=is_filled and is_earlier and not self.target.is_keyed,
                 has_own_offsets=not ids.isdisjoint(own_ids),
                 has_other_rows=is_filled and not (ids and ids <= set(own_ids)),
@@ -117,6 +123,8 @@ class SqlInspection:
         # The offsets of other sinks stay true as long as none of their rows is deleted.
         keeps_others = not is_filled and bool(ids - {*own_ids, FORMAT_MARK})
         self._forget(connection, offsets, own_ids if keeps_others else ids - {FORMAT_MARK})
+        if ids:
+            offsets.set_row_count(None)
         if not keeps_others and exists(connection, keys := keys_table(target.schema)):
             connection.execute(keys.delete().where(keys.c.table_name == target.name))
         if has_table and may_drop and ids and not self._fits(connection):

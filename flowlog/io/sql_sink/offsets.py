@@ -17,7 +17,10 @@ from .own_tables import OFFSETS_TABLE, offsets_table
 
 CHECKSUM_OF: Final = "checksum of "
 FORMAT_MARK: Final = "flowlog format 2"
-"""A table that has offsets without this mark was written by the release 02b56778."""
+"""A table that has offsets without this mark was written by the release 02b56778.
+
+Its number is one more than the count of `row_counts`, or 0 if that is unknown. Earlier releases ignore it.
+"""
 REMOVED_MARK: Final = "flowlog removed a sink"
 """It stands in for that sink's offsets where they tell other sinks about the table's rows."""
 
@@ -36,6 +39,9 @@ class StoredOffsets:
             .values(next_offset=given("new"))
         )
         self._moving = self._setting.where(columns.next_offset == given("old"))
+        is_mark = self._rows_of(FORMAT_MARK) & (columns.partition == -1)
+        self._reading_count = sa.select(columns.next_offset - 1).where(is_mark)
+        self._counting = self.table.update().where(is_mark, columns.next_offset > 0)
 
     def read(self) -> dict[int, int]:
         return self._read(self._sink_id)
@@ -58,6 +64,19 @@ class StoredOffsets:
     def mark(self, mark: str) -> None:
         if mark not in self.sinks():
             self._insert(mark, -1, 0)
+
+    def row_count(self) -> int | None:
+        """How many of the target's rows sinks have written; None if that is unknown."""
+        count = self._execute(self._reading_count).scalar()
+        return None if count is None or count < 0 else count
+
+    def set_row_count(self, count: int | None) -> None:
+        self._update(FORMAT_MARK, -1, 0 if count is None else count + 1)
+
+    def add_to_row_count(self, change: int) -> None:
+        """It stops at 0, because a sink may delete rows that it has not written."""
+        number = self.table.c.next_offset + change
+        self._execute(self._counting.values(next_offset=sa.case((number < 1, 1), else_=number)))
 
     def replace(self, partition: int, offset: int) -> None:
         self._put(self._sink_id, partition, offset)

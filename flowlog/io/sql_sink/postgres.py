@@ -158,6 +158,15 @@ class Postgres(Dialect):
         elif rows:
             effects.check_appended(len(rows), _copy(driver, f"{table} ({names})", rows))
 
+    def count_with_keys(
+        self, connection: sa.Connection, target: Target, keys: Sequence[Row]
+    ) -> int:
+        """The server would plan a lookup for each key, which takes longer than the write."""
+        driver = _driver(connection)
+        rows = self._keys.rows_with(self._stage(driver, listed(target.key_names), keys))
+        [(count,)] = driver.execute(f"SELECT count(*) FROM {rows}")
+        return int(count)
+
     def check_constraints_at_once(self, connection: sa.Connection) -> None:
         _driver(connection).execute("SET CONSTRAINTS ALL IMMEDIATE")
 

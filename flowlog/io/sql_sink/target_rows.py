@@ -18,6 +18,10 @@ def has_rows(connection: sa.Connection, target: Target) -> bool:
     return connection.scalar(query) is not None
 
 
+def count_rows(connection: sa.Connection, target: Target) -> int:
+    return connection.scalar(sa.select(sa.func.count()).select_from(table_of(target))) or 0
+
+
 def delete_rows(connection: sa.Connection, target: Target) -> None:
     """Raises ConnectorError if some stay."""
     connection.execute(table_of(target).delete())

@@ -26,6 +26,7 @@ from .key_owners import StoredOwners
 from .offsets import FORMAT_MARK, StoredOffsets
 from .own_tables import POSTPONED_TABLE, exists, keys_table
 from .postponed import StoredPostponed
+from .row_counts import RowCounter
 from .table_checks import check_key, columns_to_add, converters_for
 from .target_rows import delete_rows, has_rows
 from .unique_values import OrderedUpsert
@@ -79,6 +80,7 @@ class SqlWriter:
         self._connection = connection
         self._offsets = StoredOffsets(connection, target, sink_id)
         self._postponed = StoredPostponed(connection, dialect, target, sink_id)
+        self._counter = RowCounter(connection, dialect, target, self._offsets, run)
         checks_keys = target.is_keyed and target.layout.may_have_equal_keys
         self._key_owners = (
             StoredOwners(connection, dialect, target, sink_id) if checks_keys else None
@@ -123,6 +125,7 @@ class SqlWriter:
                 self._new_table().create(connection)
             statements = list(map(self._add_column, added))
             self._check_columns()
+            self._counter.prepare(is_new_target=is_new)
         if not has_offsets_table:
             log.info("created table %s in %s", offsets.table.name, self._url)
         if is_new:
@@ -157,6 +160,7 @@ class SqlWriter:
             for partition, offset in offsets.items():
                 self._offsets.replace(partition, offset)
             self._postponed.delete([one.digest for one in self._postponed.lock_all()])
+            self._offsets.set_row_count(None)
             if self._key_owners:
                 self._key_owners.prepare(is_new_target=True)
             if not self._has_table():  # It comes last, because MySQL commits here.
@@ -170,10 +174,13 @@ class SqlWriter:
             self._check_columns()
             self._offsets.move(batch)
             if self._target.is_keyed:
-                self._dialect.write(self._connection, *self._split(self._take_changes(batch)))
+                rows, deleted = self._split(self._take_changes(batch))
+                with self._counter.changing(rows, deleted):
+                    self._dialect.write(self._connection, rows, deleted)
             else:
                 rows = list(map(self._target.layout.tuple_of, batch.rows))
                 self._dialect.write(self._connection, self._converted(rows), ())
+                self._counter.note_appended(len(rows))
 
     def write_or_postpone(self, batch: SinkBatch, records: Sequence[bytes]) -> None:
         layout, digest = self._target.layout, self._postponed.digest
@@ -185,8 +192,9 @@ class SqlWriter:
             self._offsets.move(batch)
             changes = self._take_changes(batch)
             rows, deleted = self._split(changes)
-            self._dialect.write(self._connection, (), deleted)
-            refused = self._write_what_fits(rows)
+            with self._counter.changing(rows, deleted, may_refuse=True):
+                self._dialect.write(self._connection, (), deleted)
+                refused = self._write_what_fits(rows)
             if refused and not may_postpone:
                 raise BadRowError(refused[min(refused)])
             keys = [digest(key) for key, row in changes if row is not None]
@@ -209,7 +217,9 @@ class SqlWriter:
                         [rows[one.record]] = self._converted([tuple_of(row)])
                     except BadRowError as error:
                         left[one.record] = str(error)
-                records, refused = list(rows), self._write_what_fits(list(rows.values()))
+                records, waiting = list(rows), list(rows.values())
+                with self._counter.changing(waiting, may_refuse=True):
+                    refused = self._write_what_fits(waiting)
                 left |= {records[at]: reason for at, reason in refused.items()}
                 self._postponed.delete([one.digest for one in entries if one.record not in left])
         except BadRowError as error:  # The commit is refused, as for a deferred foreign key.

@@ -1,10 +1,12 @@
 """`fl.io.sql` as a `ClearableSink`, for `flowlog dev` and `flowlog run`."""
 
+from dataclasses import replace
+
 import pytest
 
 import flowlog as fl
 from flowlog.streams.connectors.clearing import TargetFacts
-from tests.io.databases.sinking import opened, run_of, write
+from tests.io.databases.sinking import opened, run_of, send, write
 
 OWN = [run_of().id]
 
@@ -60,3 +62,62 @@ def test_rows_that_a_foreign_key_refers_to_are_not_deleted(pg):
     with pytest.raises(fl.io.ConnectorError, match="foreign keys of u"):
         clear(pg)
     assert pg.sql("SELECT key FROM t JOIN u USING (key)") == [("a",)]
+
+
+def counting(db, **options):
+    return fl.io.sql(db.url, table="t").open(replace(run_of(**options), counts_rows=True))
+
+
+def add_by_hand(db, key="mine", value=99):
+    db.sql(f"INSERT INTO t (key, value) VALUES ('{key}', {value})")
+
+
+@pytest.mark.parametrize("is_table", [True, False])
+def test_rows_that_others_have_added_are_counted_until_the_table_is_cleared(db, is_table):
+    with counting(db, is_table=is_table) as writer:
+        write(writer, ("a", 1), ("b", 2), ("a", 3))
+        assert facts(db).added_count == 0
+        add_by_hand(db)
+        write(writer, ("a", 4), ("c", 5))
+    with counting(db, is_table=is_table) as writer:
+        write(writer, ("a", None), ("never", None), ("b", 6), ("d", 7), ("e", 8))
+    assert facts(db) == TargetFacts(is_local=True, has_own_offsets=True, added_count=1)
+    run = replace(run_of(is_table=is_table), counts_rows=True)
+    with fl.io.sql(db.url, table="t").draft(run, OWN, {}) as draft:
+        with draft.open(run) as writer:
+            write(writer, ("a", 1))
+        draft.publish()
+    assert facts(db).added_count == 0
+    add_by_hand(db)
+    assert facts(db).added_count == 1
+
+
+def test_a_postponed_row_counts_when_it_is_written_and_a_refused_row_never(db):
+    db.sql("CREATE TABLE t (key text PRIMARY KEY, value bigint UNIQUE CHECK (value > 0))")
+    add_by_hand(db)
+    with counting(db) as writer:
+        with pytest.raises(fl.io.BadRowError):
+            write(writer, ("a", 1), ("bad", -1))
+        write(writer, ("a", 1))
+        assert send(writer, ("b", 1), ("c", 2)) == {"b": 1}
+        assert facts(db).added_count == 1
+        assert send(writer, ("a", 3)) == {}
+    assert facts(db).added_count == 1
+
+
+@pytest.mark.parametrize("event", ["a worker writes", "a resync"])
+def test_the_count_is_unknown_after_a_writer_that_does_not_count_and_then_begins_anew(db, event):
+    with counting(db) as writer:
+        write(writer, ("a", 1), ("b", 2), ("c", 3))
+    with opened(db) as writer:
+        if event == "a resync":
+            writer.start_over({0: 1})
+        else:
+            write(writer, ("d", 4))
+    assert facts(db).added_count == 0
+    with counting(db) as writer:
+        write(writer, ("e", 5))
+        assert writer.may_start_over()
+    assert facts(db).added_count == 0
+    add_by_hand(db)
+    assert facts(db).added_count == 1
