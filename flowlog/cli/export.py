@@ -14,6 +14,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 
 import click
 
+from flowlog.base.csv_lines import Texts, csv_file_lines
 from flowlog.base.logs import escaped
 from flowlog.base.text_files import user_path
 from flowlog.sql.loading import load_libraries
@@ -23,7 +24,7 @@ from .consume import sigterm_as_ctrl_c
 from .produce import ProduceCommand
 from .progress import progress
 from .record_formats import decoding_options
-from .row_files import Texts, csv_lines, is_rewritable, output_file
+from .row_files import is_rewritable, output_file
 from .state import http_option
 from .text import plural
 
@@ -79,8 +80,9 @@ def command(
     is kept in _key_base64 or _value_base64, with a warning. FILE is replaced only when the export is
     complete, and is compressed if it ends in .gz.
     """
+    from flowlog.base.json_cells import json_lines
+
     from .export_csv import ColumnSpool
-    from .export_rows import json_lines
     from .export_sources import TableExport, TopicExport
 
     path = None if file == "-" else user_path(file)
@@ -143,6 +145,4 @@ def _file_beside(path: Path | None) -> IO[bytes]:
 def _write_csv(spool: ColumnSpool, out: IO[bytes], keeps_formulas: bool) -> None:
     header: list[Texts] = [[name] for name in spool.names]
     for columns in chain([header], spool.batches()):
-        lines = csv_lines(columns, keeps_formulas=keeps_formulas)
-        # Readers skip a blank line.
-        out.write("\r\n".join([line or '""' for line in lines] + [""]).encode())
+        out.write("".join(csv_file_lines(columns, keeps_formulas=keeps_formulas)).encode())

@@ -8,10 +8,10 @@ from typing import IO, Final
 
 import msgspec
 
+from flowlog.base.csv_lines import Texts
 from flowlog.errors import FlowlogError
 
 from .export_rows import Row, column_texts
-from .row_files import Texts
 
 COLUMNS_MAX: Final = 16_384  # as many as a spreadsheet has
 _CELLS_MAX: Final = 20_000

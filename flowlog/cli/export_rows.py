@@ -19,6 +19,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw
 
+from flowlog.base.json_cells import cell_texts, json_lines
 from flowlog.base.text_values import format_time
 from flowlog.client.records import parts_of
 from flowlog.frames.formats import READS_JSON, Decode, Format, Formats, is_outage, table_key_reading
@@ -46,10 +47,8 @@ _OWN_NAMES: Final = frozenset(
 _NOT_JSON: Final = ValueError, ArithmeticError, msgspec.DecodeError, RecursionError
 _QUOTED_NUMBER: Final = re.compile(rb'(?m)^"(-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][-+]?\d+)?)"$')
 
-_lines: Final = msgspec.json.Encoder().encode_lines
 _fields: Final = msgspec.json.Decoder(dict[str, Raw]).decode
 _any: Final = msgspec.json.Decoder(Raw).decode
-_texts: Final = msgspec.json.Decoder(str | None).decode_lines
 
 
 class RecordRows:
@@ -198,7 +197,7 @@ def _is_rewritten(declared: DataType) -> bool:
 def _rewrite(rows: list[Row], name: str, declared: DataType) -> None:
     rows = [row for row in rows if type(row.get(name)) is Raw]
     if declared.kind == "decimal":
-        cells = b"".join(_QUOTED_NUMBER.split(_lines([row[name] for row in rows]))).splitlines()
+        cells = b"".join(_QUOTED_NUMBER.split(json_lines([row[name] for row in rows]))).splitlines()
         for row, cell in zip(rows, map(Raw, cells), strict=True):
             row[name] = cell
         return
@@ -259,23 +258,5 @@ def _apart(cells: Row, taken: Collection[str]) -> Row:
     return {free_name(name, taken, cells): cell for name, cell in cells.items()}
 
 
-def json_lines(rows: list[Row]) -> bytes:
-    return _lines(rows)
-
-
 def column_texts(rows: Sequence[Row], name: str) -> list[str | None]:
-    """A string without its quotes, None for null, and all else as JSON."""
-    lines = _lines(map(dict.get, rows, repeat(name)))
-    with suppress(msgspec.DecodeError):
-        return _texts(lines)
-    cells = lines.decode().split("\n")[:-1]
-    if b'"' not in lines and b"null" not in lines:
-        return list(cells)
-    return [None if one == "null" else _unquoted(one) if one[0] == '"' else one for one in cells]
-
-
-def _unquoted(cell: str) -> str:
-    try:
-        return msgspec.json.decode(cell, type=str)
-    except msgspec.DecodeError:  # half a surrogate pair
-        return cell
+    return cell_texts(map(dict.get, rows, repeat(name)))

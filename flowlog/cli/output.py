@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import csv
 import io
-import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TextIO
 
+from flowlog.base.csv_lines import without_formula
 from flowlog.base.logs import escaped
 
 from .options import Options
@@ -22,8 +22,6 @@ from .text import cell, short_count, short_duration, short_size, to_json
 Row = Mapping[str, Any]
 _DIM: Final = "\x1b[2m"
 _PLAIN: Final = "\x1b[0m"
-_FORMULA: Final = re.compile(r"[\t\r]|\s*[-=+@]")
-_NEGATIVE_NUMBER: Final = re.compile(r"-[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 
 _SHORT: Final[Mapping[str, Callable[[Any], str]]] = {
     "count": short_count,
@@ -171,11 +169,6 @@ def _csv_cell(value: Any, *, escape: bool) -> Any:
     else:
         text = to_json(value) if isinstance(value, dict | list | tuple) else str(value)
     return without_formula(escaped(text) if escape else text)
-
-
-def without_formula(text: str) -> str:
-    """With a leading apostrophe if a spreadsheet would run it as a formula."""
-    return f"'{text}" if _FORMULA.match(text) and not _NEGATIVE_NUMBER.fullmatch(text) else text
 
 
 def _table(columns: Sequence[Column], rows: Sequence[Row], style: Style) -> str:

@@ -1,26 +1,18 @@
-"""Writes the CSV and Parquet of `export` and `sql`, to a file that appears whole or not at all."""
+"""Writes the files of `export` and `sql`, each of which appears whole or not at all."""
 
 from __future__ import annotations
 
 import gzip
 import io
 import os
-import re
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, Final
 from uuid import uuid4
 
-from .output import without_formula
-
 ROW_GROUP_BYTES: Final = 32 << 20
-_MAY_RUN: Final = re.compile(r"\0(?:[\s=+@]|-(?![0-9]+(?:\.[0-9]+)?\0))")
-_SPECIAL: Final = '",;\t\r\n'
-_NEEDS_QUOTES: Final = re.compile(f"[{_SPECIAL}]")
-
-Texts = Sequence[str | None]
 
 
 @contextmanager
@@ -63,27 +55,6 @@ def _atomic(path: Path) -> Iterator[IO[bytes]]:
         draft.replace(path)
     finally:
         draft.unlink(missing_ok=True)
-
-
-def csv_lines(columns: Sequence[Texts], *, keeps_formulas: bool) -> list[str]:
-    """Without their ends. Null is an empty cell, and empty text is two quotes."""
-    return list(
-        map(",".join, zip(*(_csv_cells(one, keeps_formulas) for one in columns), strict=True))
-    )
-
-
-def _csv_cells(texts: Texts, keeps_formulas: bool) -> list[str]:
-    given, present = texts, list(filter(None, texts))
-    whole = "\0".join(["", *present, ""])
-    has_nul = whole.count("\0") > len(present) + 1
-    if not keeps_formulas and (has_nul or _MAY_RUN.search(whole)):
-        texts = [one and without_formula(one) for one in texts]
-    if any(one in whole for one in _SPECIAL):
-        needs_quotes = _NEEDS_QUOTES.search
-        texts = ['"' + t.replace('"', '""') + '"' if t and needs_quotes(t) else t for t in texts]
-    elif len(present) == len(texts) and texts is given:
-        return present
-    return ["" if one is None else one or '""' for one in texts]
 
 
 def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> int:

@@ -11,8 +11,9 @@ from typing import IO, Any, ClassVar, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from flowlog.base.csv_lines import csv_lines
 from flowlog.base.logs import escaped, shortened
-from flowlog.cli.row_files import csv_lines, write_parquet
+from flowlog.cli.row_files import write_parquet
 from flowlog.errors import FlowlogError
 from flowlog.sql.result_cells import Cells
 from flowlog.sql.session import Result
