@@ -3,6 +3,8 @@
 Each module imports its libraries only when its connector is made, so importing this is quick.
 """
 
+from flowlog.io.csv_sink import csv as csv
+from flowlog.io.csv_sink import jsonl as jsonl
 from flowlog.io.http_sink import http as http
 from flowlog.io.iceberg_sink import iceberg as iceberg
 from flowlog.io.mqtt_source import mqtt as mqtt

@@ -55,6 +55,15 @@ class Folder:
         return sorted(pq.read_table(self.path)["value"].to_pylist())
 
 
+class File:
+    def __init__(self, folder):
+        self.path = folder / "out.csv"
+        self.sink = fl.io.csv(self.path)
+
+    def values(self):
+        return sorted(int(one.rpartition(",")[2]) for one in self.path.read_text().split()[1:])
+
+
 class Lake:
     def __init__(self, folder):
         self.catalog = {"uri": f"sqlite:///{folder}/catalog.db", "warehouse": f"file://{folder}"}
@@ -194,6 +203,23 @@ def test_an_older_dump_catches_up_although_the_event_times_are_old(tmp_path):
         target.restore(dump)
         site.work([10])
         assert target.values() == [*range(11)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "values"), [pytest.param("stream", [0, 1, 2], marks=thorough), ("table", [3])]
+)
+def test_a_file_comes_back_after_a_deletion_and_after_a_resync_of_an_edit(tmp_path, kind, values):
+    with closing(Site(target := File(tmp_path), kind)) as site:
+        site.work(range(3))
+        target.path.unlink()  # under an idle worker
+        site.run_for(6)
+        assert target.values() == values
+        site.stop()
+        target.path.write_text("key,value\nmine,9\n")
+        site.refusal("was changed")
+        site.resync()
+        site.work()
+        assert target.values() == values
 
 
 def test_results_are_kept_for_their_time_and_little_longer():
