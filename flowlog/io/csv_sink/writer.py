@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
-from typing import IO, Final
+from tempfile import SpooledTemporaryFile
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -35,7 +35,7 @@ class Edit:
         self._is_refused = found.is_touched
         self._lines: dict[bytes, bytes] | None = None
         """A table's, by sort key, once they are needed."""
-        self._added: IO[bytes] = tempfile.SpooledTemporaryFile(_MEMORY_BYTES, dir=file.folder)  # noqa: SIM115
+        self._added = SpooledTemporaryFile(_MEMORY_BYTES, dir=str(file.folder))  # noqa: SIM115
         self._needs_rewrite = False
 
     def close(self) -> None:

@@ -184,6 +184,15 @@ class MySql(Dialect):
         change(session, [rows[at] for at in sorted(stored)])
         self._insert(session, [row for at, row in enumerate(rows) if at not in stored])
 
+    def count_with_keys(
+        self, connection: sa.Connection, target: Target, keys: Sequence[Row]
+    ) -> int:
+        """A lookup for each key would take longer than the write."""
+        session = _session(connection)
+        query = f"SELECT count(*) FROM {target.quoted} WHERE ({listed(target.key_names)}) IN"
+        texts = _joined(_tuples(session, keys), ",", _STATEMENT_CHARACTERS // 40)
+        return sum(session.rows(f"{query} ({text})")[0][0] for text in texts)
+
     def class_of(self, error: BaseException) -> ErrorClass | None:
         if isinstance(error, UnicodeEncodeError):
             return "bad row"
@@ -242,9 +251,7 @@ class MySql(Dialect):
 
     def _insert(self, session: MySqlSession, rows: Sequence[Row], ending: str = "") -> None:
         into = f"INSERT INTO {self._target.quoted} ({listed(self._target.names)})"
-        spell, markers = session.cursor().mogrify, ",".join(["%s"] * len(self._target.names))
-        tuples = (spell(f"({markers})", tuple(row)) for row in rows)
-        for text in _joined(tuples, ",", _STATEMENT_CHARACTERS):
+        for text in _joined(_tuples(session, rows), ",", _STATEMENT_CHARACTERS):
             session.query(f"{into} VALUES {text} {ending}")
 
     def _upsert(self, session: MySqlSession, rows: Sequence[Row]) -> None:
@@ -275,6 +282,11 @@ def _number(error: BaseException | None) -> int:
 def _backquoted(name: str) -> str:
     """For a statement that the user runs, without ANSI_QUOTES."""
     return "`" + name.replace("`", "``") + "`"
+
+
+def _tuples(session: MySqlSession, rows: Sequence[Row]) -> Iterator[str]:
+    spell, markers = session.cursor().mogrify, ",".join(["%s"] * len(rows[0] if rows else ()))
+    return (spell(f"({markers})", tuple(row)) for row in rows)
 
 
 def _pairs(session: MySqlSession, names: Sequence[str], values: Row, separator: str) -> str:

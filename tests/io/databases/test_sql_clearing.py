@@ -1,6 +1,9 @@
 """`fl.io.sql` as a `ClearableSink`, for `flowlog dev` and `flowlog run`."""
 
 from dataclasses import replace
+from datetime import UTC, datetime
+from decimal import Decimal
+from uuid import UUID
 
 import pytest
 
@@ -90,6 +93,18 @@ def test_rows_that_others_have_added_are_counted_until_the_table_is_cleared(db, 
     assert facts(db).added_count == 0
     add_by_hand(db)
     assert facts(db).added_count == 1
+
+
+def test_keys_of_several_parts_and_kinds_are_counted(db):
+    key_type = tuple[str, datetime, Decimal, UUID, bytes, float]
+    key = "50%", datetime(2026, 1, 1, tzinfo=UTC), Decimal("1.5"), UUID(int=1), b"\xff", 0.1
+    with counting(db, key_type=key_type) as writer:
+        for value in 1, 2:
+            write(writer, (key, value), (("other", *key[1:]), value))
+        write(writer, (key, None))
+    assert db.sql("SELECT next_offset - 1 FROM flowlog_offsets WHERE sink LIKE 'flowlog%'") == [
+        (1,)
+    ]
 
 
 def test_a_postponed_row_counts_when_it_is_written_and_a_refused_row_never(db):
