@@ -49,6 +49,9 @@ HEADER: Final = "flowlog.time"
 """Set on a record that is later than a downstream window's grace: the writing task's stream time.
 This makes lateness independent of other tasks' progress."""
 
+AHEAD_HEADER: Final = ("flowlog.ahead", b"1")
+"""Set on a record whose time is too far ahead, if only some of the readers' steps set it aside."""
+
 JOINT_HEADER: Final = "flowlog.writers"
 
 _MARK: Final = struct.Struct(">IqB")

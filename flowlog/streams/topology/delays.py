@@ -35,6 +35,22 @@ def is_guarded(node: Node) -> bool:
     return any(child.refuses_ahead or is_guarded(child) for child in node.children)
 
 
+def sets_aside(steps: Sequence[Node]) -> bool:
+    """Whether a record that is too far ahead is kept from all these steps, which share their input.
+
+    It is if none of them would take it. It also is if one leads to a step that depends on stream time:
+    in a sorted repartition topic, the record would hold up its writer's next records and marks.
+    """
+    if steps and all(step.refuses_ahead for step in steps):
+        return True
+    return any(step.depends_on_time or is_awaited(step) for step in steps)
+
+
+def gets_ahead(steps: Sequence[Node]) -> bool:
+    """Whether such a record goes to these steps, and one of them or a later one sets it aside."""
+    return any(timed_steps(steps)) and not sets_aside(steps)
+
+
 def timed_steps(steps: Iterable[Node]) -> Iterator[Node]:
     """These steps and the next ones, up to those that `refuses_ahead`; none if no such step follows."""
     for step in steps:

@@ -11,8 +11,6 @@ import logging
 from collections.abc import Sequence, Set
 from dataclasses import replace
 from functools import partial
-from keyword import iskeyword
-from operator import attrgetter
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
@@ -28,8 +26,8 @@ from flowlog.streams.serdes.typed_json import strict_form
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.windows.kinds import HoppingWindow
 
-from .code_writer import CodeWriter, Cursor
-from .delays import is_guarded, late_topics, output_delay_ms, timed_steps
+from .code_writer import Cursor
+from .delays import gets_ahead, is_guarded, output_delay_ms
 from .deletes import (
     cut_off_from_deletes,
     is_delete,
@@ -56,10 +54,11 @@ from .nodes import (
 )
 from .nodes.changes import ChangeStepNode
 from .rekeying import grace_behind_ms, has_state, leads_to_state
-from .segment import UNREAD, Gate, InputNames, Segment
+from .segment import UNREAD, InputNames, Segment
 from .sink_rows import migrated_headers
 from .table_rows import regrouper, subscriber
-from .topics import Topic, declared_ts
+from .time_code import TimeWriter
+from .topics import Topic
 from .used_fields import Repartitions, used_fields
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
@@ -81,7 +80,7 @@ _DELETES_OLD_KEY: Final = (
 _FAIL_WITH_ROW: Final = "fail(error, message, (key, value, time))"
 
 
-class Fuser(CodeWriter):
+class Fuser(TimeWriter):
     """Writes the code of one segment."""
 
     skips_old_events = True
@@ -113,8 +112,6 @@ class Fuser(CodeWriter):
         """The variable with the stream time that decides whether a record is late."""
         self._joined_at = "stream_time"
         """Like `_late_at`, for joins, which use only the task's time."""
-        self._is_routed = False
-        """Whether a router has judged the times of the messages. A dead letter has no such verdict."""
         self._has_rows = False
         """Whether the records are a table's updates, which must never be left out."""
 
@@ -183,6 +180,8 @@ class Fuser(CodeWriter):
             self._line("headers = message.headers()")
             if has_deletes:
                 self._line("if raw is None: headers = headers[1:] or None")
+            if is_repartition:
+                cursor = self._read_ahead_mark(source, cursor)
             if has_times:
                 self._late_at = "late_at"
                 self._line("late_at = stream_time")
@@ -254,10 +253,8 @@ class Fuser(CodeWriter):
         cursor = Cursor("value", None, None, "key", key_serde, "time", "headers", "message")
         if node.replays:
             self._line("late_at = stream_time = max(stream_time, time)")
-        elif _passes_ahead_on(node):
-            cursor = replace(cursor, is_ahead=self._name_for("is_ahead"))
-            mark = self._constant("ahead_mark", _AheadMark)
-            self._line(f"{cursor.is_ahead} = type(late_at) is {mark}")
+        else:
+            cursor = self._read_gathered_time(node, cursor)
         self._after_function(node, cursor)
         self._end_of_record(self._fail)
         self._end_of_run()
@@ -450,12 +447,7 @@ class Fuser(CodeWriter):
 
     def _gather_for_results(self, node: Node, value: str, cursor: Cursor) -> None:
         """A row for a step whose results keep the record's time and headers."""
-        late_at = self._late_at
-        if not _passes_ahead_on(node):
-            self._unless_ahead(cursor, [node])
-        elif cursor.is_ahead is not None:
-            mark = self._constant("ahead_mark", _AheadMark)
-            late_at = f"{mark}({late_at}) if {cursor.is_ahead} else {late_at}"
+        late_at = self._gathered_time(node, cursor, self._late_at)
         append = self._stage(node)
         self._line(
             f"{append}(({cursor.key}, {value}, {cursor.time}, {cursor.message},"
@@ -654,11 +646,15 @@ class Fuser(CodeWriter):
         self._open("else:")
         sent, readers = self._late_at, [child for child in node.children if leads_to_state(child)]
         self._unless_ahead(cursor, readers)
+        verdicts = [cursor.is_ahead]
         if not self._has_marks:
             sent = self._clock_of(topic)
             is_ahead = self._move(sent, cursor, topic.name)
             if not self._has_rows:
                 self._unless_ahead(replace(cursor, is_ahead=is_ahead), readers)
+                verdicts.append(is_ahead)
+        if gets_ahead(readers):
+            cursor = self._mark_ahead(cursor, *verdicts)
         if cursor.may_delete:
             cursor = self._mark_delete(cursor)
         grace_ms = grace_behind_ms(node)
@@ -792,93 +788,6 @@ class Fuser(CodeWriter):
         return (
             f"None if {cursor.value} is Tombstone else {encoded}" if cursor.may_delete else encoded
         )
-
-    # Times
-
-    def _source_time(
-        self,
-        cursor: Cursor,
-        clock: str | None,
-        source: SourceNode | TableSourceNode | None = None,
-        *,
-        condition: str = "",
-    ) -> Cursor:
-        """The record's time; `clock` is the variable that it moves, on a condition."""
-        if source is None or source.topic.timestamp_of is None:
-            self._line("time = message.timestamp()[1]")
-        else:
-            self._line(f"time = {self._time_in(cursor, source.topic.timestamp_of)}")
-            self._check_unit(source, cursor)
-        if clock is None:
-            return cursor
-        if self._is_routed:
-            self._line("is_ahead = getattr(message, 'is_ahead', False)")
-            self._line(f"if leads: {clock} = max({clock}, getattr(message, 'router_ms', -1))")
-            return replace(cursor, is_ahead="is_ahead")
-        is_ahead = self._move(clock, cursor, None, condition)
-        if clock == "latest":
-            self._line(
-                "if latest > stream_time < cap: stream_time = latest if latest < cap else cap"
-            )
-        return replace(cursor, is_ahead=is_ahead)
-
-    def _time_in(self, cursor: Cursor, reader: Any) -> str:
-        """The expression of a value's time. An attribute costs far less than a call."""
-        field = declared_ts(reader) if isinstance(reader, attrgetter) else ""
-        if field.isascii() and field.isidentifier() and not iskeyword(field):
-            return f"{cursor.value}.{field}"
-        return f"{self._constant('timestamp_of', reader)}({cursor.value})"
-
-    def _check_rec_time(self, node: Node, before: Cursor, cursor: Cursor) -> Cursor:
-        """Check a time that a function has set."""
-        is_ahead, check = self._name_for("is_ahead"), self._ahead_check(node.name)
-        self._line(f"{is_ahead} = {before.is_ahead or False}")
-        self._open(f"if {cursor.time} != {before.time}:")
-        self._check_unit(node, cursor)
-        self._move(f"{check}.latest_ms", cursor, node.name, is_ahead=is_ahead)
-        self._close()
-        return replace(cursor, is_ahead=is_ahead)
-
-    def _check_unit(self, node: Node, cursor: Cursor) -> None:
-        unit = self._unit_check(node)
-        self._open(f"if not {unit}.floor_ms <= {cursor.time} <= TIMESTAMP_MAX_MS:")
-        self._line(f"{unit}.check({cursor.time}, {cursor.message}, {cursor.key})")
-        self._close()
-
-    def _move(
-        self, clock: str, cursor: Cursor, owner: str | None, condition: str = "", is_ahead: str = ""
-    ) -> str:
-        """Move a clock unless the time is too far ahead; return the variable that says so."""
-        check, time = self._ahead_check(owner), cursor.time
-        is_ahead = is_ahead or self._name_for("is_ahead")
-        self._line(f"{is_ahead} = False")
-        self._open(f"if {condition}{time} > {clock}:")
-        self._line(f"if {time} <= {check}.limit_ms: {clock} = {time}")
-        judged = f"{check}.judge({time}, {clock}, {cursor.message}, {cursor.key})"
-        self._line(f"else: {clock}, {is_ahead} = {judged}")
-        self._close()
-        return is_ahead
-
-    def _unless_ahead(self, cursor: Cursor, steps: Sequence[Node]) -> None:
-        """If these steps lead to one that depends on time, open a block for the records in time."""
-        timed = tuple(timed_steps(steps))
-        if cursor.is_ahead is None or not timed:
-            return
-        gate = self._constant(
-            "gate", Gate(timed, tuple(dict.fromkeys(late_topics(steps))), cursor.serde)
-        )
-        row = f"{cursor.key}, {cursor.value}, {cursor.time}, {cursor.message}"
-        self._line(f"if {cursor.is_ahead}: set_aside({gate}, {row})")
-        self._open("else:")
-
-
-class _AheadMark(int):
-    """The stream time in the row of a record that is too far ahead: its results are so too."""
-
-
-def _passes_ahead_on(node: Node) -> bool:
-    """Whether a step that gathers takes records that are too far ahead, and a later one does not."""
-    return not node.refuses_ahead and is_guarded(node)
 
 
 def _answers_for(sink: SinkNode) -> Node:

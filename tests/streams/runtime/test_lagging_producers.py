@@ -210,3 +210,52 @@ def test_a_quote_that_is_a_year_ahead_does_not_stay_the_latest(
         row = t.table(table)["k"]
     assert (row["price"] if kind == "latest" else row) == (3 if ahead_days > 2 else 2)
     assert ("set aside" in caplog.text) == (ahead_days > 2)
+
+
+@pytest.mark.parametrize("kind", ["latest", "by_time"])
+@pytest.mark.parametrize("way", ["by", "by, step", "by, step, by"])
+@pytest.mark.parametrize(("partitions", "count"), [(1, 3), (3, 3), (3, 200)])
+def test_the_steps_beside_the_latest_quote_get_one_that_is_a_year_ahead(
+    kind, way, partitions, count
+):
+    app = fl.App("app", max_ahead="2d")
+    quotes = app.topic("quotes", value=int).by(lambda _: "k", name="keyed")
+    total = quotes.count(name="total")
+    if "step" in way:
+
+        @app.stream(quotes, to="out")
+        def seen(price: int, state: fl.State[int]) -> int:
+            return price
+
+        quotes = seen.by(lambda _: "k", name="again") if way.endswith("by") else seen
+    if kind == "latest":
+        table = app.table(quotes, name="last", agg=fl.agg(price=fl.latest(lambda price: price)))
+    else:
+        table = quotes.to_table(name="last", by_time=True)
+    with app.test(partitions=partitions) as t:
+        with t.backlog():
+            for price in range(count):
+                ahead_ms = 365 * DAY_MS if price == count // 2 else price
+                t.send("quotes", price, key="k", timestamp=t.now_ms + ahead_ms)
+        row = t.table(table)["k"]
+        assert (t.table(total)["k"], row["price"] if kind == "latest" else row) == (
+            count,
+            count - 1,
+        )
+        if "step" in way:
+            assert [bool(one.headers) for one in t.read("out")] == [False] * count
+
+
+def test_a_table_before_the_latest_quote_gets_one_that_is_a_year_ahead():
+    app = fl.App("app", max_ahead="2d")
+    total = app.topic("quotes", value=int).count(name="total")
+
+    @app.stream(total)
+    def counts(count: int) -> int:
+        return count
+
+    counts.to_table(name="last", by_time=True)
+    with app.test() as t:
+        for ahead_ms in 0, 365 * DAY_MS, 1:
+            t.send("quotes", 1, key="k", timestamp=t.now_ms + ahead_ms)
+        assert t.table(total)["k"] == 3

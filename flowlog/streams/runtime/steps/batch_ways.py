@@ -18,8 +18,8 @@ from flowlog.registry.errors import RegistryError
 from flowlog.streams.operators.column_batch import ColumnBatch
 from flowlog.streams.operators.frame_step import FrameStep
 from flowlog.streams.progress.mark_writer import SentTime
-from flowlog.streams.progress.marks import EVERYTHING, time_in, with_time
-from flowlog.streams.records import TIMESTAMP_MAX_MS
+from flowlog.streams.progress.marks import AHEAD_HEADER, EVERYTHING, time_in, with_time
+from flowlog.streams.records import TIMESTAMP_MAX_MS, Headers
 from flowlog.streams.runtime.results.outputs import Outputs
 from flowlog.streams.serdes.serde import Converted
 from flowlog.streams.serdes.typed_json import strict_form
@@ -193,7 +193,7 @@ class ColumnWay(BatchWay):
             self._check_times(earliest_ms, clocks[-1])
         else:
             clocks = [
-                time_in(headers, now_ms)[0] if (headers := message.headers()) else now_ms
+                _clock_in(headers, now_ms) if (headers := message.headers()) else now_ms
                 for message in messages
             ]
         decode = self._topic.value_serde.decode
@@ -260,6 +260,13 @@ class ColumnWay(BatchWay):
             return batch
         kept = batch.only(sorted({*rest, *(at for one in groups for at in fold.decisive(one))}))
         return kept if max(map(len, kept.values)) <= SAFE_BYTES else batch
+
+
+def _clock_in(headers: Headers, now_ms: int) -> int:
+    """See `time_in`. Raises ValueError for a record that is too far ahead."""
+    if AHEAD_HEADER in headers:
+        raise ValueError("a time needs a closer look")
+    return time_in(headers, now_ms)[0]
 
 
 def _keys_and_values(messages: Sequence[Any]) -> tuple[list[Any], list[Any]]:
