@@ -185,3 +185,14 @@ def test_a_key_that_expires_early_because_its_stream_is_behind_is_reported(
         t.send(orders, 1, key="ada", timestamp=1_050)
         assert t.table(spent)["ada"] == (1 if behind_ms else 2)
     assert ("expired that much too early" in caplog.text) == bool(behind_ms)
+
+
+def test_a_table_says_where_the_event_time_belongs():
+    app = fl.App("app")
+    with pytest.raises(ConfigError, match="belongs to the topic") as caught:
+        app.table("rates", value=dict, ts=lambda row: row["at"])
+    assert "app.table(app.topic('rates', value=..., ts=...))" in caught.value.hint
+    rates = app.table(app.topic("rates", value=dict, ts=lambda row: row["at"]))
+    with app.test() as t:
+        t.send("rates", {"at": t.now_ms}, key="EUR")
+        assert t.table(rates)["EUR"] == {"at": t.now_ms}
