@@ -2,11 +2,12 @@
 
 import json
 import re
+from contextlib import suppress
 from urllib.parse import quote
 from uuid import uuid4
 
 import pytest
-from playwright.sync_api import expect
+from playwright.sync_api import Error, expect
 
 from flowlog import __version__
 from flowlog.base.ports import free_port
@@ -129,6 +130,22 @@ def test_the_slow_step_among_five_is_named(tab):
     expect(tab.page.locator(".busiest-step")).to_have_text("check-fraud")
     expect(tab.page.locator(".node.busiest")).to_contain_text("check-fraud")
     expect(tab.page.locator(".node.step")).to_have_count(7)
+
+
+def test_the_partition_that_holds_time_back_longest_is_named(tab):
+    def hold(route):
+        with suppress(Error):  # The page has stopped waiting, or is closed.
+            app = route.fetch().json()
+            tasks = [task for one in app["activity"]["workers"] for task in one["report"]["tasks"]]
+            tasks[0] |= {"held_by": ["orders-0"], "held_s": 5, "behind_s": 5}
+            tasks[1] |= {"held_by": ["payments-1", MARKUP], "held_s": 120, "behind_s": 7200}
+            route.fulfill(json=app)
+
+    tab.page.route(re.compile(r"/api/v1/app\?"), hold)
+    tab.open("apps/shop")
+    tab.shows(
+        f"Time has waited for payments-1, {MARKUP} for 2 min, and is 2 h behind the other input"
+    )
 
 
 def test_an_error_leads_to_its_record_whose_key_value_and_header_stay_text(tab):
