@@ -139,6 +139,7 @@ def _declared(name: str, serde: Serde[Any] | None) -> DataType:
         raise UnsupportedSqlError(
             f"the values of {name} have no declared fields",
             hint="declare them with a dataclass or a TypedDict: as value= of a topic, or as the"
-            " annotated result of a step",
+            " annotated result of a step. flowlog infer FILE prints the class for a file, and"
+            " flowlog infer --topic NAME that for a topic",
         )
     return serde.data_type()

@@ -25,9 +25,17 @@ class Namer:
         self._counts[name] += 1
         return name if self._counts[name] == 1 else f"{name} {self._counts[name]}"
 
-    def output(self, expr: Expr) -> Output:
+    def output(self, expr: Expr, title: str = "") -> Output:
         """A new column for an expression."""
-        return Column(self.label("computed"), expr.type), expr
+        return Column(self.label("computed"), expr.type, title=title or title_of(expr)), expr
+
+
+def title_of(expr: Expr) -> str:
+    """A name for its values that the user recognises."""
+    if isinstance(expr, Column):
+        return expr.title or expr.name or "value"
+    titled = {one: Column(one.title, one.type) for one in expr.columns() if one.title}
+    return expr.substitute(titled).text()
 
 
 def ref(column: Column) -> Ref:

@@ -234,3 +234,19 @@ def test_a_late_row_that_the_view_has_computed_can_be_read(sql):
         assert [(row["who"], 7 in row.values()) for row in late] == [("ada", True)] * (
             1 + (" b " in sql)
         )
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        "select who, t, n + 1 as m from a union all select who, t, n from b",
+        "select who, t, m from (select who, t, n as m from a union all select who, t, n from b)",
+    ],
+    ids=["union", "within a subquery"],
+)
+def test_a_late_row_has_the_names_of_the_query(rows):
+    sql = f"select who, date_trunc('second', t) s, sum(m) k from ({rows}) group by all"
+    with made(sql, late="late")[0].test() as t:
+        for ms in 60_000, 120_000, 0:
+            send(t, " b ", event(ms, "ada", 7))
+        assert {tuple(sorted(one.value)) for one in t.read("late")} == {("m", "t", "who")}

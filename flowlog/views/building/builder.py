@@ -29,7 +29,7 @@ from flowlog.views.expressions import (
 )
 from flowlog.views.hints import JOINS_IN_TIME
 from flowlog.views.plan import Join, Plan
-from flowlog.views.terms import Output, Ref, all_of, inlined, ref, refs
+from flowlog.views.terms import Output, Ref, all_of, inlined, ref, refs, title_of
 
 Make = Callable[..., Callable[..., Any]]
 """Like `compile_row`: from expressions, inputs, `where` and `as_pair` to a function."""
@@ -96,7 +96,10 @@ def tuples(node: Node, columns: Sequence[Column]) -> Rows:
 def serde_of(exprs: Iterable[Expr], origins: Sequence[Expr] = ()) -> Serde[Any]:
     """Its `to_json` names the values for dead letters and late rows, by their `origins` if given."""
     exprs = list(exprs)
-    names = [one.name if isinstance(one, Column) else one.text() for one in origins or exprs]
+    names = [
+        title_of(expr if any(one.title for one in origin.columns()) else origin)
+        for expr, origin in zip(exprs, origins or exprs, strict=True)
+    ]
     names = [name if name not in names[:at] else f"{name}_{at}" for at, name in enumerate(names)]
     return replace(
         row_serde([one.type for one in exprs]),

@@ -80,11 +80,15 @@ class Expr:
 
 @dataclass(frozen=True, slots=True)
 class Column(Expr):
-    """A column of an input. `table` tells columns of the same name apart."""
+    """A column of an input. `table` tells columns of the same name apart.
+
+    title: what the user would call a column that the planner has named. It is no part of a plan.
+    """
 
     name: str
     type: SqlType
     table: str = ""
+    title: str = field(default="", compare=False, repr=False)
 
     def text(self) -> str:
         return f"{quoted(self.table)}.{quoted(self.name)}" if self.table else quoted(self.name)

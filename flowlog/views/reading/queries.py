@@ -76,7 +76,7 @@ class Reader:
         except UnsupportedSqlError as error:
             raise error.at(node.expression) from None
         types = (one.type.or_null(one.type.nullable or other.type.nullable) for one, other in pairs)
-        columns = tuple(self.namer.output(Column("", kind))[0] for kind in types)
+        columns = tuple(self.namer.output(one)[0] for one in map(Column, left.names, types))
         plan = Union((left.plan, right.plan), columns, tuple(zip(*pairs, strict=True)))
         if node.args.get("distinct"):
             groups = tuple((one, one) for one in columns)

@@ -63,7 +63,7 @@ def limited(select: Select, plan: Plan, node: Node, order: Sequence[SortKey]) ->
 
 
 def _new_rank(select: Select) -> Column:
-    return select.reader.namer.output(Column("", BIGINT))[0]
+    return select.reader.namer.output(Column("rank", BIGINT))[0]
 
 
 def _count(clause: Node) -> int:

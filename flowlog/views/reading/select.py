@@ -79,8 +79,9 @@ class Select:
             plan, lift = self._aggregate(plan, list(dict.fromkeys(values)), [], "SELECT DISTINCT")
             values, order = list(map(lift, values)), [replace(x, expr=lift(x.expr)) for x in order]
         plan = ranks.limited(self, plan, self._node, order)
-        result = projected(plan, map(self.reader.namer.output, values))
-        return Query(result, distinct_names(one.name for one in self._items), result.columns)
+        names = distinct_names(one.name for one in self._items)
+        result = projected(plan, map(self.reader.namer.output, values, names))
+        return Query(result, names, result.columns)
 
     # Expressions
 

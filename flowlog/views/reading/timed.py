@@ -153,6 +153,6 @@ def repeated(reader: Reader, rows: Relation, table: Node) -> Relation:
     if not 0 < len(numbers) <= REPEATS_MAX:
         raise refusal(table, f"it may have from 1 to {REPEATS_MAX} numbers")
     names = [*table.alias_column_names, "range" if is_exclusive else "generate_series"]
-    number = reader.namer.output(Column("", BIGINT))[0]
+    number = reader.namer.output(Column("row_number", BIGINT))[0]
     entry = Entry(table.alias or names[-1], names[0], number)
     return Relation(Repeated(rows.plan, number, numbers, origin=table), (*rows.entries, entry))
