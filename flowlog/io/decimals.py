@@ -12,17 +12,22 @@ import msgspec
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import models_in, types_in
 
+from .whole_numbers import whole_number_decoder
+
 _SUSPECT: Final = re.compile(rb"n_*a_*n|i_*n_*f|\\u00[4-7]", re.IGNORECASE)
 """Decimal ignores case and underscores, and JSON may escape a letter."""
 
 
 def finite_decoder(serde: Serde[Any]) -> Callable[[bytes], Any]:
-    """Like `serde.decode`, but it raises ValueError for such a Decimal. pydantic does so itself."""
-    if Decimal not in types_in(serde.type) or models_in(serde.type):
+    """Like `whole_number_decoder`, but it raises ValueError for such a Decimal. pydantic does both itself."""
+    if models_in(serde.type):
         return serde.decode
+    read = whole_number_decoder(serde)
+    if Decimal not in types_in(serde.type):
+        return read
 
     def decode(data: bytes) -> Any:
-        value = serde.decode(data)
+        value = read(data)
         if _SUSPECT.search(data):
             plain = msgspec.to_builtins(value, builtin_types=[Decimal], enc_hook=lambda _: None)
             _check(plain, "$")

@@ -8,6 +8,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from decimal import Decimal
 from functools import partial
 from math import isfinite
@@ -39,6 +40,8 @@ from .json_rows import is_json
 log: Final = logging.getLogger("flowlog.io")
 
 _BATCH_ROWS: Final = 1024
+_EXACT_BITS: Final = {16: 11, 32: 24, 64: 53}
+"""By the size of a float, that of the whole numbers which it tells apart."""
 
 Fit = Callable[[Any], Any]
 """From a value that Arrow gives, which is not None, to what msgspec writes as the wanted JSON."""
@@ -48,6 +51,19 @@ def parquet_type(file: BinaryIO, path: str) -> DataType:
     """The type of the file's rows. Raises as `parquet_rows`."""
     with _opened(file, path) as table:
         return record_of_arrow(table.schema_arrow)
+
+
+def present_type(file: BinaryIO, path: str) -> DataType:
+    """Like `parquet_type`, but a column is optional only if it has a null. It reads all rows."""
+    with _opened(file, path) as table:
+        stored, with_nulls = record_of_arrow(table.schema_arrow), set[int]()
+        for batch in table.iter_batches(use_threads=False):
+            with_nulls.update(at for at, one in enumerate(batch.columns) if one.null_count)
+    fields = (
+        replace(one, type=one.type.optional(at in with_nulls))
+        for at, one in enumerate(stored.fields)
+    )
+    return replace(stored, fields=tuple(fields))
 
 
 def parquet_rows(file: BinaryIO, path: str, find_columns: FindColumns | None) -> Iterator[RowBlock]:
@@ -185,8 +201,10 @@ def _fit(stored: DataType, wanted: DataType) -> Fit | None:
     if wanted.form == "root" and [one.name for one in stored.fields] != ["root"]:
         return _fit(stored, wanted.fields[0].type)
     match stored.kind, wanted.column_kind:
-        case ("decimal" | "float", "int"):
+        case "decimal", "int":
             return _whole_number
+        case "float", "int":
+            return partial(_whole_number, limit=2 ** _EXACT_BITS[stored.bits or 64])
         case "decimal", kind if kind == "float" or wanted is stored:
             return lambda value: msgspec.Raw(format(value, "f"))
         case "float", _:
@@ -242,9 +260,11 @@ def _record_fit(stored: DataType, wanted: DataType) -> Fit:
     return fit
 
 
-def _whole_number(value: Decimal | float) -> int:
+def _whole_number(value: Decimal | float, limit: int | None = None) -> int:
     if not isfinite(value) or value != int(value):
         raise ValueError(f"{value} is not a whole number")
+    if limit is not None and abs(value) >= limit:
+        raise ValueError(f"{value} is so large that the float may have lost digits")
     return int(value)
 
 
