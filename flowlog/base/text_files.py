@@ -90,7 +90,7 @@ def read_text(
         OSError: it cannot be read.
     """
     whole = read_bytes(path, max_bytes=max_bytes)
-    _, found = _head_and_encoding(iter([whole]), encoding, shown_path(path))
+    _, found = head_and_encoding(iter([whole]), encoding, shown_path(path))
     data = bytearray()
     try:
         for chunk in _as_utf8([whole], found):
@@ -146,7 +146,7 @@ def line_lists(
     number = 0
     is_text = encoding != BINARY
     if is_text:
-        head, found = _head_and_encoding(chunks, encoding, name)
+        head, found = head_and_encoding(chunks, encoding, name)
         chunks = chain([head], chunks)
         if not (keep_invalid and found == "utf-8"):
             chunks = _with_lf(_as_utf8(chunks, found))
@@ -182,7 +182,7 @@ def line_blocks(
 
     The first block is short, for a reader that wants only the start. Raises as `read_lines`.
     """
-    head, found = _head_and_encoding(chunks, encoding, name)
+    head, found = head_and_encoding(chunks, encoding, name)
     count, text, end = 0, bytearray(), 0
     try:
         for chunk in chain(_as_utf8(chain([head], chunks), found), [None]):
@@ -208,7 +208,7 @@ def text_chunks(
     chunks: Iterator[bytes], name: str, *, encoding: str | None = None
 ) -> Iterator[str]:
     """The text in pieces, however long its lines are. Raises TEXT_ENCODING."""
-    head, found = _head_and_encoding(chunks, encoding, name)
+    head, found = head_and_encoding(chunks, encoding, name)
     count = 0
     try:
         for chunk in _as_utf8(chain([head], chunks), found):
@@ -270,8 +270,8 @@ def read_chunks(path: str | os.PathLike[str]) -> Generator[bytes, None, None]:
             yield chunk
 
 
-def _head_and_encoding(chunks: Iterator[bytes], named: str | None, name: str) -> tuple[bytes, str]:
-    """Take the first bytes, as few as tell the encoding."""
+def head_and_encoding(chunks: Iterator[bytes], named: str | None, name: str) -> tuple[bytes, str]:
+    """Take the first bytes, as few as tell the encoding. Raises TEXT_ENCODING for an archive."""
     head = b""
     for chunk in chunks:
         head += chunk

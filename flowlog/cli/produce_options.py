@@ -1,4 +1,4 @@
-"""The options of `flowlog produce` for files of rows. This module is quick to import."""
+"""The options of `flowlog produce` and `flowlog infer` for files of rows. This module is quick to import."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ SCHEMA_HINT: Final = (
 
 ROW_FORMATS: Final = ("csv", "json", "parquet")
 COLUMN_KINDS: Final = ("text", "number", "bool", "date", "datetime", "time", "json")
+_FOR_ALL_ROWS: Final = ("key-column", "skip-bad-rows")
 _OPTIONS: Final[dict[str, dict[str, Any]]] = {
     "key-column": {
         "metavar": "NAME",
@@ -32,6 +33,14 @@ _OPTIONS: Final[dict[str, dict[str, Any]]] = {
         "help": "With csv: day-first, month-first, year-first, or as in %d/%m/%y.",
     },
     "tz": {"metavar": "ZONE", "help": "With csv: the zone of times without one: Europe/Berlin."},
+    "ambiguous": {
+        "type": click.Choice(["first", "second"]),
+        "help": "With --tz: which is meant of a time that occurs twice, as the clocks go back.",
+    },
+    "nonexistent": {
+        "type": click.Choice(["shift_forward", "shift_backward"]),
+        "help": "With --tz: a time that the clocks skip becomes the next or the last that exists.",
+    },
     "header-line": {
         "type": click.IntRange(min=1),
         "metavar": "N",
@@ -48,15 +57,24 @@ _OPTIONS: Final[dict[str, dict[str, Any]]] = {
 
 def row_options(command: F) -> F:
     """Adds the options that `CheckedRows` takes as `given`."""
-    for name, settings in reversed(_OPTIONS.items()):
-        command = click.option(f"--{name}", **settings)(command)
+    return _with_options(command, list(_OPTIONS))
+
+
+def column_options(command: F) -> F:
+    """Adds those that say how to read CSV."""
+    return _with_options(command, [name for name in _OPTIONS if name not in _FOR_ALL_ROWS])
+
+
+def _with_options(command: F, names: list[str]) -> F:
+    for name in reversed(names):
+        command = click.option(f"--{name}", **_OPTIONS[name])(command)
     return command
 
 
 def check_row_options(given: Mapping[str, Any], form: str, key: str | None) -> None:
     """Raises UsageError for an option that does not fit the format or the key."""
     for name in _OPTIONS:
-        forms = ROW_FORMATS if name in ("key-column", "skip-bad-rows") else ("csv",)
+        forms = ROW_FORMATS if name in _FOR_ALL_ROWS else ("csv",)
         if given[name.replace("-", "_")] and form not in forms:
             raise click.UsageError(f"--{name} needs --format {' or '.join(forms)}")
     if key is not None and given["key_column"] is not None:

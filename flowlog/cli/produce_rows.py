@@ -164,8 +164,8 @@ class CheckedRows:
                 f" and so on; name them with --names, or give --header-line {table.header_line + 1}"
             )
         if self._key_column is not None:
-            self._key_at = self._place(self._key_column)
-        given, fields = self._schema_kinds() | self._named_kinds(pairs), self._rules.declared
+            self._key_at = _place(table, self._key_column)
+        given, fields = self._schema_kinds() | named_kinds(table, pairs), self._rules.declared
         knows_names = bool(given and "*" not in (pair.rpartition("=")[0] for pair in pairs))
         knows_names |= self._key_column is not None or not fields.keys().isdisjoint(table.names)
         for warning in table.warnings(knows_names=knows_names):
@@ -254,29 +254,6 @@ class CheckedRows:
         }
         return {at: kind for at, name in enumerate(self._table.names) if (kind := kinds.get(name))}
 
-    def _named_kinds(self, pairs: tuple[str, ...]) -> dict[int, str]:
-        kinds: dict[int, str] = {}
-        for name, _, kind in (pair.rpartition("=") for pair in pairs):
-            if not name or kind not in COLUMN_KINDS:
-                raise click.UsageError(
-                    f"--column takes NAME=TYPE, with one of {', '.join(COLUMN_KINDS)}"
-                )
-            if name == "*":
-                kinds = dict.fromkeys(range(len(self._table.names)), kind) | kinds
-            else:
-                kinds[self._place(name)] = kind
-        return kinds
-
-    def _place(self, name: str) -> int:
-        names = self._table.names
-        if len(places := places_of(name, names)) != 1:
-            raise FlowlogError(
-                f"{self._table.name} has {plural(len(places), 'column')} named {name!r}",
-                code="INVALID_CSV",
-                hint=f"it has {', '.join(map(repr, names))}",
-            )
-        return places[0]
-
 
 class _Spool:
     """Keeps checked records in a temporary file. If they do not fit, it keeps none."""
@@ -317,6 +294,32 @@ class _Spool:
             yield RecordList(range(len(values)), keys, values), skipped
 
 
+def named_kinds(table: CsvTable, pairs: tuple[str, ...]) -> dict[int, str]:
+    """The kinds that `--column` gives, by the column's place."""
+    kinds: dict[int, str] = {}
+    for name, _, kind in (pair.rpartition("=") for pair in pairs):
+        if not name or kind not in COLUMN_KINDS:
+            raise click.UsageError(
+                f"--column takes NAME=TYPE, with one of {', '.join(COLUMN_KINDS)}"
+            )
+        if name == "*":
+            kinds = dict.fromkeys(range(len(table.names)), kind) | kinds
+        else:
+            kinds[_place(table, name)] = kind
+    return kinds
+
+
+def _place(table: CsvTable, name: str) -> int:
+    names = table.names
+    if len(places := places_of(name, names)) != 1:
+        raise FlowlogError(
+            f"{table.name} has {plural(len(places), 'column')} named {name!r}",
+            code="INVALID_CSV",
+            hint=f"it has {', '.join(map(repr, names))}",
+        )
+    return places[0]
+
+
 def reading_options(given: Mapping[str, Any], encoding: str | None, max_bytes: int) -> CsvOptions:
     """Raises ConfigError for an option that is not valid."""
     names = tuple(name.strip() for name in given["names"].split(",")) if given["names"] else None
@@ -326,6 +329,8 @@ def reading_options(given: Mapping[str, Any], encoding: str | None, max_bytes: i
         decimal=given["decimal"],
         dates=given["dates"],
         tz=None if given["tz"] is None else time_zone(given["tz"]),
+        ambiguous=given["ambiguous"],
+        nonexistent=given["nonexistent"],
         header=names or (False if given["no_header"] else None),
         header_line=given["header_line"],
         max_line_bytes=max_bytes,

@@ -74,6 +74,11 @@ class CsvKinds:
         self._plain: dict[int, tuple[str, str]] = {}
         """By column: a pattern, and a cell that stands for all cells that match it."""
 
+    def share_finders(self, finders: dict[str, TypeFinder], names: Mapping[int, str]) -> None:
+        """Before the first block: let the columns of these names in other files count too."""
+        for at in names.keys() & self._finders.keys():
+            self._finders[at] = finders.setdefault(names[at], self._finders[at])
+
     def add(self, block: CsvBlock) -> CsvBlock:
         """Learn from a block, and return it."""
         for at, finder in self._finders.items():

@@ -28,7 +28,7 @@ class RowBlock(NamedTuple):
 
     numbers: the line of each row; in Parquet and in a JSON array, its number.
     raws: each row as the file has it. A source's stored position has a digest of these bytes.
-    to_json: each row as JSON, and the errors. The JSON of a bad row means nothing.
+    to_json: each row as JSON, and the errors. The JSON of a bad row means nothing. For text, see `Line`.
     cells: for CSV, the texts of the column at a place.
     """
 

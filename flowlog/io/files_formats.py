@@ -1,8 +1,9 @@
-"""Reads a CSV, JSON or Parquet file for the value type of `fl.io.files`: which column is which field."""
+"""Reads a file for the value type of `fl.io.files`: which column is which field."""
 
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -24,8 +25,9 @@ from .csv_table import CsvOptions, CsvTable, places_of
 from .file_rows import RowBlock, RowErrors, content_blocks, in_stored_form
 from .files_problems import log
 from .json_rows import array_rows, holds_array, line_rows, members_of
+from .text_rows import text_rows
 
-Format = Literal["csv", "jsonl", "json", "parquet"]
+Format = Literal["csv", "jsonl", "json", "parquet", "lines"]
 """A file in the format "json" holds one array, or JSON Lines."""
 
 SUFFIXES: Final[dict[str, Format]] = {
@@ -46,18 +48,32 @@ def format_of(path: str) -> Format | None:
     return SUFFIXES.get(os.path.splitext(path.lower().removesuffix(".gz"))[1])
 
 
+def class_hint(path: str) -> str:
+    """What to do about a file of rows that is read as text."""
+    return f'give value= the class that flowlog infer {shlex.quote(path)} prints, or format="lines"'
+
+
 class RowReader:
     """Reads files for one value type."""
 
     def __init__(
-        self, value_type: Any, headers: Mapping[str, str | None], options: CsvOptions
+        self,
+        value_type: Any,
+        headers: Mapping[str, str | None],
+        options: CsvOptions,
+        *,
+        follows_names: bool = False,
     ) -> None:
-        """`headers`: the columns of the fields that have another name; None for no column.
+        """
+        Args:
+            headers: the columns of the fields that have another name; None for no column.
+            follows_names: the format "lines" is only for files whose names give no other.
 
         Raises:
             ConfigError: `headers` names no field.
         """
         self._type = describe(value_type)
+        self._follows_names = follows_names
         self._fields: list[tuple[DataField, list[str]]] = []
         """Each with the names that its column may have."""
         unknown = set(headers)
@@ -81,9 +97,17 @@ class RowReader:
             EOFError: a gzip file, a Parquet file or a JSON array lacks its end.
             FlowlogError: the file cannot be read as a whole.
         """
+        if form == "lines" and self._follows_names:
+            form = format_of(path) or form
+        if form == "lines":
+            text = self._options.encoding, self._options.max_line_bytes
+            yield from text_rows(file, path, *text, keeps_bytes=self._type.kind == "bytes")
+            return
         if form in ("json", "jsonl"):
             yield from self._json_rows(file, path, form)
             return
+        if self._type.kind in ("text", "bytes"):
+            raise ConnectorError(f"{path} has columns", hint=class_hint(path))
         for block in (
             self._csv_rows(file, path) if form == "csv" else self._parquet_rows(file, path)
         ):
@@ -120,7 +144,10 @@ class RowReader:
         table = CsvTable(partial(content_blocks, file), path, self._options, self._expected)
         if not table.names:
             return
-        columns = [declared_column(*one) for one in self._places(table.written_names, path)]
+        # Columns of the same name are told apart only by a class that has `price_2` too.
+        is_numbered = set(table.names) <= {*table.written_names, *self._expected}
+        names = table.names if is_numbered else table.written_names
+        columns = [declared_column(*one) for one in self._places(names, path)]
         for warning in () if self._fields else table.warnings():
             if warning not in self._warned:
                 self._warned.add(warning)
@@ -151,9 +178,10 @@ class RowReader:
             self._warned.update(new)
             log.warning(
                 "%s: steps get %s as text, because a dict declares no types; to compare or add"
-                " such values, give value= a class with these fields",
+                " such values, give value= a class with these fields, which flowlog infer %s prints",
                 path,
                 ", ".join(map(repr, new)),
+                shlex.quote(path),
             )
 
     def _as_arrays(self, block: RowBlock) -> tuple[list[bytes], RowErrors]:

@@ -23,9 +23,10 @@ from flowlog.streams.windows.calendar import time_zone
 
 from .csv_table import CsvOptions
 from .decimals import finite_decoder
-from .files_formats import Format, RowReader, format_of
+from .files_formats import Format, RowReader, class_hint, format_of
 from .files_pattern import FilePattern
 from .files_reading import OPEN_LINE_FACTOR, FolderReader, Reading, unread_files
+from .text_rows import with_lines
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -43,10 +44,19 @@ class FileOptions(TypedDict, total=False):
     decimal: Literal[".", ","] | None
     dates: str | None
     tz: str | None
+    ambiguous: Literal["first", "second"] | None
+    nonexistent: Literal["shift_forward", "shift_backward"] | None
     header_line: int | None
     header: bool | Sequence[str]
 
 
+@overload
+def files(
+    pattern: str | os.PathLike[str],
+    *,
+    key: None = None,
+    **options: Unpack[FileOptions],
+) -> Source[str, str]: ...
 @overload
 def files(
     pattern: str | os.PathLike[str],
@@ -74,23 +84,25 @@ def files(
 def files(
     pattern: str | os.PathLike[str],
     *,
-    value: Any,
+    value: Any = None,
     key: str | Callable[[Any], Any] | None = None,
     **options: Unpack[FileOptions],
 ) -> Source[Any, Any]:
-    """A source of the rows of CSV, JSON and Parquet files, also gzipped. Each is read exactly once.
+    """A source of the rows of CSV, JSON, Parquet and text files, also gzipped. Each is read exactly once.
 
     It keeps looking for new files. The one worker that reads it must see them.
 
     Args:
         pattern: a file, a folder, or a pattern such as `incoming/**/*.csv`.
         value: a class with a field for each column that is wanted. With `dict`, CSV cells are text.
+            `str`, the default, and `bytes` read the lines of files whose names give no format.
         key: a field's name, or a function of the value. Annotate its result unless that is `str`.
         options: `format` if the files' names do not give it. `columns` maps fields to other column
             names. `settle` is how long a file must be unchanged before it is read ("2s").
             `on_change="read_again"` reads a rewritten file from its start, instead of stopping.
             `encoding`, and for CSV `separator`, `decimal`, `dates` and `header_line`, say what a file
             does not show. `tz`, such as "Europe/Berlin", is the zone of CSV times without one.
+            `ambiguous` and `nonexistent` are for its times that a change of the clocks repeats or skips.
             For CSV without a header, `header=False` takes the fields in their order, and a list
             names the columns.
 
@@ -102,7 +114,14 @@ def files(
             f"fl.io.files has no option {min(unknown)!r}",
             hint=f"it has {', '.join(sorted(FileOptions.__optional_keys__))}",
         )
-    return _FileSource(FilePattern(pattern), value, key, options)
+    if (
+        value is None
+        and (options.get("format") or format_of(os.fspath(pattern)) or "lines") != "lines"
+    ):
+        raise ConfigError(
+            "fl.io.files needs value= for files of rows", hint=class_hint(os.fspath(pattern))
+        )
+    return _FileSource(FilePattern(pattern), value or str, key, options)
 
 
 class _FileSource:
@@ -112,7 +131,14 @@ class _FileSource:
         key_type, key_of = _key_reader(key, value_type)
         form, on_change = options.get("format"), options.get("on_change", "stop")
         if form not in (None, *typing.get_args(Format)):
-            raise ConfigError(f"{form!r} is not a format", hint="give csv, jsonl, json or parquet")
+            raise ConfigError(
+                f"{form!r} is not a format", hint="give csv, jsonl, json, parquet or lines"
+            )
+        is_text = value_type in (str, bytes)
+        if form == "lines" and not is_text:
+            raise ConfigError(
+                "lines are str or bytes", hint='for lines of JSON, give format="jsonl"'
+            )
         if on_change not in ("stop", "read_again"):
             raise ConfigError(f"on_change is {on_change!r}", hint='give "stop" or "read_again"')
         if (form or format_of(pattern.text)) == "parquet":
@@ -127,11 +153,13 @@ class _FileSource:
             decimal=options.get("decimal"),
             dates=options.get("dates"),
             tz=None if (tz := options.get("tz")) is None else time_zone(tz),
+            ambiguous=options.get("ambiguous"),
+            nonexistent=options.get("nonexistent"),
             header_line=options.get("header_line"),
             header=header if isinstance(header, bool) else tuple(header),
         )
         self._value_type = value_type
-        self._rows = RowReader(value_type, options.get("columns", {}), csv)
+        self._rows = RowReader(value_type, options.get("columns", {}), csv, follows_names=not form)
 
         def keyed(data: bytes) -> Rec[Any, Any]:
             row = decode(data)
@@ -146,11 +174,12 @@ class _FileSource:
             can_reread=True,
             has_backlog=True,
         )
+        record_of = decode if key is None else keyed
         self._reading = Reading(
             pattern=pattern,
-            format=form,
+            format=form or ("lines" if is_text else None),
             rows=self._rows.rows,
-            record_of=decode if key is None else keyed,
+            record_of=with_lines(record_of, key_of) if is_text else record_of,
             settle_s=_seconds(options.get("settle", "2s")),
             reads_again=on_change == "read_again",
         )

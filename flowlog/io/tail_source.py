@@ -22,6 +22,7 @@ from .files_pattern import FilePattern, path_text
 from .tail_files import FileMovedError, UnreadableLogError, read_block
 from .tail_reading import Follower, Following
 from .tail_search import LogSearch
+from .text_rows import line_text
 
 V = TypeVar("V")
 
@@ -140,9 +141,9 @@ def _record_maker(value: Any, encoding: str) -> Callable[[str, bytes, bool], Any
         headers = _CONTINUED if is_cut else None
         if value_type is bytes:
             return Rec(line, log, None, headers)
-        line = line.removeprefix(codecs.BOM_UTF8)
         if decode is None:
-            return Rec(line.decode(encoding, "backslashreplace"), log, None, headers)
+            return Rec(line_text(line, encoding), log, None, headers)
+        line = line.removeprefix(codecs.BOM_UTF8)
         if is_cut:
             raise ValueError("the line is longer than max_line")
         return (

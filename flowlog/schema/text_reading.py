@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import date, datetime, time
-from typing import Literal, TypeVar
+from datetime import date, datetime, time, timedelta
+from typing import Final, Literal, TypeVar
 from zoneinfo import ZoneInfo
 
 from flowlog.errors import ConfigError
@@ -17,6 +18,11 @@ from .spellings import ANY, DATE_ORDERS
 T = TypeVar("T")
 
 Option = Literal["decimal", "dates"]
+CLOCK_CHANGES: Final = {
+    "ambiguous": ("first", "second"),
+    "nonexistent": ("shift_forward", "shift_backward"),
+}
+"""The options for times that a change of the clocks repeats or skips, with their values."""
 
 
 class TwoMeaningsError(Exception):
@@ -32,12 +38,15 @@ class Conventions:
     """What the user says about numbers and dates. None is found out from the data.
 
     tz: the time zone of times without one. If None, they stay without.
+    ambiguous, nonexistent: see `CLOCK_CHANGES`. If None, such a time is an error.
     as_flags: messages spell an option as on the command line.
     """
 
     decimal: str | None = None
     dates: str | None = None
     tz: ZoneInfo | None = None
+    ambiguous: str | None = None
+    nonexistent: str | None = None
     as_flags: bool = False
 
     def __post_init__(self) -> None:
@@ -48,6 +57,16 @@ class Conventions:
                 f"{self.dates!r} does not say how dates are written",
                 hint=f"give {', '.join(DATE_ORDERS)}, or a format such as %d/%m/%y",
             )
+        for name, values in CLOCK_CHANGES.items():
+            if (given := getattr(self, name)) not in (None, *values):
+                raise ConfigError(
+                    f"{name} is {given!r}", hint=f"give {self.spelled(name, *values)}"
+                )
+            if given and self.tz is None:
+                raise ConfigError(
+                    f"{self.spelled(name, given)} needs a time zone",
+                    hint=f"give it, as in {self.spelled('tz', 'America/New_York')}",
+                )
 
     @property
     def date_format(self) -> str | None:
@@ -104,10 +123,18 @@ class TextReader:
         if zone is None or moment.tzinfo is not None:
             return moment
         first, second = (moment.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
-        if first.utcoffset() != second.utcoffset():
-            problem = "occurs twice" if first.timestamp() < second.timestamp() else "does not occur"
-            raise ValueError(f"{problem} in {zone}, as the clocks change; add its UTC offset")
-        return first
+        if first.utcoffset() == second.utcoffset():
+            return first
+        is_repeated = first.timestamp() < second.timestamp()
+        name = "ambiguous" if is_repeated else "nonexistent"
+        if (choice := getattr(self._conventions, name)) is None:
+            raise ValueError(
+                f"{'occurs twice' if is_repeated else 'does not occur'} in {zone}, as the clocks"
+                f" change; give {self._conventions.spelled(name, *CLOCK_CHANGES[name])}"
+            )
+        if is_repeated:
+            return first if choice == "first" else second
+        return _edge_of_gap(second, first, is_end=choice == "shift_forward")
 
     def _as_written(self, text: str) -> datetime:
         order = self._conventions.dates
@@ -149,3 +176,15 @@ class TextReader:
                 return reading
         given = f" with {self._conventions.spelled(option, convention)}" if readings else ""
         raise ValueError(f"is not {what}{given}")
+
+
+def _edge_of_gap(before: datetime, after: datetime, *, is_end: bool) -> datetime:
+    """The first time after the clocks have jumped between these instants, or the last one before."""
+    zone, seconds = before.tzinfo, range(int(before.timestamp()) - 1, int(after.timestamp()) + 2)
+    offset = datetime.fromtimestamp(seconds[-1], zone).utcoffset()
+    at = bisect_left(
+        seconds, True, key=lambda s: datetime.fromtimestamp(s, zone).utcoffset() == offset
+    )
+    if is_end:
+        return datetime.fromtimestamp(seconds[at], zone)
+    return datetime.fromtimestamp(seconds[at] - 1, zone) + timedelta(microseconds=999_999)

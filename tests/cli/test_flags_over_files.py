@@ -95,7 +95,7 @@ WITHOUT_SETTING = """
 --stay --step --strict --table --throttle --throughput --timestamp-unit --to --to-key --to-value
 --tombstone --topic --transactional-id --tz --undecided --until --user --value-format
 --value-message --value-schema --values-only --verbose --verify --version --wait --warmup-records
---watch --with --within --yes
+--watch --with --within --yes --ambiguous --nonexistent
 """
 """No file has a setting for what these flags choose."""
 

@@ -124,3 +124,18 @@ def test_batches_and_single_records_agree_when_a_late_cell_changes_a_type(load, 
     monkeypatch.setattr(produce_writer, "can_write_batches", lambda _: False)
     monkeypatch.setattr(produce_rows, "SPOOL_BYTES_MAX", 100_000)
     assert loaded() == in_batches
+
+
+def test_the_options_that_the_errors_name_settle_a_change_of_the_clocks(load):
+    data, options = (
+        b"at\n2026-11-01 01:30\n2026-03-08 02:30\n",
+        ["--format=csv", "--tz=America/New_York"],
+    )
+    for advice in "--ambiguous 'second'", "--nonexistent 'shift_forward'":
+        code, err, records = load("a.csv", data, *options)
+        assert (code != 0, advice in err, records) == (True, True, [])
+        options += advice.replace("'", "").split()
+    assert load("a.csv", data, *options)[2] == [
+        '{"at":"2026-11-01T01:30:00-05:00"}',
+        '{"at":"2026-03-08T03:00:00-04:00"}',
+    ]

@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowlog as fl
+from flowlog.errors import ConfigError
 from flowlog.io.csv_table import CsvError, CsvOptions, CsvTable
 from tests.io.driving import Driver
 
@@ -147,8 +148,18 @@ def test_a_cell_with_two_meanings_stops_the_source(cells, kind, texts, message, 
         (float, "10²", {}, "not a number"),
         (float, "1,5", {"decimal": "."}, "not a number with decimal='.'"),
         (float, "", {}, "null"),
-        (datetime, "2026-10-25 02:30", {"tz": "Europe/Berlin"}, "occurs twice in Europe/Berlin"),
-        (datetime, "2026-03-29 02:30", {"tz": "Europe/Berlin"}, "does not occur in Europe/Berlin"),
+        (
+            datetime,
+            "2026-10-25 02:30",
+            {"tz": "Europe/Berlin"},
+            "occurs twice in Europe/Berlin, as the clocks change; give ambiguous='first' or",
+        ),
+        (
+            datetime,
+            "2026-03-29 02:30",
+            {"tz": "Europe/Berlin"},
+            "does not occur in Europe/Berlin, as the clocks change; give nonexistent='shift_forward' or",
+        ),
         (date, "46106", {}, "not a date"),
         (date, "31/02/2026", {}, "not a date"),
         (date, "2026-03-25 10:00", {}, "has a time of day"),
@@ -269,3 +280,42 @@ def test_what_is_assumed_or_stays_text_is_logged(read, cells, caplog):
     assert "dates='day-first' or dates='year-first'" in cells(date, "25/03/26")[0]
     read(PLAIN, dict)
     assert "steps get 'price', 'day' as text" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("zone", "text", "option", "expected"),
+    [
+        ("America/New_York", "2026-11-01 01:30", "first", "2026-11-01T01:30:00-04:00"),
+        ("America/New_York", "11/01/2026 1:30 AM", "second", "2026-11-01T01:30:00-05:00"),
+        ("America/New_York", "2026-03-08 02:30", "shift_forward", "2026-03-08T03:00:00-04:00"),
+        (
+            "America/New_York",
+            "2026-03-08 02:00",
+            "shift_backward",
+            "2026-03-08T01:59:59.999999-05:00",
+        ),
+        (
+            "Australia/Lord_Howe",
+            "2026-10-04 02:29:59.5",
+            "shift_forward",
+            "2026-10-04T02:30:00+11:00",
+        ),
+        ("Pacific/Apia", "2011-12-30 12:00", "shift_forward", "2011-12-31T00:00:00+14:00"),
+    ],
+)
+def test_an_option_settles_a_time_in_a_change_of_the_clocks(cells, zone, text, option, expected):
+    given = {"nonexistent" if "shift" in option else "ambiguous": option}
+    [moment] = cells(datetime, text, tz=zone, dates="month-first", **given)
+    assert moment.isoformat() == expected
+
+
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [
+        ({"ambiguous": "first"}, "needs a time zone"),
+        ({"tz": "UTC", "nonexistent": "NaT"}, "is 'NaT'"),
+    ],
+)
+def test_a_wrong_option_for_a_change_of_the_clocks_is_refused(options, problem):
+    with pytest.raises(ConfigError, match=problem):
+        fl.io.files("a.csv", value=Sale, **options)
