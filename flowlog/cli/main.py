@@ -67,6 +67,10 @@ SECTIONS: Final = {
             "flowlog.cli.export",
             "Write a topic or a table to a CSV, JSON Lines or Parquet file.",
         ),
+        "infer": (
+            "flowlog.cli.infer",
+            "Print the Python class for the rows of files, or for the values of a topic.",
+        ),
     },
     "Manage a cluster": {
         "topics": ("flowlog.cli.topics", "List, describe, create, change and delete topics."),

@@ -25,7 +25,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 _PARTS: Final = "key", "value"
 _SUFFIXES: Final[dict[str, SchemaType]] = {".avsc": "AVRO", ".proto": "PROTOBUF", ".json": "JSON"}
 
-_registry_option: Final = click.option(
+registry_option: Final = click.option(
     "--registry", metavar="URL", help="The schema registry; FLOWLOG_REGISTRY unless given."
 )
 
@@ -39,7 +39,7 @@ def decoding_options(command: F) -> F:
             help=f"Show {part}s as JSON. auto decodes those that name a schema; it is the default,"
             " except with -o json, jsonl and csv, which keep the bytes.",
         )(command)
-    return _registry_option(command)
+    return registry_option(command)
 
 
 def encoding_options(command: F) -> F:
@@ -60,7 +60,7 @@ def encoding_options(command: F) -> F:
             type=click.Choice(["raw", "registry", "msgpack"]),
             help=f"Read {part}s as JSON and encode them; registry takes TOPIC-{part}'s latest schema.",
         )(command)
-    return _registry_option(command)
+    return registry_option(command)
 
 
 class RecordDecoder:

@@ -1,0 +1,114 @@
+"""The type that a class must declare to read undeclared values, which is narrower than a column's."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from decimal import Decimal
+from typing import Any, Final
+
+from .inference import TypeFinder
+from .model import ANY_JSON, NULL, SCALAR_CLASSES, DataField, DataType, union_of
+
+_RFC_3339: Final = re.compile(
+    r"\d{4}-\d\d-\d\d([T ]\d\d:\d\d:\d\d(\.\d{1,6})?(Z|[-+]\d\d:\d\d)?)?", re.ASCII
+)
+"""The dates and times that a class reads from JSON."""
+_NUMBERS: Final = ("int", "float", "decimal")
+"""Each of these kinds also holds the values of those before it."""
+
+
+class ClassFinder(TypeFinder):
+    """It also notes which values are null, and which fields are missing."""
+
+    def __init__(self, depth: int = 0) -> None:
+        super().__init__(depth=depth, only_iso=True)
+        self._added_count = 0
+        self.has_nulls = self._has_other_text = False
+
+    def add(self, value: Any, place: Any = None) -> None:
+        self._added_count += 1
+        if value is None:
+            self.has_nulls = True
+        elif type(value) is str and not (self._has_other_text or _RFC_3339.fullmatch(value)):
+            self._has_other_text = True
+        super().add(value, place)
+
+    def _inner(self) -> TypeFinder:
+        return ClassFinder(self._depth + 1)
+
+    def class_type(self) -> DataType:
+        """It is "null" without a value."""
+        found = self._without_nulls()
+        return found.optional(found.is_optional or self.has_nulls)
+
+    def _without_nulls(self) -> DataType:
+        categories, classes = self._counts.keys(), self._classes
+        if categories == {"object"} and self.fields:
+            count = self._counts["object"]
+            fields = (
+                DataField(name, one.class_type(), is_required=one._added_count == count)
+                for name, one in self.fields.items()
+                if isinstance(one, ClassFinder)
+            )
+            return DataType("record", fields=tuple(fields))
+        if categories == {"list"} and isinstance(self.item, ClassFinder):
+            return DataType("list", items=(self.item.class_type(),))
+        if classes == {dict}:
+            return DataType("map", items=(DataType("text"), ANY_JSON))
+        kind = self._data_type().kind
+        if kind in ("null", "json"):
+            return NULL if kind == "null" else ANY_JSON
+        if classes == {int}:
+            return DataType("int")
+        if kind != "text" and not self._has_other_text:
+            return DataType(kind)
+        found = (
+            DataType(kind) for kind, cls in SCALAR_CLASSES.items() if cls in classes - {Decimal}
+        )
+        if Decimal in classes and str in classes:  # A Decimal is read from text too.
+            return ANY_JSON
+        mixed = union_of([*found, *[DataType("float")] * (Decimal in classes)])
+        return mixed if classes <= {bool, int, float, Decimal, str} else ANY_JSON
+
+
+def common_type(one: DataType, other: DataType) -> DataType:
+    """The type that reads the values of both, such as the rows of two files."""
+    is_optional = one.is_optional or other.is_optional
+    if "null" in (one.kind, other.kind):
+        return (other if one.kind == "null" else one).optional(is_optional)
+    if one.kind in _NUMBERS and other.kind in _NUMBERS:
+        return DataType(max(one.kind, other.kind, key=_NUMBERS.index), is_optional)
+    if one.kind != other.kind or (one.kind == "union" and one.items != other.items):
+        return ANY_JSON
+    by_name: dict[str, list[DataField]] = {}
+    for field in (*one.fields, *other.fields):
+        by_name.setdefault(field.name, []).append(field)
+    fields = (
+        DataField(
+            name,
+            common_type(same[0].type, same[-1].type),
+            is_required=len(same) == 2 and all(field.is_required for field in same),
+        )
+        for name, same in by_name.items()
+    )
+    items = tuple(map(common_type, one.items, other.items))
+    return DataType(one.kind, is_optional, items=items, fields=tuple(fields))
+
+
+def with_declared_kinds(found: DataType, declared: DataType) -> DataType:
+    """A declaration knows what JSON does not show, such as that `"9.50"` is a decimal."""
+    is_narrower = found.kind in ("null", "text", "date", "datetime") or (
+        found.kind in _NUMBERS and declared.kind in _NUMBERS[_NUMBERS.index(found.kind) :]
+    )
+    if is_narrower and declared.kind in SCALAR_CLASSES:
+        return DataType(declared.kind, found.is_optional)
+    if found.kind != declared.kind:
+        return found
+    types = {one.name: one.type for one in declared.fields}
+    fields = (
+        replace(one, type=with_declared_kinds(one.type, types.get(one.name, NULL)))
+        for one in found.fields
+    )
+    items = tuple(map(with_declared_kinds, found.items, declared.items))
+    return replace(found, fields=tuple(fields), items=items)
