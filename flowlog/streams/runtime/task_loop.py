@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import logging
-from typing import Final
+from collections.abc import Sequence
+from typing import Any, Final
 
 from flowlog.errors import FlowlogError
 from flowlog.streams.errors import TableMovingError
-from flowlog.streams.ports import BATCH_RECORDS, Polled
+from flowlog.streams.ports import BATCH_RECORDS, Polled, TopicPart
 from flowlog.streams.runtime.jobs.scheduler import Scheduler
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader
 from flowlog.streams.runtime.restoring.restorer import Restorer
@@ -62,6 +63,8 @@ class TaskLoop:
         self._scheduler = scheduler
         self.pacing = pacing
         self.load = Workload(links, tasks, steps, committer, scheduler)
+        parts = links.topics.topology.sub_topologies
+        self._repartitions = {one.topic.name for part in parts for one in part.writes}
         self._has_news = self._is_gathering = False
         self._next_turn: Task | None = None
         self._queries_failing_since_s: float | None = None
@@ -98,11 +101,17 @@ class TaskLoop:
         wait_s, self._is_gathering = self.pacing.poll_wait(self._clock.monotonic_s(), self.load)
         poll = links.input.gather if self._is_gathering else links.input.poll
         polled = poll(wait_s, limit=self.pacing.poll_records)
+        has_input = count > 0 or any(map(self._has_records, polled.batches.items()))
         count += sum(map(len, polled.batches.values()))
         is_behind = count >= BATCH_RECORDS or self._intake.has_stock
         self._restorer.has_busy_tasks = is_behind
-        self.pacing.note_poll(self._clock.monotonic_s(), has_input=count > 0, is_behind=is_behind)
+        self.pacing.note_poll(self._clock.monotonic_s(), has_input=has_input, is_behind=is_behind)
         return polled
+
+    def _has_records(self, batch: tuple[TopicPart, Sequence[Any]]) -> bool:
+        """Marks do not count: those that report a silence would keep the worker busy for as long again."""
+        (topic, _), messages = batch
+        return topic not in self._repartitions or any(one.key() is not None for one in messages)
 
     def _take(self, polled: Polled) -> None:
         """Hand the tasks their messages, and let the jobs learn what is new."""

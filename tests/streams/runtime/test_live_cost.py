@@ -62,6 +62,15 @@ def test_a_worker_without_input_looks_at_its_tasks_less_often(start):
     assert (waits_s[2], waits_s[-1]) == (pacing.QUIET_POLL_S, pacing.IDLE_POLL_S)
 
 
+def test_the_marks_that_report_a_silence_are_no_input(start):
+    run = start(rekeying(), FIRST)
+    run.step({FIRST: 1}, after_s=1)
+    for _ in range(round(TIMING.busy_s) + 7):
+        run.step(after_s=1)
+    assert run.task.progress.marks.is_idle
+    assert run.worker.machine.poll_wait_s == pacing.QUIET_POLL_S
+
+
 def writers_of_new_marks(run):
     """Of those that the next record in each partition brings about."""
     [topic] = run.task.progress.marks.sent
