@@ -21,8 +21,8 @@ def joining(**options):
     return app
 
 
-def rekeying(topic_count=1):
-    app = fl.App("app")
+def rekeying(topic_count=1, **options):
+    app = fl.App("app", **options)
     numbers = app.topic("in", value=int)
     if topic_count == 2:
         numbers = numbers.merge(app.topic("other", value=int))

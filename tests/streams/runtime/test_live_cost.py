@@ -63,11 +63,13 @@ def test_a_worker_without_input_looks_at_its_tasks_less_often(start):
 
 
 def test_the_marks_that_report_a_silence_are_no_input(start):
-    run = start(rekeying(), FIRST)
+    run = start(rekeying(wait="10s"), FIRST, SECOND)
+    writer = run.task
+    run.assign((*writer.progress.marks.sent, 0))
     run.step({FIRST: 1}, after_s=1)
     for _ in range(round(TIMING.busy_s) + 7):
         run.step(after_s=1)
-    assert run.task.progress.marks.is_idle
+    assert writer.progress.marks.is_idle
     assert run.worker.machine.poll_wait_s == pacing.QUIET_POLL_S
 
 
