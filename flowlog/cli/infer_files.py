@@ -149,7 +149,7 @@ class FileSurvey:
             self._warn(f"{table.name} seems to have no header; name its columns with --names")
         columns = [one for one in named_columns(table, kinds) if one.at in names]
         converter, finders = CsvConverter(table, columns), {at: ClassFinder(1) for at in names}
-        unnamed = set()
+        unnamed = set[int]()
         for block in table.blocks():
             unnamed.update(
                 at for at, one in enumerate(block.columns) if at not in names and any(one.texts())

@@ -263,7 +263,7 @@ def _record_fit(stored: DataType, wanted: DataType) -> Fit:
 def _whole_number(value: Decimal | float, limit: int | None = None) -> int:
     if not isfinite(value) or value != int(value):
         raise ValueError(f"{value} is not a whole number")
-    if limit is not None and abs(value) >= limit:
+    if limit is not None and abs(int(value)) >= limit:
         raise ValueError(f"{value} is so large that the float may have lost digits")
     return int(value)
 
