@@ -25,7 +25,7 @@ from flowlog.frames.table_requests import TableRequests
 from flowlog.frames.topics import TopicSource, open_topics
 from flowlog.registry.display import Decoder
 from flowlog.streams.activity.rights import table_right
-from flowlog.streams.topology.names import TYPES_SUFFIX, name_and_version
+from flowlog.streams.topology.names import TYPES_SUFFIX, changelog_topic, name_and_version
 
 MAIN: Final = "main"
 Place = tuple[str, str]
@@ -226,7 +226,27 @@ class Catalog:
             self._copies[table] = AppTable(requests, self._stack, self._watch)
         self.sources[place] = self._copies[table]
 
+    def _view_without_table(self, app: str | None, name: str) -> FlowlogError | None:
+        """A view with windows is known by their changelog, also if it is a stream or has no worker."""
+        changelog = re.compile(rf"(?i)(.+)-({re.escape(name)})-windows-\d+-changelog")
+        for found in filter(None, map(changelog.fullmatch, self.topic_names)):
+            owner, view = name_and_version(found[1])[0], found[2]
+            if app is not None and app.lower() != owner.lower():
+                continue
+            is_table = changelog_topic(found[1], view) in self.topic_names
+            return FlowlogError(
+                f"view {as_typed(owner, view)} "
+                + ("has no worker that answers" if is_table else "is a stream, and not a table"),
+                code="SQL_ERROR",
+                hint=self._apps[1].get(owner, _NEEDS_WORKER)
+                if is_table
+                else 'declare it with emit="update", or write it to a topic with .to("NAME") and query that',
+            )
+        return None
+
     def _missing(self, app: str | None, name: str) -> FlowlogError:
+        if refusal := self._view_without_table(app, name):
+            return refusal
         if app is not None:
             name = f"{app}.{name}"
         elif (refusal := self._cluster.missing(name, ())).code == NOT_ALLOWED:
