@@ -2,7 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from flowlog.errors import FlowlogError
+
+RUN_CELLS_AGAIN: Final = (
+    "In a notebook, the app still has what a cell declared the last time: run the cell with"
+    " fl.App(...) again, and then the cells after it"
+)
+"""Ends the hint for something that is declared twice."""
 
 
 class TopologyError(FlowlogError):

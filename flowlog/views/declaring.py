@@ -12,7 +12,7 @@ from flowlog.streams import on_error as policies
 from flowlog.streams.api.app_core import AppCore
 from flowlog.streams.api.stream import Stream
 from flowlog.streams.api.table import Table
-from flowlog.streams.errors import TopologyError
+from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
 from flowlog.streams.on_error import OnError
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import BYTES
@@ -60,7 +60,7 @@ def add_view(
         raise TopologyError(
             f"{app.name} already has a step or an input named {name}",
             code="NAME_TAKEN",
-            hint="give the view another name. In a notebook, run the cell that creates the app again",
+            hint=f"give the view another name. {RUN_CELLS_AGAIN}",
         )
     policy = None if on_error is None else policies.checked(on_error)
     by_name, builder = _by_name(functions), Builder(app, name, keep_streams=keep_streams)

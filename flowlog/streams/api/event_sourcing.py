@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from flowlog.errors import ConfigError
 from flowlog.streams.connection.attached import find_connection
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.errors import TopologyError
+from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
 from flowlog.streams.functions import Form, Function, caller_locals, read_function
 from flowlog.streams.on_error import STOP
 from flowlog.streams.operators.command_records import AggregateTopics, command_headers
@@ -97,7 +97,10 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
         topics = AggregateTopics(*(f"{app.name}-{name}-{one}" for one in AggregateTopics._fields))
         secrets_topic = f"{app.name}-{name}-secrets" if erasable else ""
         if taken := sorted(app._topics.keys() & {*topics, secrets_topic}):
-            raise ConfigError(f"topic {taken[0]!r} is declared twice", hint=f"{name} declares it")
+            raise ConfigError(
+                f"topic {taken[0]!r} is declared twice",
+                hint=f"{name} declares it. {RUN_CELLS_AGAIN}",
+            )
         model = Model(
             name,
             topics,

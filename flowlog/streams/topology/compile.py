@@ -10,7 +10,7 @@ import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from flowlog.streams.errors import TopologyError
+from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
 from flowlog.streams.on_error import SKIP, Dlq, OnError
 from flowlog.streams.progress.horizon import TimeRules
 from flowlog.streams.serdes.round_trip import with_round_trips
@@ -187,8 +187,7 @@ def _check_names(nodes: Sequence[Node]) -> None:
             raise TopologyError(
                 f"two steps are named {node.name}",
                 code="NAME_TAKEN",
-                hint="topics and stores are named after steps: rename one with name=. In a notebook, run the"
-                " cell that creates the app again",
+                hint=f"topics and stores are named after steps: rename one with name=. {RUN_CELLS_AGAIN}",
             )
 
 

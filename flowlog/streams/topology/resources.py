@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
-from flowlog.streams.errors import TopologyError
+from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
 from flowlog.streams.functions import Parameter, annotations_of, parameters_of
 from flowlog.streams.records import UNSET
 
@@ -55,7 +55,11 @@ def read_resource(
     if not callable(function) or not name:
         raise ConfigError(f"{function!r} is not a function", hint=_NO_FUNCTION)
     if any(one.name == name for one in earlier):
-        raise TopologyError(f"two resources are named {name}", code="NAME_TAKEN", hint="rename one")
+        raise TopologyError(
+            f"two resources are named {name}",
+            code="NAME_TAKEN",
+            hint=f"rename one. {RUN_CELLS_AGAIN}",
+        )
     hints = annotations_of(function, locals_)
     given = hints.get("return", UNSET)
     if _is_generator(function):
