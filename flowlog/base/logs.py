@@ -33,25 +33,40 @@ _OWN_ATTRIBUTES: Final = {*vars(logging.makeLogRecord({})), "message", "asctime"
 _CONTINUED: Final = "\n    "
 _APP_IN_COMMAND: Final = re.compile(r"(\bflowlog(?: [a-z-]+){1,2}) APP\b")
 _APP_EXPLAINED: Final = re.compile(r"[.;] APP is the app's (?:code|file or module)")
-_app_argument = ""
+_COMMAND_WITHOUT_DATA: Final = re.compile(
+    r"\bflowlog (?:(?:app|cluster|dlq|groups|sink|source|state|topics|txn) [a-z][a-z-]*"
+    r"|consume|doctor|export|produce|sql)(?![\w-])(?!(?:(?![,;.] |flowlog ).)* --data )"
+)
+_app_argument = _data_option = ""
 
 
 def set_app_argument(app: str) -> None:
     """Tell this process how the command line has named the app's code; "" if it has not."""
     global _app_argument
-    _app_argument = app and escaped(shlex.quote(app))
+    _app_argument = app
+
+
+def app_argument() -> str:
+    return _app_argument
+
+
+def set_data_option(option: str) -> None:
+    """Tell this process which data folder its command line has named, as in " --data shop"; or ""."""
+    global _data_option
+    _data_option = escaped(option)
 
 
 def with_app_argument(text: str) -> str:
-    """Put the app's file or module in place of APP in suggested commands, if it is known.
+    """Complete the suggested commands in a text: with the app's file for APP, and with the data folder.
 
-    The code that writes a hint does not know the file. `say` and the log's formatters call this.
+    The code that writes a hint knows neither. `say` and the log's formatters call this.
     """
-    if not _app_argument or " APP" not in text:
-        return text
-    return _APP_IN_COMMAND.sub(
-        lambda found: f"{found[1]} {_app_argument}", _APP_EXPLAINED.sub("", text)
-    )
+    if _app_argument and " APP" in text:
+        app = escaped(shlex.quote(_app_argument))
+        text = _APP_IN_COMMAND.sub(lambda found: f"{found[1]} {app}", _APP_EXPLAINED.sub("", text))
+    if _data_option:  # Where a command ends in a sentence is not known, but options may come first.
+        text = _COMMAND_WITHOUT_DATA.sub(lambda found: found[0] + _data_option, text)
+    return text
 
 
 def escaped(text: str, *, keep: str = "") -> str:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from flowlog.base.logs import Sparingly
 from flowlog.config.file import suggestion
@@ -48,6 +48,7 @@ _WITH_UNIT: Final = re.compile(r"([0-9.]+)\s*[A-Za-z]+")
 _WITHIN_TRANSACTION: Final = ("socket.timeout.ms", "message.timeout.ms", "delivery.timeout.ms")
 """librdkafka refuses any that is longer than the transaction's timeout."""
 _PROPERTY_HINT: Final = "-X takes librdkafka's properties, as in -X security.protocol=ssl"
+_options_by_bootstrap: Final[dict[str, str]] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +104,27 @@ def parse_property(text: str) -> tuple[str, str]:
     return key, rest[1:].strip()
 
 
+@contextmanager
+def named_by_option(bootstrap: str, option: str) -> Iterator[None]:
+    """Meanwhile, this is the `ClientSettings.option` of a broker whose address will not last."""
+    before = dict(_options_by_bootstrap)
+    _options_by_bootstrap[bootstrap] = option
+    try:
+        yield
+    finally:
+        if bootstrap not in before:
+            del _options_by_bootstrap[bootstrap]
+
+
+class StoredTable(NamedTuple):
+    """A table that no worker has, and the address at which it is served all the same."""
+
+    app: str
+    name: str
+    app_id: str
+    address: str
+
+
 @dataclass(frozen=True, slots=True)
 class ClientSettings:
     """The bootstrap addresses, librdkafka properties and request timeout."""
@@ -120,6 +142,8 @@ class ClientSettings:
     """Called when a client is polled after a broker has refused its login."""
     pin: ClusterPin | None = field(default=None, compare=False)
     """See `pinned`."""
+    stored_tables: tuple[StoredTable, ...] = ()
+    """Those of a data folder on which no worker runs."""
 
     def __repr__(self) -> str:
         return f"ClientSettings({self.bootstrap!r}, {without_secrets(self.properties)})"
@@ -127,7 +151,8 @@ class ClientSettings:
     @property
     def option(self) -> str:
         """The command-line option for this cluster, as in " -b kafka:9092"; "" for the default."""
-        return "" if self.bootstrap == DEFAULT_BOOTSTRAP else f" -b {self.bootstrap}"
+        named = "" if self.bootstrap == DEFAULT_BOOTSTRAP else f" -b {self.bootstrap}"
+        return _options_by_bootstrap.get(self.bootstrap, named)
 
     @property
     def protocol(self) -> str:

@@ -214,11 +214,16 @@ def read_table(
     query = Reader[Any, Any](node, queries).range_query("", None, None, since, until)
     rows = queries.scan(query, ReadOptions())
     converter = Converter(node.name, node.state_key_serde, node.result_serde, skips=skips)
-    for some in _in_batches(iter(rows)):
-        converter.add(pa.record_batch(_table_columns(some, has_windows=node.window is not None)))
+    add_rows(converter, rows, has_windows=node.window is not None)
     warn_if_incomplete(node.name, rows.complete_since_ms)
     topic = node.topic.name if isinstance(node, TableSourceNode) else None
     return converter.finish(partial(_published_type, connection, topic))
+
+
+def add_rows(converter: Converter, rows: Iterator[Any], *, has_windows: bool) -> None:
+    """Add all `Row`s of a table."""
+    for some in _in_batches(rows):
+        converter.add(pa.record_batch(_table_columns(some, has_windows=has_windows)))
 
 
 def _in_batches(rows: Iterator[Any]) -> Iterator[Sequence[Any]]:

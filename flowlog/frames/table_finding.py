@@ -14,6 +14,8 @@ def find_tables(cluster: Cluster) -> tuple[dict[tuple[str, str], tuple[str, str]
 
     An app's name stands for its live version. Versions from 2 on are also there as `shop.v2`.
     """
+    if stored := cluster.settings.stored_tables:
+        return {(one.app, one.name): (one.app_id, one.address) for one in stored}, {}
     apps = [app for app in read_apps(admin_of(cluster)) if app.workers]
     live = live_names(admin_of(cluster), [app.app for app in apps])
     named = {app.app: app for app in apps if name_and_version(app.app)[1] > 1}

@@ -105,11 +105,11 @@ class TableRequests:
                 status, answer = response.status, from_json(response.read(_ANSWER_BYTES_MAX))
             if status == 200:
                 return answer
-            problem = answer["error"]
+            problem, hint = answer["error"], str(answer.get("hint", ""))
         except (OSError, ValueError, KeyError, TypeError) as error:
             message = f"the worker at {address} does not respond: {error}"
             raise FlowlogError(message, code="CANNOT_CONNECT") from None
         message = f"the worker at {address} answers: {problem}"
         if status == 503:
             raise FlowlogError(message, code="NOT_READY")
-        raise FlowlogError(message, code="NOT_FOUND" if status == 404 else "BAD_ANSWER")
+        raise FlowlogError(message, code="NOT_FOUND" if status == 404 else "BAD_ANSWER", hint=hint)

@@ -174,6 +174,7 @@ class App(DeclaredApp):
         It starts a broker of its own, closes all windows at the end, and replaces what an earlier run has
         written. With a data folder or a cluster, it processes what is new, and leaves windows open.
         Late and failed records raise nothing: check `is_complete` of the summary.
+        Afterwards, `table.rows()`, `table.to_pandas()` and `summary.tables` give the results.
 
         Args:
             bootstrap: a cluster. The environment or `flowlog.toml` may name one too.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
@@ -241,12 +241,8 @@ class Client:
         skip_invalid: bool = False,
     ) -> polars.DataFrame:
         """Like `to_arrow`."""
-        for module in "polars", "pyarrow":
-            require(module, extra="polars", needed_by="to_polars")
-        import polars
-
-        return polars.DataFrame(
-            self.to_arrow(source, since=since, until=until, skip_invalid=skip_invalid)
+        return as_polars(
+            lambda: self.to_arrow(source, since=since, until=until, skip_invalid=skip_invalid)
         )
 
     def to_pandas(
@@ -258,10 +254,9 @@ class Client:
         skip_invalid: bool = False,
     ) -> Any:
         """Like `to_arrow`. The columns keep Arrow's types, so a null turns no integer into a float."""
-        pandas = require("pandas", extra="pandas", needed_by="to_pandas")
-        require("pyarrow", extra="pandas", needed_by="to_pandas")
-        table = self.to_arrow(source, since=since, until=until, skip_invalid=skip_invalid)
-        return table.to_pandas(types_mapper=pandas.ArrowDtype)
+        return as_pandas(
+            lambda: self.to_arrow(source, since=since, until=until, skip_invalid=skip_invalid)
+        )
 
     def _queries(self) -> QueryService:
         """A worker in this process may be the only way to its tables, if it uses the same cluster."""
@@ -276,3 +271,19 @@ class Client:
     def _check(self, given: Any, kind: Any, what: str) -> None:
         self._connection.check_open()
         check_part(self._app, given, kind, what)
+
+
+def as_polars(to_arrow: Callable[[], Any]) -> polars.DataFrame:
+    """A missing extra is reported before anything is read."""
+    for module in "polars", "pyarrow":
+        require(module, extra="polars", needed_by="to_polars")
+    import polars
+
+    return polars.DataFrame(to_arrow())
+
+
+def as_pandas(to_arrow: Callable[[], Any]) -> Any:
+    """Like `as_polars`."""
+    pandas = require("pandas", extra="pandas", needed_by="to_pandas")
+    require("pyarrow", extra="pandas", needed_by="to_pandas")
+    return to_arrow().to_pandas(types_mapper=pandas.ArrowDtype)

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import logging
-import tempfile
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from math import inf
 from pathlib import Path
@@ -17,7 +16,6 @@ from typing import Any, Final
 from flowlog.base.background import in_background
 from flowlog.base.text_files import data_path
 from flowlog.base.text_values import plural
-from flowlog.broker.embedded import Broker
 from flowlog.client.cluster import Cluster
 from flowlog.client.resolving import BOOTSTRAP_NAMES, resolve_settings
 from flowlog.client.settings import ClientSettings
@@ -28,6 +26,7 @@ from flowlog.streams.connection.catching_up import CatchUp
 from flowlog.streams.connection.kafka import KafkaConnection
 from flowlog.streams.connectors.protocols import ConnectorError
 from flowlog.streams.control.logs.app_logs import LetterLog
+from flowlog.streams.control.logs.erasure_log import ErasureLog
 from flowlog.streams.losses import MEANINGS, noted_losses
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.results.counters import Outcome
@@ -36,7 +35,9 @@ from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
+from .data_folder import open_for_run
 from .earlier_rows import EarlierRows
+from .results import RunResults
 from .summary import RunSummary
 from .whole_input import WholeInputApp, check_targets
 from .workers import new_worker, uses_cluster
@@ -50,8 +51,6 @@ STANDBY_S: Final = 120.0
 """The run fails if another worker has a source for so long. A killed one loses it sooner."""
 REPLAY_S: Final = 30.0
 """The run leaves dead letters waiting if no replay ends for so long, as during a rebuild."""
-_TEMPORARY_BROKER: Final = {"log.retention.ms": "-1"}
-"""Results have the times of their records, which may be years old."""
 
 
 def run_once(
@@ -83,10 +82,10 @@ class Run:
         own: WorkerSettings,
         data_dir: str | Path | None,
     ) -> None:
-        """Raises ConfigError if the run could not end, or would have no input."""
+        """Raises ConfigError if the run could not end."""
         _refuse_endless(app.topology())
         self._is_whole = cluster is None and data_dir is None
-        self._app = WholeInputApp(app) if self._is_whole else app
+        self._app = app
         self._sinks = [one for one in app.topology().connectors if isinstance(one, DeclaredSink)]
         self._cluster, self._own, self._data_dir = cluster, own, data_dir
         self._topology = app.topology()
@@ -105,6 +104,12 @@ class Run:
             KeyboardInterrupt: someone else has set `stop` before the end.
             FlowlogError: as for a worker; or a target has rows that would be doubled.
         """
+        results = RunResults(self._app, is_whole=self._is_whole)
+        with results.collecting():
+            self._app = WholeInputApp(self._app) if self._is_whole else self._app
+            return self._run(stop, results, owns_process=owns_process)
+
+    def _run(self, stop: threading.Event, results: RunResults, *, owns_process: bool) -> RunSummary:
         losses = noted_losses()
         with self._place() as (settings, own):
             settings = replace(
@@ -115,6 +120,7 @@ class Run:
             worker = self._worker = new_worker(
                 self._app, settings, replace(own, http=None), is_alone=self._cluster is None
             )
+            results.follow(worker)
             if self._is_whole:
                 check_targets(self._sinks, _most_partitions(self._app))
             earlier = self._earlier_rows(settings)
@@ -133,7 +139,8 @@ class Run:
                     earlier.remember()
             if not ending.result():
                 raise KeyboardInterrupt
-        return self._summary(worker, noted_losses() - losses)
+            tables = results.keep(settings, own.state_dir)
+        return self._summary(worker, noted_losses() - losses)._with_tables(tables)
 
     def _earlier_rows(self, settings: ClientSettings) -> EarlierRows:
         records = None if self._data_dir is None else data_path(self._data_dir) / "code"
@@ -144,20 +151,11 @@ class Run:
 
     @contextmanager
     def _place(self) -> Iterator[tuple[ClientSettings, WorkerSettings]]:
-        """A data folder has the layout of `flowlog dev`."""
         if self._cluster is not None:
             yield self._cluster, self._own
             return
-        with ExitStack() as stack:
-            if self._data_dir is None:
-                folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flowlog-")))
-            else:
-                folder = data_path(self._data_dir).absolute()
-                _prepare_folder(folder)
-            properties = _TEMPORARY_BROKER if self._is_whole else {}
-            broker = stack.enter_context(Broker(data_dir=folder / "broker", properties=properties))
-            settings = ClientSettings(bootstrap=broker.bootstrap)
-            yield settings, replace(self._own, state_dir=str(folder / "state"))
+        with open_for_run(self._data_dir) as opened:
+            yield opened.settings, replace(self._own, state_dir=str(opened.folder.state_dir))
 
     def _end(
         self, worker: Worker, settings: ClientSettings, earlier: EarlierRows, stop: threading.Event
@@ -174,6 +172,7 @@ class Run:
             if stop.is_set():
                 return False
             with closing(KafkaConnection(self._app, settings)) as connection:
+                _wait_for_erasures(connection, watch)
                 _wait_for_replays(connection, watch)
                 _catch_up(connection, worker, watch, sinks=False)
                 if stop.is_set():
@@ -260,6 +259,11 @@ class _Watch:
         return ""
 
 
+def _wait_for_erasures(connection: KafkaConnection, watch: _Watch) -> None:
+    erasures = ErasureLog(admin_of(connection.cluster), connection.topology.app)
+    watch.until(lambda: "the erasure of a key" if erasures.read().unfinished else "")
+
+
 def _wait_for_replays(connection: KafkaConnection, watch: _Watch) -> None:
     letters = LetterLog(admin_of(connection.cluster), connection.topology.app)
     last_count, until_s = 0, inf
@@ -304,13 +308,3 @@ def _most_partitions(app: RunnableApp) -> int:
     counts = [app.partitions, *(one.partitions for one in app.topology().external_topics)]
     counts += (one.partitions for one in app.topology().internal_topics)
     return max(one or 1 for one in counts)
-
-
-def _prepare_folder(folder: Path) -> None:
-    if any(folder.glob("broker-*")):
-        raise FlowlogError(
-            f"{folder} has the data of several brokers",
-            code="OTHER_DATA",
-            hint="start them, and name them with -b; or choose another folder",
-        )
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -4,10 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import TYPE_CHECKING, Self
+
+if TYPE_CHECKING:
+    from .results import RunTables
+
+
+class _WithTables:
+    """The tables are no field of the summary, so they are not compared, copied or pickled with it."""
+
+    __slots__ = ("_tables",)
+    _tables: RunTables
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RunSummary:
+class RunSummary(_WithTables):
     """What one run has done. The counts are by the name of a source, topic, step or sink.
 
     read: the records that the sources have read, and that the steps have read of other input topics.
@@ -30,6 +41,20 @@ class RunSummary:
     losses: tuple[str, ...]
     replaced: tuple[str, ...] = ()
     has_closed_windows: bool
+
+    @property
+    def tables(self) -> RunTables:
+        """By name, the tables and final streams, each with `rows`, `to_pandas`, `to_polars` and `to_arrow`.
+
+        These are the methods of `Stream`. A copy of the summary has no tables.
+        """
+        from .results import RunTables
+
+        return self._tables if hasattr(self, "_tables") else RunTables()
+
+    def _with_tables(self, tables: RunTables) -> Self:
+        object.__setattr__(self, "_tables", tables)
+        return self
 
     @property
     def is_complete(self) -> bool:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
+import os
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from flowlog.base.logs import configure_logging
+from flowlog.base.logs import app_argument, configure_logging
 from flowlog.base.own_process import stop_event
 from flowlog.client.resolving import names_cluster, resolve_settings, with_own_login
 from flowlog.client.settings import ClientSettings
@@ -20,6 +22,10 @@ from flowlog.streams.api.app_core import AppCore
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.serving.http_server import Pages
 from flowlog.streams.runtime.worker import Worker
+from flowlog.streams.state.store import Store
+
+from .data_folder import DataFolder
+from .table_records import TableRecorder
 
 
 def configure(
@@ -42,11 +48,11 @@ def share_login_with_registry(app: RunnableApp, settings: ClientSettings) -> Non
 def new_worker(
     app: RunnableApp, settings: ClientSettings, own: WorkerSettings, *, is_alone: bool = False
 ) -> Worker:
-    """A worker with resolved settings."""
+    """A worker with resolved settings. In a data folder, it leaves its tables readable for commands."""
     if own.http is not None:
         chosen_mode()  # A wrong mode is refused before a port is opened.
     share_login_with_registry(app, settings)
-    return Worker(
+    worker = Worker(
         app,
         bootstrap=settings.bootstrap,
         client_config=settings.properties,
@@ -59,6 +65,21 @@ def new_worker(
         open_pages=open_console,
         is_alone=is_alone,
     )
+    if own.state_dir is not None and (folder := DataFolder.around(Path(own.state_dir))):
+        folder.app_file.write_bytes(os.fsencode(app_argument()))
+        watch_stores(worker, TableRecorder(folder, app.topology()).on_open)
+    return worker
+
+
+def watch_stores(worker: Worker, on_open: Callable[[str, int, Store], None]) -> None:
+    """Before the worker runs: have it pass each store that it opens, with its name and partition."""
+    open_store = worker._options.open_store
+
+    def open_watched(name: str, partition: int) -> Store:
+        on_open(name, partition, store := open_store(name, partition))
+        return store
+
+    worker._options = replace(worker._options, open_store=open_watched)
 
 
 def run_until_stopped(worker: Worker, stop: threading.Event | None) -> None:

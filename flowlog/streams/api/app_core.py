@@ -15,7 +15,7 @@ from flowlog.streams import on_error as policies
 from flowlog.streams.connection.attached import connection_of, find_connection
 from flowlog.streams.deprecated import regroup_changes, warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.errors import TopologyError
+from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
 from flowlog.streams.on_error import OnError
 from flowlog.streams.progress.horizon import LEADER_WAIT_MS, TimeRules
 from flowlog.streams.records import UNSET
@@ -133,6 +133,8 @@ class AppCore:
         self._connectors: dict[str, DeclaredConnector] = {}
         self._topology: Topology | None = None
         self._query_service: QueryService | None = None
+        self._run_tables: Any = None
+        """The `RunTables` of the last `run_once` in this process."""
 
     def __repr__(self) -> str:
         return f"<app {self.name}>"
@@ -217,7 +219,7 @@ class AppCore:
         if name in self._topics:
             raise ConfigError(
                 f"topic {name!r} is declared twice",
-                hint="call app.topic() once, and use the result in both places",
+                hint=f"call app.topic() once, and use the result in both places. {RUN_CELLS_AGAIN}",
             )
         topic: Topic[Any, Any] = Topic(
             self,
@@ -286,7 +288,8 @@ class AppCore:
         if topic.name in self._patterns:
             raise ConfigError(
                 f"pattern {topic.name} is declared twice",
-                hint="call app.topics_matching() once, and use the result in both places",
+                hint="call app.topics_matching() once, and use the result in both places."
+                f" {RUN_CELLS_AGAIN}",
             )
         node = self._patterns[topic.name] = SourceNode(
             name=topic.name,
@@ -551,7 +554,8 @@ class AppCore:
     def _check_connector_name(self, name: str) -> None:
         if name in self._connectors:
             raise ConfigError(
-                f"two connectors are named {name!r}", hint='name one, as in .to(sink, name="...")'
+                f"two connectors are named {name!r}",
+                hint=f'rename one; a sink takes .to(sink, name="..."). {RUN_CELLS_AGAIN}',
             )
 
     def _add_connector(self, connector: DeclaredConnector) -> None:
@@ -561,6 +565,21 @@ class AppCore:
     def _connection(self) -> Connection:
         return connection_of(self)
 
+    def _results_of(self, source: StreamLike[Any, Any]) -> Any:
+        """Implement `source.rows()` and its like."""
+        if isinstance(source, Topic):
+            raise ConfigError(
+                f"{source!r} is a topic, and a run keeps only the results of steps",
+                hint="use client.to_pandas(topic) in the block of app.connect()",
+            )
+        if self._run_tables is None:
+            raise ConfigError(
+                f"{self.name} has no results in this process",
+                hint="call app.run_once() first. For a running app, use client.to_pandas(table) in"
+                " the block of app.connect()",
+            )
+        return self._run_tables.of(source._as_node())
+
     def _queries(self) -> QueryService:
         if self._query_service is not None:
             return self._query_service
@@ -568,7 +587,8 @@ class AppCore:
             raise ConfigError(
                 f"{self.name} does not run in this process",
                 hint="tables can be queried inside a worker, in app.connect(), app.running() and"
-                " app.test(), and after app.start()",
+                " app.test(), and after app.start(). After app.run_once(), use table.rows() or"
+                " table.to_pandas()",
             )
         return self._connection().queries
 

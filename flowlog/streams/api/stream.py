@@ -72,6 +72,8 @@ from .migrating import add_migration
 if TYPE_CHECKING:
     from datetime import datetime
 
+    import polars
+
     from flowlog.streams.aggregates import Aggregation
     from flowlog.streams.connection.feeds import Feed
     from flowlog.streams.connection.records import Record, Sent
@@ -137,6 +139,32 @@ class StreamLike(Generic[K, V]):
             table.backfilled_outputs.add(table.sink_topics[-1].name)
         self._app._changed()
         return self
+
+    def rows(self) -> list[tuple[Any, Any]]:
+        """After `app.run_once()`: the keys and values. The values of a windowed table are `fl.Window`s.
+
+        A run keeps all tables, and warns here if windows may be past their retention. Without sinks, a
+        data folder and a cluster, it also keeps the final streams, and all windows of the final tables.
+
+        Raises:
+            ConfigError: the app has not run, or the run has not kept these results.
+            StateError: the data folder has changed since.
+        """
+        rows: list[tuple[Any, Any]] = self._app._results_of(self).rows()
+        return rows
+
+    def to_arrow(self) -> Any:
+        """The `rows` as a `pyarrow.Table`, with the columns of `Client.to_arrow`."""
+        return self._app._results_of(self).to_arrow()
+
+    def to_pandas(self) -> Any:
+        """Like `to_arrow`. The columns keep Arrow's types."""
+        return self._app._results_of(self).to_pandas()
+
+    def to_polars(self) -> polars.DataFrame:
+        """Like `to_arrow`."""
+        frame: polars.DataFrame = self._app._results_of(self).to_polars()
+        return frame
 
     def filter(self, predicate: Callable[[V], object], *, name: str | None = None) -> Stream[K, V]:
         """Only the records for whose value the function is true."""

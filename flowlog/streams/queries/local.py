@@ -283,7 +283,7 @@ class LocalTables:
         places = self._places.get(table)
         if places is None or places.partition_count != count:
             is_own = any(source.is_repartition for source in sub_topology.sources)
-            is_own &= self._host.topology.partitioner_of(sub_topology) is partition_of
+            is_own = is_own and self._host.topology.partitioner_of(sub_topology) is partition_of
             places = self._places[table] = KeyPlaces(count, is_own=is_own)
         places.learn(partial(self._some_keys, sub_topology, node))
         return places.find(_partitioning_key(node, key))

@@ -19,7 +19,7 @@ from flowlog.streams.errors import StoreClosedError
 from .budget import StateMemory
 from .rocks_database import LOCK_WAIT_S, Database
 from .rocks_snapshot import HOST_SPACE, KeySpace, RocksSnapshot, iterator_below
-from .store import Change, IndexKeeper, StorePosition, prefix_end
+from .store import Change, IndexKeeper, StorePosition, StoreWatcher, prefix_end
 
 COPIED_ROWS: Final = 10_000
 
@@ -53,6 +53,7 @@ class RocksStore:
         self._reader: Database | _Closed = place
         self._space, self._data = space, space.data
         self._indexes: IndexKeeper | None = None
+        self.watcher: StoreWatcher | None = None
         self._write_batch: Any = WriteBatch
         place.enter(space, self)
         self._position = self._stored_position()
@@ -107,6 +108,8 @@ class RocksStore:
             changes = sorted(changes, key=itemgetter(0))
         if self._indexes:
             _add_changes(batch, self._space.index, self._indexes.changes_for(changes, position))
+        if self.watcher:
+            self.watcher.note_changes(changes)
         _add_changes(batch, self._data, changes)
         batch[self._space.position] = msgspec.msgpack.encode(position)
         self._open_database().write(batch)
@@ -170,6 +173,9 @@ class RocksStore:
 
     def close(self) -> None:
         if self._reader is self._database:
+            watcher, self.watcher = self.watcher, None
+            if watcher and not self.damage:
+                watcher.before_close()
             self._reader = _Closed()
             self._database.leave(self._space)
 

@@ -53,6 +53,11 @@ class StoreFolders:
                         return self._store_in(database, name, partition)
                 del self._databases[task]
 
+    def has_task(self, name: str, partition: int) -> bool:
+        """Whether the store's task has a database, so that `open_store` creates none."""
+        names = self._neighbors.get(name, (name,))
+        return any(_has_database(self._path(one, partition)) for one in names)
+
     def _store_in(self, database: Database, name: str, partition: int) -> RocksStore:
         path = self._path(name, partition)
         if path == database.path:

@@ -99,6 +99,18 @@ class IndexKeeper(Protocol):
         ...
 
 
+class StoreWatcher(Protocol):
+    """Keeps something of its own in a store's key space for indexes, which `clear` empties too."""
+
+    def note_changes(self, changes: Collection[Change]) -> None:
+        """These are about to be written."""
+        ...
+
+    def before_close(self) -> None:
+        """The store can still be read and written. It must not raise."""
+        ...
+
+
 class Store(StoreReader, Protocol):
     """One partition of one table. Written by one thread; read by any.
 
