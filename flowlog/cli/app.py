@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from flowlog.base.clock import SystemClock
+from flowlog.base.logs import with_app_argument
 from flowlog.base.text_files import data_path
 from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
 from flowlog.client.group_offsets import deleted_notes, group_lag, lag_notes, partition_lags
@@ -356,7 +357,7 @@ def problem_rows(
         {
             "code": error.code,
             "message": str(error),
-            "hint": error.hint,
+            "hint": with_app_argument(error.hint),
             "try": options.current().completed(error.try_command),
         }
         for error in found

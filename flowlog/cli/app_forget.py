@@ -47,7 +47,11 @@ def forget_command(
     loaded, chosen, [key] = load_app_with_login(app), options.current(), keys
     topology = loaded.topology()
     plan = plan_forget(topology, key, lambda node: key_from_text(node.state_key_serde, key), tables)
-    command = prepare_forget(admin_of(chosen.cluster()), topology, plan, time.sleep, chosen.note)
+    admin = admin_of(chosen.cluster())
+    if chosen.has_stopped_folder():
+        command = prepare_forget(admin, topology, plan, _leave_to_next_run, lambda text: None)
+    else:
+        command = prepare_forget(admin, topology, plan, time.sleep, chosen.note)
     rows = [one._asdict() for one in command.plan.steps]
     emit(chosen, [Column(name) for name in ForgetStep._fields], rows)
     if not tables and len(plan.request.tables) > 1:
@@ -57,3 +61,11 @@ def forget_command(
     chosen.note(
         f"erased {key!r}; derived tables and sinks get the deletes next. Dead letters dropped: {letter_count}"
     )
+
+
+def _leave_to_next_run(duration_s: float) -> None:
+    """The `Pause` where no worker will come."""
+    chosen = options.current()
+    command = chosen.completed("flowlog run APP")
+    chosen.note(f"the request is stored; the key stays until the next run erases it: {command}")
+    click.get_current_context().exit()

@@ -51,14 +51,14 @@ def plan_command(app: str, strict: bool) -> ExitCode:
             {
                 "code": one.code or None,
                 "message": one.message,
-                "hint": one.hint,
+                "hint": with_app_argument(one.hint),
                 "try": completed(one.command),
             }
             for one in plan.findings
         ],
         "reads": plan.reads,
         "costs": plan.costs,
-        "hint": plan.hint,
+        "hint": with_app_argument(plan.hint),
         "run": completed(plan.command),
     }
     if chosen.output in ("json", "jsonl"):

@@ -19,6 +19,7 @@ from flowlog.base.own_process import stop_event
 from flowlog.base.text_files import data_path
 from flowlog.base.text_values import format_time, plural
 from flowlog.config.sections import WorkerSettings, worker_settings
+from flowlog.errors import FlowlogError
 from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.planning.change_plan import rebuild_parts
@@ -161,6 +162,8 @@ def _run(
     if rebuild.has_switched():
         _finish(chosen, rebuild, yes=yes, dry_run=dry_run)
         return
+    if chosen.has_stopped_folder():
+        raise _needs_live_worker(chosen, is_rebuild=rebuild.options.kind == "rebuild")
     plan, wanted = rebuild.plan(), rebuild.options
     live = live_inventory(admin, plan.app, plan.live)
     parts = rebuild_parts(as_placed(admin, topology), live, plan.kept)
@@ -194,6 +197,19 @@ def _run(
             chosen.note(f"this worker keeps running until another one starts: {command}")
             while not rebuild.has_other_workers():
                 pause(1.0)
+
+
+def _needs_live_worker(chosen: options.Options, *, is_rebuild: bool) -> FlowlogError:
+    return FlowlogError(
+        f"a version takes over from a running one, and nothing runs on {chosen.data_dir}",
+        code="CANNOT_REBUILD",
+        hint="a data folder needs no rebuild: a run recomputes by itself what the new code changes"
+        if is_rebuild
+        else "start the live version on the folder, and run this again meanwhile",
+        try_command="flowlog run APP"
+        if is_rebuild
+        else f"flowlog dev LIVE.py{chosen.data_option()}",
+    )
 
 
 @contextmanager

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import click
 
+from flowlog.base.logs import set_data_option
 from flowlog.errors import FlowlogError
 
 from . import options
@@ -40,9 +41,11 @@ class Command(click.Command):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         kwargs.setdefault("context_settings", HELP_NAMES)
         super().__init__(*args, **kwargs)
+        own = {flag for parameter in self.params for flag in parameter.opts}
+        self._takes_data = self.connects and not self.logs and "--data" not in own
         if self.connects or self.reads_config:
-            own = {flag for parameter in self.params for flag in parameter.opts}
             self.params.extend(one for one in options.file_options() if own.isdisjoint(one.opts))
+        self.params.extend(options.data_options() if self._takes_data else ())
         self.params.extend(_common(connects=self.connects, prints=self.prints))
         if self.logs:
             self.params.extend(options.log_options())
@@ -55,6 +58,10 @@ class Command(click.Command):
             options.log.warning(
                 "-X before %r is for clients; write a broker's settings after it", ctx.info_name
             )
+        if chosen.data_dir and not self._takes_data:
+            raise click.UsageError(f"{ctx.info_name!r} takes no --data before its name", ctx)
+        set_data_option(chosen.data_option())
+        ctx.with_resource(chosen.opened)  # First, so that the broker outlasts all its clients.
         try:
             return super().invoke(ctx)
         except BrokenPipeError:  # click itself would end with 1
@@ -100,6 +107,7 @@ class Group(click.Group):
         self._lazy = dict(lazy or {})
         self._sections = sections
         self.params.extend(options.file_options() if self.connects else ())
+        self.params.extend(options.data_options() if self.connects else ())
         self.params.extend(_common(connects=self.connects, prints=True))
 
     def list_commands(self, ctx: click.Context) -> list[str]:

@@ -51,7 +51,10 @@ _REPEATS: Final = "the group's next reader may print some records again"
     "-n", "--count", type=click.IntRange(min=1), metavar="N", help="Stop after N records."
 )
 @click.option(
-    "-e", "--exit-at-end", is_flag=True, help="Read from the start and stop at the current end."
+    "-e",
+    "--exit-at-end",
+    is_flag=True,
+    help="Read from the start and stop at the current end, as always on a stopped data folder.",
 )
 @click.option(
     "-g",
@@ -140,6 +143,7 @@ def command(
         raise click.UsageError("-g needs the name of a group")
     cluster = chosen.cluster()
     topics = tuple(dict.fromkeys(topics))
+    exit_at_end |= chosen.has_stopped_folder()  # Nothing can arrive.
     stop = stop or ("end" if exit_at_end else None)
     watch = TopicChecks(cluster, topics, group=group, follows_growth=not (group or numbers or stop))
     wanted = [p for topic in topics for p in partitions_of(cluster, topic, only=numbers)]

@@ -154,7 +154,10 @@ def replay_command(wait_s: float, yes: bool, dry_run: bool, **selection: Any) ->
     _print_outcomes(letters)
     if count := sum(letter.state == "waiting" for letter in letters):
         reason = "no worker has answered yet" if has_workers else "no worker is running"
-        chosen.note(f"{plural(count, 'letter')} will be replayed by a worker of {app}: {reason}")
+        who = f"a worker of {app}: {reason}"
+        if chosen.has_stopped_folder():
+            who = f"the next run: {chosen.completed('flowlog run APP')}"
+        chosen.note(f"{plural(count, 'letter')} will be replayed by {who}")
     if left := [letter for letter in letters if letter.state in ("open", "refused")]:
         raise FlowlogError(
             f"{plural(len(left), 'letter')} cannot be replayed; {left[0].id}: {left[0].note}",

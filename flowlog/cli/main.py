@@ -8,7 +8,7 @@ from typing import Final
 import click
 
 import flowlog
-from flowlog.base.logs import set_app_argument
+from flowlog.base.logs import set_app_argument, set_data_option
 from flowlog.errors import FlowlogError
 
 from . import options
@@ -47,7 +47,7 @@ SECTIONS: Final = {
     },
     "Work with apps": {
         "app": ("flowlog.cli.app", "Inspect, reset or rebuild an app."),
-        "state": ("flowlog.cli.state", "Query a running app's tables."),
+        "state": ("flowlog.cli.state", "Query an app's tables."),
         "topology": ("flowlog.cli.topology", "Show an app's graph without connecting anywhere."),
         "dlq": ("flowlog.cli.dlq", "List, replay or drop an app's dead letters."),
         "source": ("flowlog.cli.source", "Resync or remove an app's source."),
@@ -151,6 +151,8 @@ def main(arguments: list[str] | None = None) -> int:
             cause.try_command = chosen.completed(cause.try_command)
         report(cause, with_traceback=chosen.verbosity >= 2)
         return exit_code(cause)
+    finally:
+        set_data_option("")
 
 
 def _usage_error(error: click.ClickException) -> FlowlogError:

@@ -12,6 +12,7 @@ import os
 import shlex
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,6 +27,8 @@ from flowlog.errors import ConfigError
 if TYPE_CHECKING:
     from flowlog.config.file import ConfigFile
     from flowlog.config.sections import HttpSettings
+    from flowlog.running.data_folder import OpenFolder
+    from flowlog.running.stored_tables import StoredTables
 
 log: Final = logging.getLogger("flowlog.cli")
 
@@ -33,6 +36,9 @@ OUTPUTS: Final = ("table", "wide", "json", "jsonl", "csv")
 _CONNECTING: Final = {
     *("acl", "app", "backup", "cluster", "consume", "dlq", "groups"),
     *("produce", "quotas", "topics", "txn", "users", "worker"),
+}
+_WITH_DATA: Final = _CONNECTING - {"worker"} | {
+    *("doctor", "export", "run", "sink", "source", "sql", "state")
 }
 _LEVELS: Final = (logging.WARNING, logging.INFO, logging.DEBUG)
 
@@ -59,6 +65,45 @@ class Options:
     verbosity: int = 0
     color: bool | None = None
     log_level: str = ""
+    data_dir: str = ""
+    has_own_broker: bool = False
+    """Whether the command's broker and data end with it, so that no hint can name them."""
+    opened: ExitStack = field(default_factory=ExitStack, repr=False, compare=False)
+    """What `data_dir` has made it open, until the command ends."""
+    _folder: OpenFolder | None = None
+    _stored: StoredTables | None = None
+
+    def folder(self) -> OpenFolder:
+        """The folder of --data, with a broker on it from the first call on."""
+        from flowlog.running.data_folder import open_for_command
+
+        if self._folder is None:
+            if self.given_bootstrap():
+                raise ConfigError(
+                    "a command has either a data folder or a cluster", hint="leave out --data or -b"
+                )
+            self._folder = self.opened.enter_context(open_for_command(self.data_dir, self.note))
+        return self._folder
+
+    def has_stopped_folder(self) -> bool:
+        """Whether --data names a folder on which nothing else runs, so that no worker will come."""
+        return bool(self.data_dir) and self.folder().is_stopped
+
+    def stored_tables(self) -> StoredTables:
+        """Serve the tables of a stopped folder. From now on, `settings` name them."""
+        from flowlog.running.stored_tables import StoredTables
+
+        if self._stored is None:
+            self._stored = StoredTables(self.folder(), self.opened)
+            command = self.completed("flowlog run APP")
+            if self.folder().folder.unfinished_run.exists():
+                self.note(
+                    "warning: the last run did not finish, so the tables may lack rows;"
+                    f" running it again completes them: {command}"
+                )
+            for app in self._stored.unrecorded:
+                self.note(f"warning: the tables of {app} can be read after its next run: {command}")
+        return self._stored
 
     def cluster(self) -> Any:
         """The cluster that the options name, not connected yet."""
@@ -88,6 +133,8 @@ class Options:
         """How to reach the cluster that the options, the environment and the file name."""
         from flowlog.client.resolving import BOOTSTRAP_NAMES, resolve_settings
 
+        if self.data_dir:
+            return self._folder_settings()
         shown, secrets = split_secrets(self.properties)
         shown = {name: value for name, value in shown.items() if name not in BOOTSTRAP_NAMES}
         settings = resolve_settings(
@@ -103,11 +150,32 @@ class Options:
         kept = {k: value for k, value in settings.properties.items() if k not in self.replaced}
         return replace(settings, properties={**defaults, **kept})
 
+    def _folder_settings(self) -> Any:
+        """The logins and addresses in the environment and the file are those of another cluster."""
+        from flowlog.client.resolving import client_properties
+
+        settings = self.folder().settings
+        shown, secrets = split_secrets(self.properties)
+        given = {
+            k: x for k, x in client_properties(shown | secrets).items() if k not in self.replaced
+        }
+        return replace(
+            settings,
+            properties=split_secrets(self.defaults)[0] | given,
+            timeout_s=self.timeout_s or settings.timeout_s,
+            http=self.http(),
+            stored_tables=tuple(self._stored.tables) if self._stored else (),
+        )
+
     def http(self) -> HttpSettings:
         """The token and TLS of HTTP ports."""
-        from flowlog.config.sections import http_settings
+        from flowlog.config.sections import HttpSettings, http_settings
 
+        if self.has_stopped_folder():
+            return HttpSettings()
         found = http_settings(self.config())
+        if self.data_dir:  # The worker of `flowlog dev` has the file's token, and no users.
+            return replace(found, worker="", logins="")
         if not found.has_personal_logins:
             return found
         # The client's settings are read only if they are needed: they may ask for a password.
@@ -126,6 +194,12 @@ class Options:
         """Where the workers of this machine keep their tables."""
         from flowlog.config.sections import WorkerSettings, worker_settings
 
+        if self.data_dir:
+            if given is not None:
+                raise click.UsageError(
+                    "with --data, the tables are in that folder: leave out --state-dir"
+                )
+            return str(self.folder().folder.state_dir)
         found = worker_settings(self.config(), WorkerSettings(given)).state_dir
         return "flowlog-state" if found is None else found
 
@@ -148,6 +222,10 @@ class Options:
     def completed(self, command: str) -> str:
         """Add this run's cluster, file and profile to a suggested command that needs them."""
         words = command.split()
+        if self.data_dir:
+            return self._with_data(command)
+        if self.has_own_broker and words[:1] == ["flowlog"] and words[1:2] != ["run"]:
+            return "" if _WITH_DATA.intersection(words[1:2]) else command
         if words[:1] != ["flowlog"] or not _CONNECTING.intersection(words[1:2]):
             return command
         flags = {"-b": self.bootstrap, "--config": self.config_file, "--profile": self.profile}
@@ -164,6 +242,21 @@ class Options:
             if value and not {flag, "--help"}.intersection(words):
                 command += f" {flag} {shlex.quote(value)}"
         return command
+
+    def data_option(self) -> str:
+        """As in " --data shop"; "" without a data folder."""
+        return self.data_dir and f" --data {shlex.quote(self.data_dir)}"
+
+    def _with_data(self, command: str) -> str:
+        """The worker of a data folder is its next run, unless `flowlog dev` has it open."""
+        if command.startswith("flowlog worker "):
+            is_dev = self._folder is not None and self._folder.holder.use == "dev"
+            command = command.replace("worker", "dev" if is_dev else "run", 1)
+        words = command.split()
+        takes_data = words[:1] == ["flowlog"] and {"dev", *_WITH_DATA}.intersection(words[1:2])
+        if not takes_data or {"--data", "--help"}.intersection(words):
+            return command
+        return command + self.data_option()
 
     def note(self, text: str) -> None:
         """Print a note on standard error, unless --quiet is given."""
@@ -353,6 +446,19 @@ def connection_options() -> list[click.Parameter]:
             help="How long to wait for a response (default 10). Reads and produce try twice.",
         ),
     ]
+
+
+def data_options() -> list[click.Parameter]:
+    """A data folder in place of a cluster."""
+    text = "Use this folder of flowlog run or flowlog dev, and no cluster."
+    return [_option("data_dir", "--data", type=_folder_name, metavar="DIR", help=text)]
+
+
+def _folder_name(text: str) -> str:
+    """An unset variable in a script must not send the command to a cluster."""
+    if not text:
+        raise ValueError("the folder's name is empty")
+    return text
 
 
 def output_options() -> list[click.Parameter]:

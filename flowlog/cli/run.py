@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from flowlog.base.logs import set_data_option
 from flowlog.config.sections import WORKER_VARIABLES, WorkerSettings, worker_settings
 
 from . import options
@@ -49,6 +50,8 @@ def command(app: str, data_dir: str | None, state_dir: str | None, state_memory:
     It starts a broker of its own, closes all windows at the end, and replaces the results of an
     earlier run. With --data, or with a cluster from -b, the environment or flowlog.toml, it processes
     what is new and leaves windows open. It exits with 7 if records were late or have failed.
+
+    For an app without sinks, it also shows the first rows of each final table and stream.
     """
     from flowlog.base.own_process import stop_event
     from flowlog.running.once import Run
@@ -59,15 +62,19 @@ def command(app: str, data_dir: str | None, state_dir: str | None, state_memory:
     has_cluster = uses_cluster(chosen.given_bootstrap(), data_dir, chosen.config())
     loaded = load_app(app)
     run = Run(loaded, chosen.settings() if has_cluster else None, own, data_dir)
+    stores = [node for part in loaded.topology().sub_topologies for node in part.stores]
+    chosen.data_dir, chosen.has_own_broker = data_dir or "", not has_cluster  # For the hints.
+    set_data_option(chosen.data_option())
     with stop_event() as stop, progress("records read", run.read_count, None):
         summary = run.run(stop, owns_process=True)
-    stores = (node for part in loaded.topology().sub_topologies for node in part.stores)
     _print(chosen, summary, has_windows=any(node.window for node in stores))
     return ExitCode.OK if summary.is_complete else ExitCode.INCOMPLETE
 
 
 def _print(chosen: options.Options, summary: RunSummary, *, has_windows: bool) -> None:
-    document = asdict(summary) | {"is_complete": summary.is_complete}
+    from .run_tables import preview, preview_section
+
+    document: dict[str, Any] = asdict(summary) | {"is_complete": summary.is_complete}
     rows = [
         {"what": what, "name": name, "count": count}
         for what in _COUNTS
@@ -75,8 +82,16 @@ def _print(chosen: options.Options, summary: RunSummary, *, has_windows: bool) -
     ]
     sections = [render(chosen.output or "table", _COLUMNS, rows)]
     if chosen.output != "csv":
+        for table in summary.tables.final:
+            shown = preview(table, is_whole=summary.has_closed_windows)
+            document.setdefault("tables", {})[table.node.name] = shown
+            sections.append(preview_section(chosen, table, shown))
         lines = [f"Lost: {one}." for one in summary.losses]
         lines += [f"Replaced the rows of an earlier run in {one}." for one in summary.replaced]
+        lines += [
+            f"The records of stream {one} are not kept: give it a sink, or run without --data and a cluster."
+            for one in summary.tables.unkept
+        ]
         if not summary.is_complete:
             lines.append("The results lack some of the input; the warnings above say why.")
         if has_windows:

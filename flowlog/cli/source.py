@@ -44,7 +44,9 @@ def resync_command(
         chosen.note(f"topic {name} has the new snapshot")
     else:
         work = "takes the snapshot" if resync.plan.takes_snapshot else "reads the source"
-        chosen.note(f"the next worker {work}: {chosen.completed(f'flowlog worker {app}')}")
+        has_no_end = source.info.is_endless or source.info.has_snapshot  # A run refuses it.
+        worker = "dev" if chosen.data_dir and has_no_end else "worker"
+        chosen.note(f"the next worker {work}: {chosen.completed(f'flowlog {worker} {app}')}")
 
 
 @command.command("remove")

@@ -1,4 +1,4 @@
-"""`flowlog state`: look into a running app's tables, through its worker's HTTP API."""
+"""`flowlog state`: look into an app's tables, through the HTTP API of its worker or of a data folder."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class _FoundAddress(str):
 
 @click.group("state", cls=Group)
 def command() -> None:
-    """Query a running app's tables."""
+    """Query an app's tables."""
 
 
 @command.command("stores")
@@ -220,6 +220,7 @@ def top_command(
     path = f"/v1/rankings/{quote(table, safe='')}/{quote(ranking, safe='')}"
     query = _query({"at": at}, stale_ok, wait) | {"group": group}
     timeout_s = chosen.timeout_s or parse_duration(wait) / 1000 + RESPONSE_MARGIN_S
+    follow = follow and not chosen.has_stopped_folder()
     while True:
         try:
             http, answer = _first_answer(http, table, path, query, timeout_s)
@@ -266,6 +267,13 @@ def history_command(
 
 
 def _aggregate_path(aggregate: str, part: str, key: str) -> str:
+    if (chosen := options.current()).has_stopped_folder():
+        raise FlowlogError(
+            "only the app's code can read an aggregate's events and earlier states",
+            code="NOT_READY",
+            hint="start the app on the folder, and ask again meanwhile",
+            try_command=chosen.completed("flowlog dev APP"),
+        )
     return f"/v1/aggregates/{quote(aggregate, safe='')}/{part}/{quote(key, safe='')}"
 
 
@@ -351,6 +359,10 @@ def _first_answer(
 ) -> tuple[str, Any]:
     """The worker to go on with, and its answer. If none is named or at the default, look for one."""
     chosen = options.current()
+    if chosen.data_dir:
+        from .finding_workers import worker_of_folder
+
+        http = worker_of_folder(chosen, table)
     try:
         return http, query_worker(http, path, query, timeout_s=timeout_s, parse=parse)
     except FlowlogError as error:

@@ -111,7 +111,9 @@ def command(app: str | None, once: bool, interval_s: float) -> int:
     chosen = options.current()
     cluster = chosen.cluster()
     readings = Readings(cluster, _only_app(cluster) if app is None else app)
-    if once or chosen.output in ("json", "csv"):
+    if chosen.has_stopped_folder():
+        _print(chosen, readings.document)
+    elif once or chosen.output in ("json", "csv"):
         time.sleep(interval_s)
         _print(chosen, readings.next())
     elif chosen.output != "jsonl" and sys.stdout.isatty():

@@ -4,7 +4,13 @@ import logging
 
 import pytest
 
-from flowlog.base.logs import FORMAT_VARIABLE, JsonFormatter, LineFormatter, set_app_argument
+from flowlog.base.logs import (
+    FORMAT_VARIABLE,
+    JsonFormatter,
+    LineFormatter,
+    set_app_argument,
+    with_app_argument,
+)
 from flowlog.cli.apps import load_app
 from flowlog.cli.exits import report
 from flowlog.cli.options import Options
@@ -58,3 +64,19 @@ def test_a_command_without_an_app_keeps_the_placeholder(run, capsys):
     run("--version")
     report(ERROR)
     assert "APP is the app's code\ntry: flowlog app repartition APP 8" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("text", "completed"),
+    [
+        ("run flowlog app reset APP, or", "run flowlog app reset --data d 'my shop.py', or"),
+        ("flowlog topics alter t -s a=1 --data d", "flowlog topics alter t -s a=1 --data d"),
+        (
+            "flowlog sql; flowlog dlq list x --data d",
+            "flowlog sql --data d; flowlog dlq list x --data d",
+        ),
+    ],
+)
+def test_each_command_in_a_text_names_the_data_folder_once(monkeypatch, text, completed):
+    monkeypatch.setattr("flowlog.base.logs._data_option", " --data d")
+    assert with_app_argument(text) == completed

@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from flowlog.base.logs import escaped, shortened
+from flowlog.base.logs import escaped, shortened, with_app_argument
 from flowlog.base.text_files import data_path
 from flowlog.cli import options
 from flowlog.cli.commands import Command
@@ -39,6 +39,10 @@ def command(app: str | None, strict: bool) -> int:
     is_for_people = chosen.output in ("", "table", "wide")
     rows: list[Row] = []
     for area, finding in _findings(chosen, app):
+        if finding.check == "workers" and chosen.has_stopped_folder():
+            finding = Finding("workers", "skipped", f"nothing runs on {chosen.data_dir}")
+        if chosen.data_dir:
+            finding = finding._replace(hint=with_app_argument(finding.hint))
         row = {"area": area, **finding._asdict(), "try": chosen.completed(finding.try_command)}
         if is_for_people:
             _print(chosen, row, is_first=not rows or rows[-1]["area"] != area)

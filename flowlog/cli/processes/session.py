@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import tempfile
@@ -17,6 +18,7 @@ from flowlog.base.ports import free_port, free_ports
 from flowlog.base.text_files import data_path
 from flowlog.cli.http_options import http_arguments
 from flowlog.errors import FlowlogError
+from flowlog.running.data_folder import DataFolder, FolderLock, Holder
 
 from .children import STOP_SECONDS, Child, ChildExited, ChildLine, Event, Events, StopRequested
 from .dev_link import UNDER_DEV, ChildLink, Role
@@ -79,6 +81,7 @@ class DevSession:
         self._count = broker_count
         self._arguments: dict[str, list[str]] = {}
         self._brokers: dict[str, Child] = {}
+        self._lock: FolderLock | None = None
 
     def __enter__(self) -> Self:
         if self._chosen_dir is None:
@@ -89,7 +92,12 @@ class DevSession:
         if self._settings.get("remote.log.storage.system.enable") != "false":
             self._settings.setdefault(STORE_URL, str(self.data_dir / "remote-storage"))
         try:
+            if self._chosen_dir is not None:
+                self._lock = FolderLock(DataFolder.named(self._chosen_dir))
+                self._lock.take("dev")
             self._start_brokers()
+            if self._lock is not None:
+                self._lock.announce(Holder("dev", os.getpid(), self.bootstrap, self.http))
         except BaseException:
             self.close()
             raise
@@ -149,6 +157,9 @@ class DevSession:
         for child in (self.worker, *self._linked, *self._brokers.values()):
             if child is not None:
                 child.finish(kill_after_s=0)
+        lock, self._lock = self._lock, None
+        if lock is not None:
+            lock.close()
         if self.is_temporary:
             shutil.rmtree(self.data_dir, ignore_errors=True)
 

@@ -105,7 +105,7 @@ def command(
 
     The dialect is DuckDB's. A topic is a table of its committed records: a column for each field of
     the values, and _key, _timestamp, _partition, _offset, _headers and _deleted. APP.TABLE is a table
-    of a running app. SHOW TABLES lists both, and DESCRIBE shows the columns.
+    of a running app, or of the folder of --data. SHOW TABLES lists both, and DESCRIBE shows the columns.
 
     Without QUERY it reads standard input, or on a terminal opens a shell.
     """
@@ -135,6 +135,9 @@ def command(
         from .printing import Printer
 
     decoding = _decoding(given)
+    if chosen.has_stopped_folder():
+        chosen.stored_tables()
+        follow = False  # Nothing can arrive.
     with ExitStack() as stack:
         session = Session(chosen.cluster(), stack, decoding, memory_bytes=memory_bytes)
         for topic in decoding.by_topic:
@@ -174,6 +177,8 @@ def _listen(given: dict[str, Any]) -> None:
     from flowlog.sql.postgres.server import ServerLimits, SqlServer
 
     chosen = options.current()
+    if chosen.has_stopped_folder():
+        chosen.stored_tables()
     settings = chosen.settings(serves_people=True)
     limits = ServerLimits(seconds, memory_bytes, given["max_connections"], given["max_queries"])
     dialect: Any = given["dialect"] or "duckdb"
