@@ -6,6 +6,7 @@ Text with two plausible meanings is refused, and the hint shows how to write eac
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Final
@@ -193,3 +194,10 @@ def format_time(timestamp_ms: int) -> str:
 def plural(count: int, noun: str) -> str:
     """`1 record`, `3 records`."""
     return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
+
+
+def listed(names: Sequence[str], most: int = 3) -> str:
+    """As in "a, b and c", or "a, b and 2 more"."""
+    if len(names) > most:
+        names = [*names[: most - 1], f"{len(names) - most + 1} more"]
+    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))

@@ -6,7 +6,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.commands.recompute.code_record import CodeRecord
 from flowlog.streams.control.commands.recompute.recompute_plan import Edit
 from flowlog.streams.control.planning.change_survey import survey_change
-from flowlog.streams.topology.step_digests import step_digests
+from flowlog.streams.topology.step_digests import StepDigests
 from tests.views.shop import JOINED, REVENUE, Order, fill, rows, shop
 
 BEST = f"select * from ({REVENUE}) order by total desc limit 1"
@@ -102,7 +102,10 @@ def test_an_edit_is_one_line_of_the_plan_and_takes_a_rebuild(sql, expected):
 )
 def test_dev_recomputes_an_edit_and_no_reformatting(sql, reason):
     old, new = made(BEST)[0], made(sql)[0]
-    record, digests = CodeRecord(step_digests(old.topology())), step_digests(new.topology())
+    record, digests = (
+        CodeRecord(StepDigests(old.topology()).parts),
+        StepDigests(new.topology()).parts,
+    )
     with old.test() as t:
         fill(t)
         assert Edit(new.topology(), digests, record, plan_of(t, new), {}, ()).reason == reason

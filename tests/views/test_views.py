@@ -19,7 +19,7 @@ from flowlog.running.shipping import pack_app, unpack_app
 from flowlog.streams.api.stream import Stream
 from flowlog.streams.runtime.reporting.graph import graph_of
 from flowlog.streams.topology.batch_plan import plan_batches
-from flowlog.streams.topology.step_digests import step_digests
+from flowlog.streams.topology.step_digests import StepDigests
 from flowlog.views.expressions import UnsupportedSqlError
 
 
@@ -399,7 +399,7 @@ def test_reformatting_changes_nothing():
     other = """SELECT who.COUNTRY, Sum(x.Total) AS total -- by country
         FROM Orders AS x INNER JOIN customers who ON (x.customer = who._key) WHERE x.total > 0 GROUP BY 1;"""
     (app, _), (again, view) = shop(REVENUE), shop(other)
-    assert step_digests(app.topology()) == step_digests(again.topology())
+    assert StepDigests(app.topology()).parts == StepDigests(again.topology()).parts
     with app.test() as t:
         fill(t)
         t.deploy(again)
@@ -421,7 +421,10 @@ def test_an_edit_is_seen_by_dev_and_refused_by_a_worker(sql, edited, function):
         shop(sql, functions={"f": inverse})[0],
         shop(edited or sql, functions={"f": function})[0],
     )
-    assert step_digests(app.topology())["step view"] != step_digests(new.topology())["step view"]
+    assert (
+        StepDigests(app.topology()).parts["step view"]
+        != StepDigests(new.topology()).parts["step view"]
+    )
     with app.test() as t:
         fill(t)
         with pytest.raises(FlowlogError, match="view"):

@@ -139,6 +139,9 @@ class CatchUp:
         commands = {one.commands for one in self._topology.aggregate_topics()}
         while topics and not self.cancelled.is_set():
             grown = self._pass_ends(topics, passed)
+            if self._held_time():
+                self._until(self._held_time)
+                grown = set(writes)
             if self._closes_windows:
                 grown |= self._let_time_settle(topics, passed)
             if copied := grown & commands:  # A command may be copied to its key's partition, once.
@@ -291,6 +294,13 @@ class CatchUp:
             return ""
         left = unpassed_histories(topology, view.positions(topology.app))
         return f"the history of {min(left)}" if left else ""
+
+    def _held_time(self) -> str:
+        """See `jobs.backlog`."""
+        connectors = self._topology.connectors
+        has_files = any(one.kind == "source" and one.info.can_reread for one in connectors)
+        positions = self._view.positions(self._topology.app) if has_files else {}
+        return "the backlog of files" if any(one.held for one in positions.values()) else ""
 
     def _last_resyncs(self) -> Collection[Resync]:
         """Of each table that has outputs. Its tasks carry out the requests in their order."""

@@ -25,6 +25,8 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.records import Headers, Rec
 from flowlog.streams.serdes.serde import BYTES, Serde
 
+from .corrections import SourceChange, SourceTable
+
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
@@ -162,6 +164,8 @@ class SourceRun:
     is_once: return at the end of what is there now, as for `flowlog run`.
     is_awaited: the app's steps wait for `Chunk.ends_backlog`. It stays true, also after a restart, until
         that is committed.
+    defers, table: for `fl.io.files`. It leaves a change unread for which `defers` is true. `table` is
+        None unless the app makes a table of the source.
     """
 
     app: str
@@ -175,6 +179,8 @@ class SourceRun:
     report_unreadable: Callable[[int], object] = lambda count: None
     is_once: bool = False
     is_awaited: bool = False
+    defers: Callable[[SourceChange], bool] | None = None
+    table: SourceTable | None = None
 
 
 @runtime_checkable

@@ -284,7 +284,7 @@ class Intake:
         It does not wait for records beyond the version guard's last offset.
         """
         guard, reader, inputs = self._guard, self._reader, task.progress.inputs
-        is_free = guard.role.is_live and not guard.role.drain_request
+        is_free = not guard.has_limits
         for part, end in reader.seen_ends(task.parts).items():
             one = inputs[part[0]]
             limit = None if is_free else guard.last_offset(part)

@@ -23,7 +23,7 @@ from flowlog.streams.runtime.calls.call_rate import share_of
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.connectors.snapshots import Snapshots
 from flowlog.streams.runtime.jobs.barrier import Barriers
-from flowlog.streams.runtime.jobs.job import InputEnd, JobTools
+from flowlog.streams.runtime.jobs.job import Backlog, InputEnd, JobTools
 from flowlog.streams.runtime.jobs.scheduler import JobTable, Scheduler
 from flowlog.streams.runtime.jobs.table import JOBS
 from flowlog.streams.runtime.restoring.global_tables import GlobalReader, GlobalRows
@@ -38,6 +38,7 @@ from flowlog.streams.runtime.tasks.state_check import StateCheck
 from flowlog.streams.runtime.tasks.task_set import OpenStore, TaskSet
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.stored.erased_keys import ErasedKeys
+from flowlog.streams.stored.kept_results import KeptResults
 from flowlog.streams.topology.topology import Topology
 
 from .committer import Committer
@@ -80,6 +81,7 @@ class SessionOptions:
     warm_up_records: int = WARM_UP_RECORDS
     jobs: JobTable = field(default_factory=lambda: JOBS)
     input_end: InputEnd = field(default_factory=InputEnd)
+    backlog: Backlog | None = None
     timing: Timing = TIMING
 
     def timing_of(self, topology: Topology) -> Timing:
@@ -109,13 +111,18 @@ class Session:
         """Connect and join the group; if that fails, nothing stays open.
 
         While its tables wait for snapshots, a live version does not join, and runs only connectors.
-        The next session then finds the rows in the tables' topics. A single run waits for all its sources.
+        The next session then finds the rows in the tables' topics. A single run waits for all its sources,
+        and `flowlog dev` for the files that are there.
 
         Raises:
             FlowlogError: the cluster refuses or is away, or the app does not fit what it has stored.
         """
         with ExitStack() as stack:
-            self.links = _connect(stack, app, transport, stop, is_alone=options.is_alone)
+            self._backlog = options.backlog
+            self._kept = options.backlog.kept if options.backlog else None
+            self.links = _connect(
+                stack, app, transport, stop, is_alone=options.is_alone, kept=self._kept
+            )
             self.topology = self.links.topics.topology
             self._transport, self._connectors = transport, options.connectors
             self._snapshots: Snapshots | None = None
@@ -160,8 +167,9 @@ class Session:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the next session has other topics, or runs the steps that a build left out."""
-        return self.links.matches.has_changed or self.links.guard.is_outdated
+        """Whether the next session has other topics, or runs the steps that a build or a recompute left out."""
+        is_recomputed = self._backlog is not None and self._backlog.kept is not self._kept
+        return self.links.matches.has_changed or self.links.guard.is_outdated or is_recomputed
 
     def step(self) -> None:
         """One pass of its work. Raises as `TaskLoop.step`, and the error of a failed connector."""
@@ -225,6 +233,7 @@ class Session:
             upstream.commits,
             idle_clock_ms=(lambda _: clock.now_ms()) if options.is_lockstep else None,
             has_transactions=bool(links.output.transactional_id),
+            loaded_first=options.connectors.awaited_tables if options.connectors else (),
         )
         self.out_of_order = around.out_of_order
         check = StateCheck(
@@ -257,6 +266,7 @@ class Session:
             open_store=options.open_store,
             barriers=Barriers(links),
             input_end=options.input_end,
+            backlog=options.backlog,
         )
         self.scheduler: Scheduler = stack.enter_context(closing(Scheduler(options.jobs, tools)))
         self.committer = Committer(links, tasks, intake, steps)
@@ -302,6 +312,7 @@ def _connect(
     stop: threading.Event,
     *,
     is_alone: bool,
+    kept: KeptResults | None,
 ) -> Links:
     admin = transport.open_admin()
     quick_admin = transport.open_admin(is_quick=True)
@@ -311,7 +322,7 @@ def _connect(
     matches = stack.enter_context(closing(MatchWatch(transport, admin, topology)))
     topics = AppTopics(
         admin,
-        guard.restrict(matches.start()),
+        guard.restrict(matches.start(), kept),
         partitions=app.partitions,
         is_live=guard.role.is_live,
     )

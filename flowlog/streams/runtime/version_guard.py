@@ -6,6 +6,8 @@ the offset commits report when all earlier ones are processed.
 
 Such a version runs only the steps that lead to recomputed state. So its session commits nothing after
 the switch, and the worker starts a new one with all steps.
+
+A recompute with `KeptResults` restricts the live version in the same ways, for one session.
 """
 
 from __future__ import annotations
@@ -47,9 +49,10 @@ from flowlog.streams.refusals import unfinished_reset
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import ChangelogRow
 from flowlog.streams.stored.failures import DESTINATION, defer
+from flowlog.streams.stored.kept_results import KeptResults
 from flowlog.streams.stored.positions import TaskPosition, decode_position
 from flowlog.streams.stored.versions import VersionRole, Versions, role_of
-from flowlog.streams.topology.build_scope import steps_off
+from flowlog.streams.topology.build_scope import steps_left_out, steps_off
 from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.names import (
     application_id,
@@ -162,6 +165,7 @@ class VersionGuard:
         self._build: Versions | None = None
         """The entry with which the session began, if the version was not live then."""
         self._began_live = False
+        self._kept: KeptResults | None = None
         self.is_outdated = False
         """Whether the version needs other steps than the session runs, so that it has to end."""
         self._live_positions: dict[TopicPart, TaskPosition] = {}
@@ -207,9 +211,11 @@ class VersionGuard:
         """See `Versions`."""
         return self._log.finished_upgrade_ms
 
-    def restrict(self, topology: Topology) -> Topology:
+    def restrict(self, topology: Topology, kept: KeptResults | None = None) -> Topology:
         """The topology that the session runs. Call it once, after `check`."""
-        self._began_live = self._role.is_live
+        self._began_live, self._kept = self._role.is_live, kept
+        if kept and kept.steps:
+            return without_steps(topology, steps_left_out(topology, kept.steps), {})
         if self._began_live:
             return topology
         build = self._build = self._log.versions
@@ -314,9 +320,14 @@ class VersionGuard:
 
     # Input
 
+    @property
+    def has_limits(self) -> bool:
+        """Whether some input may be read only up to an offset."""
+        return bool(self._kept or self._role.drain_request or not self._role.is_live)
+
     def admit(self, polled: Polled, has_task: Callable[[TopicPart], bool]) -> Polled:
         """The newly polled and previously held messages that may be processed now."""
-        if not self._held and not self._role.followed and not self._role.drain_request:
+        if not (self._held or self._role.followed or self._role.drain_request or self._kept):
             return polled
         admitted = self._held.admit(polled, self.limit, has_task)
         if not self._role.is_live:  # The live version has decided these commands.
@@ -333,7 +344,7 @@ class VersionGuard:
 
         A task's other inputs must wait for them, or they would be late.
         """
-        return part in self._held and not self._role.drain_request
+        return part in self._held and not (self._role.drain_request or self._kept)
 
     def held_count(self, part: TopicPart) -> int:
         """The number of messages held for a partition."""
@@ -363,6 +374,8 @@ class VersionGuard:
         Both versions must close the same windows. So a partition is silent for the new version where
         it is for the live one, and none falls silent once the live one is asked to finish.
         """
+        if self._kept and part[0] in self._kept.offsets:
+            return False
         if not self._role.is_live and part[0] in self._role.followed:
             has_all = one.fetched_offset >= self._limits.setdefault(part, 0)
             return has_all and part in self._idle
@@ -397,6 +410,8 @@ class VersionGuard:
         """The first offset to hold back; None if there is no limit. Starts following the partition."""
         if part[0] in self._own_topics:
             return None
+        if self._kept and part[0] in self._kept.offsets:
+            return self._kept.offsets[part[0]].get(part[1], 0)
         if part[0] in self._role.followed:
             return self._limits.setdefault(part, 0)
         if part[0] in self._echoes:
@@ -442,7 +457,7 @@ class VersionGuard:
         """Whether this version may write to an external topic."""
         if not self._role.is_live and topic in self._sources - self._commands:
             raise reads_what_it_writes(topic)
-        return self._role.is_live
+        return self._role.is_live and not (self._kept and topic in self._kept.topics)
 
     def _update_role(self) -> None:
         if self._log.versions is self._applied_versions:

@@ -10,7 +10,7 @@ import dataclasses
 import logging
 import os
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, Final
@@ -32,6 +32,7 @@ from flowlog.streams.queries.owners import Owners
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.connectors.runner import Connectors
+from flowlog.streams.runtime.jobs.job import Backlog
 from flowlog.streams.runtime.reporting.reporter import Reporter
 from flowlog.streams.runtime.restoring.event_indexer import EventIndexer
 from flowlog.streams.runtime.serving.http_server import HttpServer, OpenPages
@@ -40,6 +41,8 @@ from flowlog.streams.runtime.tasks.task_set import DamagedStoreError, OpenStore
 from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
 from flowlog.streams.state.rocks_database import OPEN_FILES_MIN
 from flowlog.streams.state.rocks_folders import StoreFolders
+from flowlog.streams.state.store import Store
+from flowlog.streams.topology.file_inputs import FileInputs
 from flowlog.streams.transports.direct.group_input import InterpreterHeldError
 from flowlog.streams.transports.direct.transport import DirectTransport
 from flowlog.streams.transports.kafka.login_watch import LoginWatch
@@ -75,6 +78,7 @@ class Worker(ServedWorker):
         transport: str | None = None,
         open_pages: OpenPages | None = None,
         is_alone: bool = False,
+        backlog: Backlog | None = None,
     ) -> None:
         """Nothing connects yet.
 
@@ -93,6 +97,7 @@ class Worker(ServedWorker):
             transport: "auto", "direct" or "librdkafka"; `FLOWLOG_TRANSPORT` or "auto" if None.
             open_pages: makes what else its HTTP port serves, such as the console.
             is_alone: the cluster belongs to this run, so new formats wait for no earlier worker.
+            backlog: for `flowlog dev` and `flowlog run`.
 
         Raises:
             ConfigError: `state_memory` is not a valid size, a source needs an HTTP port, or the
@@ -121,7 +126,7 @@ class Worker(ServedWorker):
         state_dir = data_path(state_dir or DEFAULT_STATE_DIR)
         tasks = [[node.name for node in one.stores] for one in app.topology().sub_topologies]
         open_store = open_store or StoreFolders(state_dir / self._name, memory, tasks).open_store
-        self.connectors = Connectors(app.topology().connectors)
+        self.connectors = Connectors(app.topology().connectors, FileInputs(app.topology()).tables)
         self._options = SessionOptions(
             open_store,
             memory,
@@ -129,6 +134,7 @@ class Worker(ServedWorker):
             standbys,
             is_alone=is_alone,
             connectors=self.connectors,
+            backlog=backlog,
         )
         self.counters, self.input_end = self._options.counters, self._options.input_end
         self._http_address, self._open_pages = http, open_pages
@@ -141,6 +147,16 @@ class Worker(ServedWorker):
                 " worker has no HTTP port",
                 hint='give it one: --http HOST:PORT, or app.run(http="127.0.0.1:6066")',
             )
+
+    def watch_stores(self, on_open: Callable[[str, int, Store], None]) -> None:
+        """Before it runs: have it pass each store that it opens, with its name and partition."""
+        open_store = self._options.open_store
+
+        def open_watched(name: str, partition: int) -> Store:
+            on_open(name, partition, store := open_store(name, partition))
+            return store
+
+        self._options = dataclasses.replace(self._options, open_store=open_watched)
 
     def run(self, stop: threading.Event, *, owns_process: bool = True) -> None:
         """Work until `stop` is set, then commit and leave the group.

@@ -104,6 +104,13 @@ class StepEnd(msgspec.Struct, frozen=True, array_like=True):
     count: int
 
 
+class HeldTime(msgspec.Struct, frozen=True, array_like=True):
+    """The steps from this rank on stay at this stream time; see `jobs.backlog`."""
+
+    time_ms: int
+    rank: int = 0
+
+
 class ResyncStep(IntEnum):
     DELETING = 0
     WRITING = 1
@@ -171,6 +178,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     walks: those that are not complete.
     due: the steps that owe results, and those that wait for them.
     ends: by step; only in clusters that end with their test or their run.
+    held, late_steps: only under `flowlog dev` and `flowlog run`; see `jobs.backlog`.
     migrations: the `migrations_id` of the code that committed it.
     layouts: only if the app has a step that can use them.
     reads: the `NEWEST_FORMAT` of its worker; 0 for releases up to 0.3.0. See `runtime/format_gate`.
@@ -216,6 +224,8 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")
     due: tuple[DueResults, ...] = msgspec.field(default=(), name="du")
     ends: dict[str, StepEnd] = msgspec.field(default_factory=dict, name="en")
+    held: HeldTime | None = msgspec.field(default=None, name="hd")
+    late_steps: tuple[str, ...] = msgspec.field(default=(), name="hl")
     migrations: str = msgspec.field(default="", name="mg")
     layouts: LayoutUse = msgspec.field(default=LayoutUse.UNKNOWN, name="ly")
     reads: int = msgspec.field(default=0, name="rf")

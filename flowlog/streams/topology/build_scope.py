@@ -41,6 +41,12 @@ def steps_off(topology: Topology, kept: Collection[str]) -> frozenset[Node]:
     return frozenset({*all_steps(topology), *stores} - running)
 
 
+def steps_left_out(topology: Topology, calling: Collection[str]) -> frozenset[Node]:
+    """The steps that do not run while a recompute leaves out these calls; see `KeptResults`."""
+    found = (one for one in all_steps(topology) if one.record_function and one.name in calling)
+    return frozenset(steps_from(*found))
+
+
 def reachable(start: Iterable[Node], neighbours: Callable[[Node], Iterable[Node]]) -> set[Node]:
     """These steps, their neighbours, the neighbours of those, and so on."""
     left, found = list(start), set[Node]()

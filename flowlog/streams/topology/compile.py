@@ -27,7 +27,7 @@ from .delays import (
 )
 from .fuse import Fuser
 from .history import check_histories
-from .lookups import update_joined_tables_at_once
+from .lookups import load_looked_up_files_first, update_joined_tables_at_once
 from .loops import check_loops, late_joins, warn_of_order
 from .names import changelog_topic, dlq_topic, repartition_topic
 from .nodes import (
@@ -109,6 +109,7 @@ def compile_topology(
     _check_aggregate_topics(nodes)
     _check_own_topics(nodes)
     update_joined_tables_at_once(nodes)
+    load_looked_up_files_first(nodes, connectors)
     match_regrouped_windows(nodes)
     policies = [on_error, *(node.on_error for node in nodes), *(c.on_error for c in connectors)]
     dead_letters = {one.topic or dlq_topic(app) for one in policies if isinstance(one, Dlq)}

@@ -7,21 +7,26 @@ backlog that may be days of event time.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, TypeGuard
 
 from flowlog.streams.errors import TopologyError
 
+from .connectors import DeclaredConnector
 from .nodes import (
     FoldNode,
     MapNode,
     Node,
+    SourceNode,
     StoreNode,
     SubscribeNode,
     TableJoinNode,
     TableKeyNode,
     TableSourceNode,
+    source_topics,
 )
+from .step_order import in_order
+from .topics import before_all_records
 
 log: Final = logging.getLogger("flowlog.streams.topology")
 
@@ -43,6 +48,36 @@ def update_joined_tables_at_once(nodes: Iterable[Node]) -> None:
                 join.name,
                 join.table.name,
             )
+
+
+def load_looked_up_files_first(
+    nodes: Sequence[Node], connectors: Sequence[DeclaredConnector]
+) -> None:
+    """Date the rows of a file before all records, if they only fill tables in which records are looked up.
+
+    A computed table gets its rows in the order of time. Without `ts=` they would have the time at which
+    they are read, and no older record would find them.
+    """
+    joins = [one for one in nodes if isinstance(one, MapNode) and one.table is not None]
+    of_sinks = {x.topic.name for x in connectors if x.kind == "sink" and x.owns_topic}
+    files = {x.name for x in connectors if x.kind == "source" and x.info.has_backlog}
+    files -= {x.topic.name for x in connectors if x.kind == "sink"}
+    roots = [one for one in nodes if isinstance(one, SourceNode)]
+    timed = {x.topic.name for x in roots if x.topic.timestamp_of not in (None, before_all_records)}
+    for root in (one for one in roots if one.topic.name in files - timed):
+        later = in_order([root])
+        has_old_records = any(x.table in later and timed & {*source_topics(x)} for x in joins)
+        needs_times = any(
+            x.refuses_ahead
+            or x.senders
+            or x in joins
+            or source_topics(x) != [root.topic.name]
+            or (x.written_topic is not None and x.written_topic.name not in of_sinks)
+            for x in later
+        )
+        root.topic.timestamp_of = (
+            before_all_records if has_old_records and not needs_times else None
+        )
 
 
 def sorters_before(node: Node) -> set[Node]:

@@ -1,4 +1,4 @@
-"""A digest of each part of an app, by which `flowlog dev` tells an edit from a comment.
+"""A digest of each part of an app, by which `flowlog dev` and `flowlog run` tell an edit from a comment.
 
 A digest that differs without need costs a recompute, and one that misses an edit leaves old rows. So
 these go further than those of indexes: into objects, annotations and flowlog's own wrappers.
@@ -12,13 +12,15 @@ import sys
 import sysconfig
 import typing
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import fields
 from functools import cache, cached_property, partial
 from pathlib import Path
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
+
+from flowlog.streams.connectors.corrections import CorrectedSource
 
 from .code_digest import CodeDigest
 from .compile import all_steps
@@ -28,12 +30,15 @@ from .topics import Topic
 from .topology import Topology
 
 WHOLE_APP: Final = "app settings"
+PATTERN: Final = "'s pattern"
 _NOT_RESULTS: Final = "children", "indexes", "backfill", "backfilled_outputs"
 """The fields of a step that do not change what it computes from the whole input."""
 _VIEW_FIELDS: Final = "in_view", "parents", "on_error", "late_topic", "idle_close_ms"
 """All else in a step of a view is generated from these."""
 _TOPIC_FIELDS: Final = "key_serde", "value_serde", "timestamp_of", "partitions", "partitioner"
 _FIELD_OPTIONS: Final = "__struct_defaults__", "__struct_encode_fields__", "__pydantic_fields__"
+_ARRAY_LIBRARIES: Final = "numpy", "pandas", "polars", "pyarrow"
+_CONTENT_METHODS: Final = "to_pylist", "to_dicts", "to_dict", "to_list", "tolist"
 _LIBRARY_FOLDERS: Final = (
     *(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")),
     f"{Path(__file__).parents[2]}/",
@@ -45,26 +50,65 @@ def part_of(connector: DeclaredConnector) -> str:
     return f"{connector.kind} {connector.name}"
 
 
-def step_digests(topology: Topology) -> dict[str, str]:
-    """By names such as "step revenue" or "source sales". Call it before the app's code has run."""
-    parts: dict[str, list[object]] = defaultdict(list)
-    parts[WHOLE_APP] = [topology.app, topology.on_error, topology.time_rules]
-    stores = [node for _, node in topology.stores()]
-    for node in dict.fromkeys([*all_steps(topology), *stores, *topology.global_tables]):
-        own = {x.name: getattr(node, x.name) for x in fields(node) if x.name not in _NOT_RESULTS}
-        if node.in_view is not None:
-            own = {name: own[name] for name in _VIEW_FIELDS}
-        topics = [_declaration(one) for one in own.values() if isinstance(one, Topic)]
-        parts[f"step {node.name}"].append((type(node), own, topics))
-    for one in topology.connectors:
-        outside = (one.source, one.is_history) if one.kind == "source" else one.sink
-        parts[part_of(one)].append((outside, one.on_error, _declaration(one.topic)))
-    for resource in topology.resources:
-        parts[f"resource {resource.name}"].append(resource.function)
-    return {
-        name: "".join(sorted(_StepDigest(one).digest.hex()[:16] for one in found))
-        for name, found in parts.items()
-    }
+def parts_of(connector: DeclaredConnector) -> list[str]:
+    """The pattern of a source of files has a digest of its own."""
+    has_pattern = connector.kind == "source" and isinstance(connector.source, CorrectedSource)
+    return [part_of(connector), *[part_of(connector) + PATTERN] * has_pattern]
+
+
+class StepDigests:
+    """Make them before the app's code has run.
+
+    parts: by names such as "step revenue" or "source sales".
+    """
+
+    def __init__(self, topology: Topology) -> None:
+        stores = [node for _, node in topology.stores()]
+        nodes = dict.fromkeys([*all_steps(topology), *stores, *topology.global_tables])
+        self._steps = {node: _StepDigest(_description(node)) for node in nodes}
+        found: dict[str, list[_StepDigest]] = defaultdict(list)
+        found[WHOLE_APP] = [
+            _StepDigest(one) for one in (topology.app, topology.on_error, topology.time_rules)
+        ]
+        for node, digest in self._steps.items():
+            found[f"step {node.name}"].append(digest)
+        for one in topology.connectors:
+            outside = (one.source, one.is_history) if one.kind == "source" else one.sink
+            pattern = None
+            for name in parts_of(one)[1:]:
+                found[name].append(_StepDigest(pattern := one.info.description))
+            declared = outside, one.on_error, _declaration(one.topic)
+            found[part_of(one)].append(_StepDigest(declared, left_out=pattern))
+        for resource in topology.resources:
+            found[f"resource {resource.name}"].append(_StepDigest(resource.function))
+        self.parts = {name: _joined(digests) for name, digests in found.items()}
+
+    def undo_run(self, before: StepDigests, after: StepDigests) -> None:
+        """Take back what a run in this process has changed, such as a list that a step appends to."""
+        for name in (one for one in self.parts if self.parts[one] == after.parts.get(one)):
+            self.parts[name] = before.parts[name]
+        for node, one in after._steps.items():
+            if node in self._steps and self._steps[node].digest == one.digest:
+                self._steps[node] = before._steps[node]
+
+    def of_steps(self, steps: Iterable[Node]) -> str:
+        """Unlike `parts`, it tells apart steps of the same name, such as filters."""
+        return _joined(self._steps[one] for one in steps if one in self._steps)
+
+    def named_by(self, step: Node) -> Collection[Node]:
+        """The steps that its options and its functions refer to, such as a table that it queries."""
+        return self._steps[step].named if step in self._steps else ()
+
+
+def _joined(digests: Iterable[_StepDigest]) -> str:
+    return "".join(sorted(one.digest.hex()[:16] for one in digests))
+
+
+def _description(node: Node) -> object:
+    own = {x.name: getattr(node, x.name) for x in fields(node) if x.name not in _NOT_RESULTS}
+    if node.in_view is not None:
+        own = {name: own[name] for name in _VIEW_FIELDS}
+    return type(node), own, [_declaration(one) for one in own.values() if isinstance(one, Topic)]
 
 
 def _declaration(topic: Topic[Any, Any]) -> list[object]:
@@ -76,7 +120,16 @@ class _StepDigest(CodeDigest):
 
     followed_max = sys.maxsize
 
+    def __init__(self, *parts: object, left_out: str | None = None) -> None:
+        self.named: set[Node] = set()
+        self._left_out = left_out
+        super().__init__(*parts)
+
     def _text(self, value: Any, names: Collection[str] = ()) -> str:
+        if type(value) is str and value is self._left_out:
+            return ""
+        if isinstance(value, Node):
+            self.named.add(value)
         if isinstance(value, Node | Topic):
             return f"<{value.name}>"
         if isinstance(value, ModuleType) and _is_installed(value.__name__):
@@ -129,14 +182,18 @@ class _StepDigest(CodeDigest):
         is_ours = cls.__module__.startswith("flowlog.")
         if is_ours and hasattr(value, "_roots"):
             return "<app>"
+        if is_ours and getattr(cls, "has_secrets", False):  # A new password changes no result.
+            return repr(value)
         if is_ours or not _is_installed(cls.__module__):
             slots = [x for base in cls.__mro__ for x in getattr(base, "__slots__", ())]
             names = {*getattr(value, "__dict__", ()), *slots} - {"__dict__", "__weakref__"}
+            names -= {*getattr(cls, "secret_fields", ())}
             return self._text((cls, *((x, getattr(value, x, None)) for x in sorted(names))))
         if (wrapped := getattr(value, "__dict__", {}).get("__wrapped__")) is not None:
             return self._text(wrapped)
-        if cls.__module__ == "numpy" and hasattr(value, "tolist"):  # Its text leaves out items.
-            return repr(value.tolist())
+        if cls.__module__.partition(".")[0] in _ARRAY_LIBRARIES:  # Their texts leave out items.
+            for method in (one for one in _CONTENT_METHODS if hasattr(cls, one)):
+                return repr(getattr(value, method)())
         if cls.__name__ == "SimpleNamespace":
             return self._text(vars(value))
         text = repr(value)

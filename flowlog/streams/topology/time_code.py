@@ -17,7 +17,7 @@ from .code_writer import CodeWriter, Cursor
 from .delays import gets_ahead, is_guarded, late_topics, sets_aside, timed_steps
 from .nodes import Node, SourceNode, TableSourceNode
 from .segment import Gate
-from .topics import declared_ts
+from .topics import before_all_records, declared_ts
 
 
 class TimeWriter(CodeWriter):
@@ -39,7 +39,8 @@ class TimeWriter(CodeWriter):
             self._line("time = message.timestamp()[1]")
         else:
             self._line(f"time = {self._time_in(cursor, source.topic.timestamp_of)}")
-            self._check_unit(source, cursor)
+            if source.topic.timestamp_of is not before_all_records:
+                self._check_unit(source, cursor)
         if clock is None:
             return cursor
         if self._is_routed:

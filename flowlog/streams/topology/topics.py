@@ -138,6 +138,11 @@ def timestamp_reader(ts: str | Callable[[Any], Any] | None, value_type: Any) -> 
     return _field_reader(ts, value_type.type if isinstance(value_type, Serde) else value_type)
 
 
+def before_all_records(value: Any) -> int:
+    """The reader that the compiler gives a topic without `ts=`; see `load_looked_up_files_first`."""
+    return 0
+
+
 def _made_from(ts: str | Callable[[Any], Any], reader: TimestampOf) -> TimestampOf:
     vars(reader)["ts"] = ts
     return reader

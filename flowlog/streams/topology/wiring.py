@@ -22,7 +22,7 @@ from .nodes import (
     StoreNode,
     TableSourceNode,
 )
-from .topics import ts_as_written
+from .topics import before_all_records, ts_as_written
 from .topology import SubTopology
 
 KEY_FUNCTION: Final = "key function"
@@ -117,7 +117,8 @@ def time_origins(node: Node) -> dict[str, str]:
     if not isinstance(node, SourceNode | TableSourceNode):
         return {name: ts for one in node.parents for name, ts in time_origins(one).items()}
     reader = node.topic.timestamp_of
-    return {node.topic.name: origin_of("" if reader is None else ts_as_written(reader))}
+    written = "" if reader is None or reader is before_all_records else ts_as_written(reader)
+    return {node.topic.name: origin_of(written)}
 
 
 def topics_with_keys_of(node: Node) -> set[str]:

@@ -166,6 +166,7 @@ def test_a_signal_stops_the_worker(monkeypatch, given, variable, bootstrap):
         transport=None,
         open_pages=ANY,
         is_alone=False,
+        backlog=None,
     )
     [stop] = mocks.Worker().run.call_args.args
     assert (stop.is_set(), mocks.configure_logging.called) == (True, False)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from math import inf
 from typing import Final
 
@@ -17,7 +18,7 @@ from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.activity.connector_status import ConnectorStatus, member_client_id
-from flowlog.streams.connectors.protocols import ConnectorError, RetryLaterError
+from flowlog.streams.connectors.protocols import ConnectorError, RetryLaterError, Sink
 from flowlog.streams.control.logs.matches import may_pass
 from flowlog.streams.control.resources.connector_runs import hint_for
 from flowlog.streams.ports import Admin, Background, CommitRefusedError, GroupTerms, Transport, Work
@@ -28,7 +29,7 @@ from .endpoint import Endpoint
 from .positions import prepare_positions
 from .sinking import run_sink
 from .sourcing import run_source
-from .turn import POLL_S, Seat, Turn
+from .turn import POLL_S, Orders, Seat, Turn
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
@@ -55,9 +56,13 @@ _BUGS: Final = (
 class Connectors:
     """A worker's connectors. They outlast its sessions, and hold up no task."""
 
-    def __init__(self, declared: Sequence[DeclaredConnector] = ()) -> None:
-        """Nothing connects yet."""
-        self._loops = [_ConnectorLoop(one) for one in declared]
+    def __init__(
+        self, declared: Sequence[DeclaredConnector] = (), tables: Collection[str] = ()
+    ) -> None:
+        """Nothing connects yet. `tables`: see `FileInputs`."""
+        self._loops = [_ConnectorLoop(one, fills_table=one.name in tables) for one in declared]
+        self.orders = {one.status.name: one.orders for one in self._loops}
+        """By connector. Change them before the connectors start."""
         self._stop = threading.Event()
         self._transport: Transport | None = None
         self._is_flushing = False
@@ -95,25 +100,31 @@ class Connectors:
                     loop.status.name in held,
                 )
 
-    def end_sources(self) -> None:
-        """Before they start: have the sources read only what is there now."""
-        for loop in self._loops:
-            loop.is_once = True
+    @property
+    def awaited_tables(self) -> list[str]:
+        """The sources of tables for which the steps wait, because of their `Orders`."""
+        return [
+            one.status.name for one in self._loops if one.fills_table and one.orders.are_awaited
+        ]
 
     @property
     def are_reading_to_end(self) -> bool:
-        """Whether a source has yet to end, after `end_sources`."""
-        sources = (one for one in self._loops if one.is_once and one.status.kind == "source")
-        return any(one.status.state != "finished" for one in sources)
+        """Whether the steps have to wait for a source, because of its `Orders`."""
+        return any(
+            one.status.state != "finished" if one.orders.is_once else not one.orders.is_done
+            for one in self._loops
+            if one.status.kind == "source" and one.orders.are_awaited
+        )
 
     def hold_sinks(self) -> None:
         """Before they start: have the sinks open no target until `release_sinks`."""
         for loop in self._loops:
             loop.may_open_target = loop.status.kind != "sink"
 
-    def release_sinks(self) -> None:
-        """Any thread may call it."""
+    def release_sinks(self, drafts: Mapping[str, Sink] | None = None) -> None:
+        """Any thread may call it. `drafts`: by name, what sinks write to in place of their targets."""
         for loop in self._loops:
+            loop.draft = (drafts or {}).get(loop.status.name)
             loop.may_open_target = True
 
     def flush_sinks(self) -> None:
@@ -142,15 +153,17 @@ class Connectors:
 
 
 class _ConnectorLoop:
-    def __init__(self, connector: DeclaredConnector) -> None:
+    def __init__(self, connector: DeclaredConnector, *, fills_table: bool) -> None:
         self.status = _new_status(connector)
         self.failure: FlowlogError | None = None
         info = connector.info if isinstance(connector, DeclaredSource) else None
         self.endpoint = Endpoint(info, connector.topic.name)
         self.hurry = threading.Event()
-        self.is_once = self.is_awaited = self.is_held = False
+        self.orders = Orders()
+        self.is_awaited = self.is_held = False
         self.may_open_target = True
-        self._connector = connector
+        self.draft: Sink | None = None
+        self._connector, self.fills_table = connector, fills_table
         self._pause_s, self._failed_s = RETRY_PAUSE_S.first, -inf
         self._first_failure = 0.0, -1
         """The time of the first of a series of failures, and `_moved_count` at that time."""
@@ -181,8 +194,8 @@ class _ConnectorLoop:
                     if seat is None and (terms := self._terms(admin, client_id)):
                         seat = Seat(transport.open_input(terms, stop))
                     turn = Turn(transport, admin, seat, stop)
-                    turn.hurry, turn.is_once = self.hurry, self.is_once
-                    turn.is_awaited = self.is_awaited
+                    turn.hurry, turn.orders = self.hurry, self.orders
+                    turn.is_awaited, turn.fills_table = self.is_awaited, self.fills_table
                     yield from self._take_turn(turn)
                 except Exception as error:
                     self._note_error(error, transport.clock.monotonic_s())
@@ -208,9 +221,11 @@ class _ConnectorLoop:
         if turn.seat is not None and not turn.seat.partitions:
             status.state, status.error, status.held_bytes = "standby", "", None
             status.unreadable = None
+            self.orders.is_done |= status.kind == "sink" and turn.seat.rebalance_count > 0
             yield from turn.pause(inf)
         elif isinstance(connector, DeclaredSink):
-            yield from run_sink(connector, turn, status)
+            self.orders.is_done = False
+            yield from run_sink(replace(connector, sink=self.draft or connector.sink), turn, status)
         elif self.is_held:
             status.state, status.error = "running", ""
             yield from turn.pause(POLL_S)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 from collections.abc import Sequence
 from contextlib import closing
@@ -142,7 +143,9 @@ class _SinkFeeder:
         self._keeps_offsets = False
         self._checks_effect = checks_effect
         """Only of a run's first write. If a later one has no effect, the run ends and another begins."""
-        self._run = run_of(sink, self._topic_id, self._partitions)
+        self._run = dataclasses.replace(
+            run_of(sink, self._topic_id, self._partitions), counts_rows=turn.orders.counts_rows
+        )
         self._status = status
         self._waiting: dict[int, _Waiting] = {}
         self._ends: dict[int, int] = {}
@@ -231,6 +234,7 @@ class _SinkFeeder:
             self._note_ends()
             self._commit()
             yield from self._replays.run()
+            turn.orders.is_done = not self._behind
             if turn.is_revoked:
                 return
             if now_s > check_s:

@@ -34,6 +34,7 @@ from .bad_rows import NOT_THE_ROW, set_aside
 from .endpoint import Endpoint
 from .positions import BACKLOG_POSITION, Positions
 from .resnapshot import Resnapshot
+from .source_table import TableOfSource
 from .turn import POLL_S, Turn
 
 BACKLOG_COMMIT_S: Final = 0.5
@@ -85,6 +86,7 @@ class _SourceWriter:
         self._status = status
         self._positions = Positions(turn.admin, source, output)
         self._resync = Resnapshot(source, turn, events, output, self._commit_positions)
+        self._table = TableOfSource(source, turn) if turn.fills_table else None
         self._opened_s: float | None = None
         """When the open transaction began."""
         self._record_count = self._bad_count = 0
@@ -152,8 +154,10 @@ class _SourceWriter:
             is_resync=self._resync.is_running,
             report_held_bytes=partial(setattr, self._status, "held_bytes"),
             report_unreadable=partial(setattr, self._status, "unreadable"),
-            is_once=turn.is_once,
+            is_once=turn.orders.is_once,
             is_awaited=self._has_open_backlog,
+            defers=turn.orders.defers,
+            table=self._table,
         )
         types = SourceTypePublisher(turn.admin, source)
         with closing(source.source.read(run)) as chunks:
@@ -180,7 +184,7 @@ class _SourceWriter:
                 if (
                     turn.is_over
                     or self._resync.is_requested()
-                    or (turn.is_once and chunk.ends_history)
+                    or (turn.orders.is_once and chunk.ends_history)
                 ):
                     break
             else:
@@ -193,6 +197,7 @@ class _SourceWriter:
         if self._has_open_backlog:
             self._commit_positions({BACKLOG_POSITION: None})
             self._has_open_backlog = False
+        self._turn.orders.is_done = True
 
     def _end_history(self) -> None:
         self._end_backlog()
@@ -209,6 +214,8 @@ class _SourceWriter:
         self._opened_s = self._opened_s or self._turn.clock.monotonic_s()
         bad_rows = list(chunk.bad_rows)
         rows = self._resync.marked(self._encoded(chunk, bad_rows))
+        if self._table is not None:
+            self._table.count_repeats(row[0] for row in rows)
         refused = self._output.send(self._source.name, rows)
         for error, row in refused:
             if not isinstance(error, _ROW_ERRORS):  # A broker may not know the topic yet.

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
 from typing import Final
 
+from flowlog.streams.connectors.corrections import SourceChange
 from flowlog.streams.ports import Admin, Committed, GroupInput, TopicPart, Transport, Work
 
 POLL_S: Final = 0.1
@@ -35,6 +37,29 @@ class Seat:
         self.before_assigned(())
 
 
+@dataclass(slots=True)
+class Orders:
+    """What `flowlog dev` and `flowlog run` ask of one connector, and what it tells them.
+
+    is_once: see `SourceRun`.
+    defers: see `SourceRun`.
+    counts_rows: see `SinkRun`.
+    is_done: a source has read its backlog; a sink has written all that its topic had.
+    repeated_count: how many rows of a source's table had the key of an earlier one, in a single run.
+    """
+
+    is_once: bool = False
+    defers: Callable[[SourceChange], bool] | None = None
+    counts_rows: bool = False
+    is_done: bool = False
+    repeated_count: int = 0
+
+    @property
+    def are_awaited(self) -> bool:
+        """Whether the steps wait for what a source has at its start."""
+        return self.is_once or self.defers is not None
+
+
 class Turn:
     """It lasts until the group rebalances or the worker stops. Without a seat, only the latter."""
 
@@ -46,10 +71,11 @@ class Turn:
         self.stop = stop
         self.hurry = threading.Event()
         """Set while the version hands over, or at the end of a run: a sink then writes its batches at once."""
-        self.is_once = False
-        """See `SourceRun.is_once`."""
+        self.orders = Orders()
+        self.fills_table = False
+        """Whether the app makes a table of this source, with the source's keys."""
         self.is_awaited = False
-        """Whether the app makes a table of this source; see `Snapshots`."""
+        """Whether the steps wait for the first rows of this source; see `Snapshots`."""
         self._rebalance_count = seat.rebalance_count if seat else 0
 
     @property

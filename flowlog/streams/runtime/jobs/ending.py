@@ -136,9 +136,8 @@ class EndJob(Job[EndShare]):
 
 
 def _has_nothing_to_do(task: Task) -> bool:
-    shares = task.shares
-    has_job = shares.holds_input or shares.holds_handover or shares.held_times or shares.is_filling
-    return task.is_at_commit and task.progress.is_settled and not (has_job or task.calls.is_running)
+    is_held = task.shares.holds_handover or task.shares.held_times
+    return task.has_committed_all and task.progress.is_settled and not is_held
 
 
 def _in_order_of_flow(topology: Topology) -> list[Node]:

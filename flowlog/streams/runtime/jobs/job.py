@@ -25,6 +25,7 @@ from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.tasks.shares import S
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.runtime.tasks.task_set import OpenStore
+from flowlog.streams.stored.kept_results import KeptResults
 from flowlog.streams.stored.positions import TaskPosition
 
 from .barrier import Barriers
@@ -56,6 +57,24 @@ class InputEnd:
     """Whether all steps have closed, and all that followed from it is committed."""
 
 
+@dataclass(slots=True)
+class Backlog:
+    """What `flowlog dev` and `flowlog run` ask of `jobs.backlog`. It outlasts the sessions.
+
+    kept: of a recompute that has not ended. The job calls `on_recomputed`, and then removes it.
+    notes_late: the commits say whether a row of a file came too late.
+    recomputes_late: a recompute follows then, so the steps do not warn.
+    """
+
+    kept: KeptResults | None = None
+    on_recomputed: Callable[[], None] = lambda: None
+    notes_late: bool = True
+    recomputes_late: bool = True
+    is_processed: bool = False
+    has_late: bool = False
+    """Whether a commit calls for that recompute."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobTools:
     """What the jobs of one session work with."""
@@ -67,6 +86,7 @@ class JobTools:
     open_store: OpenStore
     barriers: Barriers
     input_end: InputEnd
+    backlog: Backlog | None = None
 
 
 class Job(ABC, Generic[S]):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from .backfill import BackfillJob
+from .backlog import BacklogJob
 from .due_results import DueResultsJob
 from .ending import EndJob
 from .erasure import ErasureJob
@@ -26,6 +27,7 @@ JOBS: Final[JobTable] = {
     ReplayJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
     ResyncJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob),
     IndexJob: (),
+    BacklogJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
     EndJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
 }
 """A change of layouts, due results, a migration and an erasure go through stored rows once, so no other job may

@@ -81,6 +81,9 @@ class OperatorStage:
         self.delay_ms = delay_ms
         self.on_due: Callable[[], None] = lambda: None
         """Called when its operator begins or ceases to have results that are `due`."""
+        self.on_late: Callable[[], None] | None = None
+        """If it is set, it is called for records that came too late."""
+        self.warns = True
         self._advanced_ms = self._due_until_ms = self.now_ms
         """The times of the last `advance` whose results are all emitted, and of the one after it."""
         self._due_count = 0
@@ -125,6 +128,8 @@ class OperatorStage:
                     self._fail_unfit(rows, self._needs)
                 if self._order is not None:
                     self._order.see(rows, len(rows))
+                if self.on_late is not None and self._has_missed(rows):
+                    self.on_late()
                 given: Iterable[Row] = rows
                 for watch in operator.watchers.values():
                     given = watch(given)
@@ -143,6 +148,10 @@ class OperatorStage:
             operator.unmatched_count = 0
         for rows in self.inputs:
             rows.clear()
+
+    def _has_missed(self, rows: Sequence[Row]) -> bool:
+        behind_ms = self.node.missed_after_ms
+        return behind_ms is not None and any(row[2] + behind_ms < row[4] for row in rows)
 
     def _fail_unfit(self, rows: list[Any], needs: RecordNeeds) -> None:
         """Take out the rows that do not meet the needs."""
@@ -321,7 +330,7 @@ class OperatorStage:
 
     def written(self, stream_time_ms: int, memory: StateMemory, shrink: Callable[[], None]) -> None:
         """The commit is done. The row cache is resized to fit the memory budget; see `MemoryUse`."""
-        for warning in self._warnings:
+        for warning in self._warnings if self.warns else ():
             warning.maybe_warn()
         if self._erased.changes:
             self._erased = Flushed()
@@ -348,6 +357,8 @@ class OperatorStage:
 
     def _put_late_aside(self, side: int) -> None:
         late, partly_late = self.operator.late, self.operator.partly_late
+        if self.on_late is not None:
+            self.on_late()
         if late:
             self._counts["late"] += len(late)
             self._late[side](late)

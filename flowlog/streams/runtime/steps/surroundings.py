@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
 from flowlog.streams.operators.sealed_events import Keyring
@@ -43,6 +43,8 @@ class Surroundings:
     """See `Idleness.clock_ms`."""
     has_transactions: bool = False
     """Without them, a worker that has lost its task could write old rows again over newer ones."""
+    loaded_first: Collection[str] = ()
+    """The topics of tables that a task reads to their end at each start, and not only at its first."""
     rewrites: dict[tuple[str, int], Rewrite] = field(default_factory=dict)
     """By store and partition. They outlast a rollback, which makes the tasks anew."""
     joined_newer_rows: set[str] = field(default_factory=set)

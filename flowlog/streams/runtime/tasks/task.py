@@ -92,7 +92,7 @@ class Task:
                 placement_check.sample_stored(node.name, partition, stores[node.name])
         self.committed_position = position
         self.record_count = 0
-        self._topology = topology
+        self._topology, self._loaded_first = topology, around.loaded_first
         self._topic_ids = around.topic_ids
         plan = plan_progress(topology, self.id, topics, around.partition_counts, around.timing)
         upstream = Upstream(plan, position, around.commits)
@@ -239,6 +239,12 @@ class Task:
         """Whether it has done nothing since its last commit, so that its stores are current."""
         return self.is_between_batches and not self.is_dirty
 
+    @property
+    def has_committed_all(self) -> bool:
+        """Whether it `is_at_commit`, and neither a call nor a job owes it records."""
+        is_owed = self.shares.holds_input or self.shares.is_filling or self.calls.is_running
+        return self.is_at_commit and not is_owed
+
     def flush(self, joint_marks: JointMarks | None = None) -> bool:
         """Encode what changed: changelog rows, updates and marks of time go to the outputs.
 
@@ -338,7 +344,7 @@ class Task:
         offset, done = self.committed_offsets.get(name, 0), position.done.get(name, "")
         is_new = source.node.name not in position.stores and not offset
         loads = source.node.mirrors_topic and (
-            is_new or name in position.loading or self._is_awaited()
+            is_new or name in (*position.loading, *self._loaded_first) or self._is_awaited()
         )
         own = plan_input(self._topology, source)
         if name not in plan.reads or not plan.reads[name].is_sorted:

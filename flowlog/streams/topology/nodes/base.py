@@ -395,6 +395,11 @@ class Node:
         return None if self.window is None else self.window.grace_ms
 
     @property
+    def missed_after_ms(self) -> int | None:
+        """A record that is not late, but so far behind its time, may change results that it has emitted."""
+        return None
+
+    @property
     def follows_changes(self) -> bool:
         """Whether it gets a table's updates or an aggregate's events, whose order is right as it is."""
         return any(one.replays or one.emits_updates or one.follows_changes for one in self.parents)

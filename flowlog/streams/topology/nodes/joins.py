@@ -89,6 +89,10 @@ class StreamJoinNode(FunctionNode, StoreNode):
     def own_delay_ms(self) -> int | None:
         return max(self.before_ms, self.after_ms, 0) + self.grace_ms
 
+    @property
+    def missed_after_ms(self) -> int | None:
+        return self.grace_ms if self.keeps_versions or self.how != "inner" else None
+
     def wiring(self, delay_ms: int) -> Iterator[str]:
         yield "history=" if self.keeps_versions else "within="
         if self.keeps_versions or self.how != "inner":

@@ -1,0 +1,52 @@
+"""What a source of files needs when its files change: to fill a table, and for `flowlog dev` and `run`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_checkable
+
+if TYPE_CHECKING:
+    from .protocols import SourceRun
+
+
+class SourceChange(NamedTuple):
+    """How a file differs from what the source has read.
+
+    kind: "added" if it has new rows; "earlier" if a fresh start would read these before others that
+        were read; "corrected" if rows that were read have changed; "gone" if they cannot be read again;
+        "renamed" if they are now in a file of another name.
+    row_count: how many of its rows were read.
+    is_whole: all other rows that the source has read can be read again.
+    """
+
+    name: str
+    kind: Literal["added", "earlier", "corrected", "gone", "renamed"]
+    row_count: int = 0
+    is_whole: bool = True
+
+
+@runtime_checkable
+class CorrectedSource(Protocol):
+    """A source that heeds `SourceRun.defers` and `SourceRun.table`."""
+
+    def changes(self, run: SourceRun) -> Sequence[SourceChange]:
+        """Those that `read` would find now. It does not wait for files to settle."""
+        ...
+
+
+class TableChange(NamedTuple):
+    """The records that give a table other rows. `key_count`: how many rows the table has before."""
+
+    updates: Sequence[Any]
+    deletes: Sequence[Any]
+    key_count: int
+
+
+class SourceTable(Protocol):
+    """The table that the app makes of a source's topic."""
+
+    stops_at_bad_rows: bool
+
+    def change_to(self, records: Iterable[Any]) -> TableChange:
+        """Compare with the committed rows. Of several records with one key, the last counts."""
+        ...

@@ -1,0 +1,77 @@
+"""The table that an app makes of a source of files: compares it with the files, and counts repeated keys."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from hashlib import blake2b
+from typing import Any, Final
+
+from flowlog.client.bounded import BoundedReader, skip_deleted
+from flowlog.streams.connectors.corrections import TableChange
+from flowlog.streams.on_error import STOP
+from flowlog.streams.records import Rec
+from flowlog.streams.topology.connectors import DeclaredSource
+
+from .turn import Turn
+
+log: Final = logging.getLogger("flowlog.streams.connectors")
+
+_EXPIRED: Final = (
+    "records of %s have expired, so its table keeps their keys even if no file has them any more."
+    " Set the topic's cleanup.policy to compact"
+)
+COUNTED_KEYS_MAX: Final = 1_000_000
+"""A single run remembers so many keys, and counts only their repeats."""
+
+
+class TableOfSource:
+    """A `SourceTable`, for one run of the source. Its rows are the last records of the source's topic."""
+
+    def __init__(self, source: DeclaredSource, turn: Turn) -> None:
+        self.stops_at_bad_rows = source.on_error == STOP
+        self._topic, self._admin, self._orders = source.topic, turn.admin, turn.orders
+        self._seen: set[int] = set()
+
+    def change_to(self, records: Iterable[Any]) -> TableChange:
+        """All keys are in memory meanwhile, and so are the rows that differ."""
+        keys, values = self._topic.key_serde_or_text, self._topic.value_serde
+        held, wanted, updates = self._digests(), set[bytes](), dict[bytes, Any]()
+        self._seen.clear()
+        self._orders.repeated_count = 0
+        for record in (one for one in records if one.key is not None):
+            key = keys.encode(record.key)
+            self._orders.repeated_count += key in wanted
+            wanted.add(key)
+            if held.get(key) == _digest(values.encode(record.value)):
+                updates.pop(key, None)
+            else:
+                updates[key] = record
+        deletes = [Rec(None, keys.decode(key), None, None) for key in held if key not in wanted]
+        return TableChange(list(updates.values()), deletes, len(held))
+
+    def count_repeats(self, keys: Iterable[bytes | None]) -> None:
+        """Call it with the keys of the records that the source writes."""
+        for number in map(hash, filter(None, keys)) if self._orders.is_once else ():
+            if number in self._seen:
+                self._orders.repeated_count += 1
+            elif len(self._seen) < COUNTED_KEYS_MAX:
+                self._seen.add(number)
+
+    def _digests(self) -> dict[bytes, bytes]:
+        """Of the committed rows, by key."""
+        admin, found = self._admin, dict[bytes, bytes]()
+        ranges = admin.offset_ranges(admin.partitions([self._topic.name]))
+        expires = "delete" in admin.topic_settings(self._topic.name).get("cleanup.policy", "")
+        if expires and any(one.start for one in ranges.values()):
+            log.warning(_EXPIRED, self._topic.name)
+        for one in BoundedReader(admin, ranges, on_deleted=skip_deleted):
+            if one.value() is None:
+                found.pop(one.key(), None)
+            elif one.key() is not None:
+                found[one.key()] = _digest(one.value())
+        return found
+
+
+def _digest(value: bytes) -> bytes:
+    return blake2b(value, digest_size=16).digest()

@@ -1,0 +1,169 @@
+"""Holds the time of the steps behind files, until they have had the files that a worker starts with.
+
+So the order of these files makes no row late. Whenever all is processed, the steps of the next rank go on,
+in the order in which records flow. If a row of a later file comes too late, the task's commits say so.
+
+After a recompute with `KeptResults`, the worker first reads only as far as it had before, and
+brings the steps behind those results to the time that they had. Its next session does the rest.
+
+It needs a worker that runs all tasks, as under `flowlog dev` and `flowlog run`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from flowlog.client.offsets import Partition
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.positions import HeldTime, TaskPosition
+from flowlog.streams.topology.file_inputs import FileInputs, ranks_of
+from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upstream import Upstream
+
+from .job import Backlog, IsOver, Job, JobTools, Need
+
+
+class _Steps:
+    """The steps that the job is about.
+
+    kept: those whose results must not be written again, and those before them.
+    ranks: of those that are held, and of the kept ones that depend on time.
+    topics: those that lead to any of them.
+    """
+
+    def __init__(self, topology: Topology, backlog: Backlog) -> None:
+        upstream, kept = Upstream(topology), backlog.kept
+        self.held = FileInputs(topology).held
+        writers = (
+            one for topic in (kept.topics if kept else ()) for one in upstream.writers[topic]
+        )
+        self.kept = upstream.of([*writers, *topology.off])
+        timed = self.held | {one for one in self.kept if one.depends_on_time}
+        self.ranks = ranks_of(upstream, timed)
+        self.topics = upstream.topics_between(upstream.of(self.held) | self.kept)
+
+
+class BacklogShare(Share):
+    """`ranks`: of the task's steps that have yet to go on."""
+
+    def __init__(self, task: Task) -> None:
+        super().__init__(task)
+        self.ranks: dict[Node, int] = {}
+        self.is_due = False
+
+    def release(self) -> None:
+        """Let the steps of its lowest rank go on."""
+
+
+class _OwnShare(BacklogShare):
+    def __init__(self, task: Task, last: TaskPosition, backlog: Backlog, steps: _Steps) -> None:
+        super().__init__(task)
+        self._backlog, self._steps = backlog, steps
+        self._time = last.held or HeldTime(last.stream_time_ms)
+        own = [one.node for one in task.sub_topology.stages if one.node in steps.ranks]
+        noted = last.late_steps if backlog.notes_late else ()
+        self._late = {one.name for one in steps.held if one.name in noted}
+        if not backlog.is_processed:
+            self.ranks = {x: steps.ranks[x] for x in own if steps.ranks[x] >= self._time.rank}
+        self.holds_handover = bool(self.ranks)
+        times_ms = backlog.kept.times_ms if backlog.kept else {}
+        earlier = (times_ms.get(topic, {}).get(task.partition, -1) for topic in task.topics)
+        self._earlier_ms = max(earlier, default=-1)
+        self._kept = steps.kept.intersection(own)
+
+    def held_times(self) -> Mapping[Node, int]:
+        held = self._steps.held.intersection(self.ranks)
+        return dict.fromkeys(self._kept, self._earlier_ms) | dict.fromkeys(held, self._time.time_ms)
+
+    def start(self) -> None:
+        for stage in self.task.pipeline.operator_stages if self._backlog.notes_late else ():
+            if stage.node in self._steps.held:
+                stage.on_late = partial(self._late.add, stage.node.name)
+                stage.warns = not self._backlog.recomputes_late
+
+    def position_fields(self) -> Mapping[str, Any]:
+        return {"held": self._time if self.ranks else None, "late_steps": tuple(sorted(self._late))}
+
+    def written(self) -> None:
+        self._backlog.has_late |= bool(self._late) and self._backlog.recomputes_late
+
+    def release(self) -> None:
+        rank, task = min(self.ranks.values()), self.task
+        is_kept = any(self.ranks.get(one) == rank for one in self._kept)
+        self.ranks = {node: one for node, one in self.ranks.items() if one > rank}
+        self._time, self.holds_handover = HeldTime(self._time.time_ms, rank + 1), bool(self.ranks)
+        task.progress.needs_commit = True
+        task.shares.refresh()
+        if is_kept:
+            task.progress.advance_to(self._earlier_ms)
+        task.pipeline.process_stages()
+
+
+class BacklogJob(Job[BacklogShare]):
+    name = "the backlog of files"
+
+    def __init__(self, tools: JobTools) -> None:
+        super().__init__(tools)
+        self._backlog, self._kept = tools.backlog, tools.backlog and tools.backlog.kept
+        self._own = _Steps(tools.links.topics.topology, tools.backlog) if tools.backlog else None
+
+    def join(self, task: Task, last: TaskPosition) -> BacklogShare:
+        if self._backlog is None or self._own is None:
+            return BacklogShare(task)
+        return _OwnShare(task, last, self._backlog, self._own)
+
+    def poll(self, shares: Sequence[BacklogShare]) -> Sequence[BacklogShare]:
+        backlog = self._backlog
+        if backlog is None or backlog.is_processed or backlog.kept is not self._kept:
+            return ()
+        for share in shares:
+            share.is_due = False
+        with self._asking_cluster():
+            if self._is_at_rest(shares):
+                self._plan(shares, backlog)
+        return [one for one in shares if one.ranks]
+
+    def need(self, share: BacklogShare) -> Need | None:
+        return Need.COMMIT if share.is_due else None
+
+    def step(self, share: BacklogShare, is_over: IsOver) -> bool:
+        with self._steps.calling(share.task):
+            share.release()
+        self._steps.maybe_send(share.task)
+        return True
+
+    def _plan(self, shares: Sequence[BacklogShare], backlog: Backlog) -> None:
+        if ranks := [rank for one in shares for rank in one.ranks.values()]:
+            for share in shares:
+                share.is_due = min(ranks) in share.ranks.values()
+        elif backlog.kept is not None:
+            backlog.on_recomputed()
+            backlog.kept = None
+        else:
+            backlog.is_processed = True
+
+    def _is_at_rest(self, shares: Sequence[BacklogShare]) -> bool:
+        """Whether all that leads to its steps is processed and committed. Other input may go on."""
+        topics, own = self._links.topics, self._own
+        assert own is not None, "it has a backlog"
+        if len(shares) < sum(x.task_count(topics.counts) for x in topics.topology.sub_topologies):
+            return False
+        readers: dict[Partition, Task] = {}
+        for share in shares:
+            if parts := [Partition(*one) for one in share.task.parts if one[0] in own.topics]:
+                readers |= dict.fromkeys(parts, share.task)
+                others = (one for one in share.task.shares.all if one is not share)
+                is_held = any(own.kept.intersection(one.held_times()) for one in others)
+                if is_held or not share.task.has_committed_all:
+                    return False
+        ends = self._links.quick_admin.end_offsets(list(readers)) if readers else {}
+        for part, end in ends.items():
+            limit = self._links.guard.limit((part.topic, part.number))
+            wanted = end if limit is None else min(end, limit)
+            if readers[part].progress.processed_offset(part.topic) < wanted:
+                return False
+        return True
