@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import glob
 import os
+import re
 import stat
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import Final
 
 from flowlog.base.text_files import user_path
@@ -15,6 +17,10 @@ from flowlog.streams.connectors.protocols import Diagnosis
 from .files_problems import Problems, log, noting_problem
 
 _UNFINISHED: Final = (".tmp", ".temp", ".part", ".partial", ".filepart", ".crdownload", "~")
+_UUID, _ULID = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "[0-7][0-9a-hjkmnp-tv-z]{25}"
+_NUMBER: Final = re.compile(
+    rf"(?<![0-9a-z])({_UUID}|{_ULID}|[0-9a-f]{{12,}}|00[0-9a-f]+)(?![0-9a-z])|[0-9]+", re.IGNORECASE
+)
 
 
 class FilePattern:
@@ -82,6 +88,16 @@ def regular_files(
                 found[path] = status
                 seen.add(identity)
     return found
+
+
+def in_reading_order(paths: Collection[str]) -> list[str]:
+    """By name, with day9 before day12. Ids of one length, such as UUIDs, sort as text."""
+    return sorted(paths, key=_with_padded_numbers)
+
+
+@lru_cache(2**16)
+def _with_padded_numbers(path: str) -> tuple[str, str]:
+    return _NUMBER.sub(lambda number: number[0].zfill(64), path), path
 
 
 def path_text(path: str) -> str:

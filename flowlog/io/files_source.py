@@ -15,6 +15,7 @@ from flowlog.base.text_values import parse_duration
 from flowlog.errors import ConfigError
 from flowlog.schema.annotations import describe, field_annotations
 from flowlog.schema.model import DataType
+from flowlog.streams.connectors.corrections import SourceChange
 from flowlog.streams.connectors.protocols import Chunk, Diagnosis, Source, SourceInfo, SourceRun
 from flowlog.streams.records import Rec
 from flowlog.streams.serdes.serde import Serde
@@ -24,8 +25,10 @@ from flowlog.streams.windows.calendar import time_zone
 from .csv_table import CsvOptions
 from .decimals import finite_decoder
 from .files_formats import Format, RowReader, class_hint, format_of
+from .files_open import Reading
 from .files_pattern import FilePattern
-from .files_reading import OPEN_LINE_FACTOR, FolderReader, Reading, unread_files
+from .files_positions import unread_files
+from .files_reading import OPEN_LINE_FACTOR, FolderReader
 from .text_rows import with_lines
 
 K = TypeVar("K")
@@ -99,7 +102,9 @@ def files(
         key: a field's name, or a function of the value. Annotate its result unless that is `str`.
         options: `format` if the files' names do not give it. `columns` maps fields to other column
             names. `settle` is how long a file must be unchanged before it is read ("2s").
-            `on_change="read_again"` reads a rewritten file from its start, instead of stopping.
+            A rewritten file replaces its earlier rows in a table, and under `flowlog dev` and
+            `flowlog run`; elsewhere it stops the worker. `on_change="stop"` always stops it, and
+            `on_change="read_again"` takes the file for a new delivery, whose rows are all added.
             `encoding`, and for CSV `separator`, `decimal`, `dates` and `header_line`, say what a file
             does not show. `tz`, such as "Europe/Berlin", is the zone of CSV times without one.
             `ambiguous` and `nonexistent` are for its times that a change of the clocks repeats or skips.
@@ -129,7 +134,7 @@ class _FileSource:
         value_type = value.type if isinstance(value, Serde) else value
         decode = finite_decoder(json_serde(value_type))
         key_type, key_of = _key_reader(key, value_type)
-        form, on_change = options.get("format"), options.get("on_change", "stop")
+        form, on_change = options.get("format"), options.get("on_change")
         if form not in (None, *typing.get_args(Format)):
             raise ConfigError(
                 f"{form!r} is not a format", hint="give csv, jsonl, json, parquet or lines"
@@ -139,7 +144,7 @@ class _FileSource:
             raise ConfigError(
                 "lines are str or bytes", hint='for lines of JSON, give format="jsonl"'
             )
-        if on_change not in ("stop", "read_again"):
+        if on_change not in (None, "stop", "read_again"):
             raise ConfigError(f"on_change is {on_change!r}", hint='give "stop" or "read_again"')
         if (form or format_of(pattern.text)) == "parquet":
             require("pyarrow", extra="parquet", needed_by="fl.io.files")
@@ -181,7 +186,7 @@ class _FileSource:
             rows=self._rows.rows,
             record_of=with_lines(record_of, key_of) if is_text else record_of,
             settle_s=_seconds(options.get("settle", "2s")),
-            reads_again=on_change == "read_again",
+            on_change=on_change,
         )
 
     def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:
@@ -193,6 +198,9 @@ class _FileSource:
 
     def unread(self, positions: Mapping[str, Any]) -> list[str]:
         return unread_files(self._reading.pattern, positions)
+
+    def changes(self, run: SourceRun) -> list[SourceChange]:
+        return FolderReader.changes(self._reading, run)
 
     def diagnose(self, run: SourceRun) -> Iterator[Diagnosis]:
         return FolderReader(self._reading, run).diagnose()

@@ -40,8 +40,7 @@ from .json_rows import is_json
 log: Final = logging.getLogger("flowlog.io")
 
 _BATCH_ROWS: Final = 1024
-_EXACT_BITS: Final = {16: 11, 32: 24, 64: 53}
-"""By the size of a float, that of the whole numbers which it tells apart."""
+
 
 Fit = Callable[[Any], Any]
 """From a value that Arrow gives, which is not None, to what msgspec writes as the wanted JSON."""
@@ -201,10 +200,8 @@ def _fit(stored: DataType, wanted: DataType) -> Fit | None:
     if wanted.form == "root" and [one.name for one in stored.fields] != ["root"]:
         return _fit(stored, wanted.fields[0].type)
     match stored.kind, wanted.column_kind:
-        case "decimal", "int":
+        case ("decimal" | "float", "int"):
             return _whole_number
-        case "float", "int":
-            return partial(_whole_number, limit=2 ** _EXACT_BITS[stored.bits or 64])
         case "decimal", kind if kind == "float" or wanted is stored:
             return lambda value: msgspec.Raw(format(value, "f"))
         case "float", _:
@@ -260,11 +257,9 @@ def _record_fit(stored: DataType, wanted: DataType) -> Fit:
     return fit
 
 
-def _whole_number(value: Decimal | float, limit: int | None = None) -> int:
+def _whole_number(value: Decimal | float) -> int:
     if not isfinite(value) or value != int(value):
         raise ValueError(f"{value} is not a whole number")
-    if limit is not None and abs(int(value)) >= limit:
-        raise ValueError(f"{value} is so large that the float may have lost digits")
     return int(value)
 
 

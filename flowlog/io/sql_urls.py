@@ -31,6 +31,8 @@ _URL: Final = re.compile(
 class DatabaseUrl:
     """`str` and `repr` show neither the password nor the query, which may hold one."""
 
+    has_secrets = True
+
     def __init__(self, url: str) -> None:
         """Raises ConfigError for a URL in which a part of the password might pass for the host."""
         found = _URL.fullmatch(url) if isinstance(url, str) else None

@@ -1,6 +1,7 @@
-"""At the first start, steps wait for the files that fill their tables."""
+"""Files that fill tables: steps wait for them at the first start, and a save changes the rows."""
 
 import gzip
+import sys
 import time
 from contextlib import closing
 from dataclasses import dataclass
@@ -35,6 +36,10 @@ def by_rider(source, name):
     return source.by(lambda one: one.rider, name=name)
 
 
+def by_time(app, riders):
+    return riders.to_table(name="latest", by_time=True)
+
+
 TABLES = {
     "table": lambda app, riders: app.table(riders),
     "global": lambda app, riders: app.global_table(riders),
@@ -54,7 +59,7 @@ def start(tmp_path, monkeypatch):
         files = fl.io.files(tmp_path / "rides.jsonl", value=Ride, key="rider", settle="0s")
         rides = by_rider(app.source("rides", files, ts=ts), "rides-by")
         source = source or fl.io.files(tmp_path / "riders*", value=Rider, key="rider")
-        table = TABLES[kind](app, app.source("riders", source))
+        table = {**TABLES, "by_time": by_time}[kind](app, app.source("riders", source))
         options = {"on": lambda ride: ride.rider} if kind == "global" else {}
 
         @app.join(rides, table, how="left", to=app.topic("named", value=str), **options)
@@ -83,16 +88,16 @@ def names(simulation, after_s=10):
 @pytest.mark.parametrize("kind", TABLES)
 def test_records_find_the_rows_of_a_file_that_is_read_later(tmp_path, start, kind, caplog):
     (tmp_path / "riders.jsonl").write_text(RIDERS)
-    simulation = start(kind, ts="at" if kind in ("table", "global") else None)
+    simulation = start(kind, ts="at")
     assert names(simulation) == NAMED
     assert not [one.message for one in caplog.records if one.levelname == "WARNING"]
     positions = stored_positions(simulation.admin, simulation.sessions()[0].topology.connectors[1])
     assert list(positions) == [str(tmp_path / "riders.jsonl")]
 
 
-def test_records_that_are_older_than_a_computed_table_get_a_warning(tmp_path, start, caplog):
+def test_a_computed_table_that_needs_the_times_of_its_rows_gets_a_warning(tmp_path, start, caplog):
     (tmp_path / "riders.jsonl").write_text(RIDERS)
-    start("to_table", ts="at").run_for(1)
+    start("by_time", ts="at").run_for(1)
     assert (
         "name joins rides, which has ts=, with a table that is computed from riders" in caplog.text
     )
@@ -162,3 +167,86 @@ def test_a_log_ends_its_backlog_after_the_lines_that_are_there(tmp_path):
         found = [(len(one.records), one.ends_backlog) for one in (next(chunks), next(chunks))]
     assert source.info.has_backlog
     assert found == [(2, False), (0, True)]
+
+
+# A save in a running worker
+
+
+def saved(simulation, path, *riders, text=None):
+    """Return the names that rides of a, b and c get afterwards."""
+    lines = [f'{{"rider": "{one[0].lower()}", "name": "{one}"}}\n' for one in riders]
+    path.write_text("".join(lines) if text is None else text)
+    simulation.run_for(15)
+    count, now_ms = len(simulation.cluster.read("named")), simulation.admin.clock.now_ms()
+    for key in "abc":
+        ride = f'{{"rider": "{key}", "at": 7}}'.encode()
+        simulation.write("rides", (key.encode(), ride, now_ms, None, None))
+    simulation.run_for(5)
+    return [one.value().decode() for one in simulation.cluster.read("named")[count:]]
+
+
+@pytest.mark.parametrize("kind", ["table", "global", "to_table"])
+def test_a_save_updates_and_deletes_rows_and_writes_only_those(tmp_path, start, kind):
+    (path := tmp_path / "riders.jsonl").write_text(RIDERS)
+    simulation = start(kind)
+    assert saved(simulation, path, "Ada", "Bo", "Cy") == ["Ada", "Bo", "Cy"]
+    assert saved(simulation, path, "Al", "Cy") == ["Al", "nobody", "Cy"]
+    assert [(one.key(), bool(one.value())) for one in simulation.cluster.read("riders")[3:]] == [
+        (b"a", True),
+        (b"b", False),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("", "it is empty"),
+        ("\n", "has no rows"),
+        ('{"rider": "a", "name": "Al"}', "its last line has no line break"),
+        ('{"rider": "a", "name": "Al"}\n{"rider": "b", "na', "its last line has no line break"),
+        ('{"rider": "a", "name": "Al"}\n{"rider": "b"}\n', "riders.jsonl:2"),
+        (RIDERS + '{"rider": "c", "na', "riders.jsonl:3"),
+    ],
+)
+def test_a_file_that_is_half_written_or_bad_changes_nothing(tmp_path, start, caplog, text, reason):
+    (path := tmp_path / "riders.jsonl").write_text(RIDERS)
+    simulation = start()
+    assert names(simulation) == NAMED
+    assert saved(simulation, path, text=text) == ["Ada", "Bo", "nobody"]
+    assert reason in caplog.text
+    assert saved(simulation, path, "Al") == ["Al", "nobody", "nobody"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells who writes a file")
+def test_a_shorter_file_counts_only_once_its_writer_has_closed_it(tmp_path, start):
+    (path := tmp_path / "riders.jsonl").write_text(RIDERS)
+    simulation = start()
+    assert names(simulation) == NAMED
+    with path.open("a"):
+        assert saved(simulation, path, "Al") == ["Ada", "Bo", "nobody"]
+    simulation.run_for(5)
+    assert simulation.cluster.read("riders")[-1].value() is None
+
+
+def test_of_several_files_the_last_one_with_a_key_counts(tmp_path, start):
+    (tmp_path / "riders-9.jsonl").write_text(RIDERS)
+    simulation = start()
+    assert saved(simulation, tmp_path / "riders-10.jsonl", "Al", "Cy") == ["Al", "Bo", "Cy"]
+    assert saved(simulation, tmp_path / "riders-9.jsonl", "Ann", "Bea") == ["Al", "Bea", "Cy"]
+    assert saved(simulation, tmp_path / "riders-10.jsonl", "Cy") == ["Ann", "Bea", "Cy"]
+
+
+def test_a_save_keeps_the_rows_of_a_file_that_was_moved_away(tmp_path, start, caplog):
+    (tmp_path / "riders-1.jsonl").write_text(RIDERS)
+    simulation = start()
+    saved(simulation, tmp_path / "riders-2.jsonl", "Cy")
+    (tmp_path / "riders-1.jsonl").unlink()
+    assert saved(simulation, tmp_path / "riders-2.jsonl", "Cid") == ["Ada", "Bo", "Cid"]
+    assert "the table keeps 2 keys that none of its files has" in caplog.text
+
+
+def test_with_read_again_each_save_is_a_delivery_that_adds_rows(tmp_path, start):
+    (path := tmp_path / "riders.jsonl").write_text(RIDERS)
+    simulation = start(source=fl.io.files(path, value=Rider, key="rider", on_change="read_again"))
+    assert names(simulation) == NAMED
+    assert saved(simulation, path, "Cy") == ["Ada", "Bo", "Cy"]

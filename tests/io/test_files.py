@@ -16,7 +16,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.io import csv_table, files_reading
+from flowlog.io import csv_table, files_open, files_reading
 from flowlog.schema.annotations import describe
 from flowlog.schema.value_reading import read_scalar
 from tests.io.driving import Driver
@@ -63,7 +63,7 @@ class Folder(Driver):
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(files_reading, "CHUNK_ROWS", 12)
+    monkeypatch.setattr(files_open, "CHUNK_ROWS", 12)
     yield (folder := Folder(tmp_path))
     folder.stop()
 
@@ -81,6 +81,21 @@ def test_each_row_is_read_once_with_a_restart_after_every_chunk(folder, suffix):
         folder.stop()
     folder.write(f"a.{suffix}", range(30, 40))
     assert folder.numbers() == list(range(40))
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        ["d1.csv", "d9.csv", "d10.csv", "d99.csv", "d100.csv"],
+        ["20250101.csv", "20250101a.csv", "20250102.csv"],
+        ["0009.csv", "000a.csv", "0010.csv", "other.csv"],
+        [f"0190{x}-0000-7000-8000-000000000000.csv" for x in ("0fff", "1000", "100a", "9aaa")],
+    ],
+)
+def test_files_are_read_by_their_numbers_and_ids_of_one_length_as_text(folder, names):
+    for number, name in reversed(list(enumerate(names))):
+        folder.write(name, [number])
+    assert folder.numbers() == list(range(len(names)))
 
 
 @pytest.fixture
@@ -182,7 +197,7 @@ def test_a_name_can_be_used_again_and_a_file_that_comes_back_is_not_doubled(fold
         folder.poll()
     monkeypatch.setattr(files_reading, "FORGET_MS", -1)
     folder.poll()
-    assert folder.positions == {}
+    assert list(folder.positions) == ["earlier files"]
 
 
 def test_a_bad_line_of_json_is_a_bad_row(folder):

@@ -103,6 +103,9 @@ class _ParquetSink:
     place: str
     s3: Mapping[str, str] = field(repr=False)
 
+    secret_fields = ("s3",)
+    """New credentials change no result; see `StepDigests`."""
+
     @contextmanager
     def open(self, run: SinkRun) -> Iterator[SinkWriter]:
         from .writer import ParquetWriter
