@@ -53,6 +53,15 @@ sys.exit(main())
 """`ru_maxrss` would include the memory of the process that has started it."""
 
 
+def csv_text(flights: Sequence[Flight], shift: timedelta = timedelta()) -> str:
+    lines = [
+        f"{(one.scheduled - shift).isoformat()},{'' if one.delay_minutes is None else one.delay_minutes},"
+        f"{one.carrier},{one.number},{one.origin},{one.destination}"
+        for one in flights
+    ]
+    return "\n".join([",".join(COLUMNS), *lines, ""])
+
+
 def write_files(folder: Path, flights: Sequence[Flight], *, files: int, copies: int) -> None:
     """So many files for each copy. Their names say nothing of their times."""
     (folder / "flights").mkdir()
@@ -61,18 +70,13 @@ def write_files(folder: Path, flights: Sequence[Flight], *, files: int, copies: 
     for copy in range(copies):
         shift = timedelta(weeks=53 * copy)
         for start in range(0, len(flights), size):
-            lines = [
-                f"{(one.scheduled - shift).isoformat()},{'' if one.delay_minutes is None else one.delay_minutes},"
-                f"{one.carrier},{one.number},{one.origin},{one.destination}"
-                for one in flights[start : start + size]
-            ]
-            text = "\n".join([",".join(COLUMNS), *lines, ""])
+            text = csv_text(flights[start : start + size], shift)
             (folder / "flights" / f"{names.pop():04}.csv").write_text(text)
 
 
-def run(folder: Path, *options: str) -> dict[str, Any]:
+def run(folder: Path, *options: str, app: str = APP) -> dict[str, Any]:
     """The run's summary, with its CPU time and its peak memory."""
-    (folder / "app.py").write_text(APP)
+    (folder / "app.py").write_text(app)
     command = [sys.executable, "-c", PEAK, "run", "app.py", "-o", "json", *options]
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[1])}
     before = os.times()

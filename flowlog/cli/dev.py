@@ -84,7 +84,7 @@ REGISTRY_PORT: Final = 8081
 @click.option(
     "--keep-state",
     is_flag=True,
-    help="Do not recompute after an edit: as on a cluster, new code applies to new records.",
+    help="Never recompute: as on a cluster, new code applies to new records.",
 )
 def command(
     app: str | None,
@@ -100,8 +100,8 @@ def command(
 ) -> int:
     """Run a broker, a schema registry, and a worker for APP (module:attr or file.py), until Ctrl-C.
 
-    When you save a change, the app's tables and outputs are computed again from its input. If that
-    would lose or repeat something, you are asked first.
+    When you save a change, or a file is corrected or comes late, the app's tables and the outputs that
+    it reaches are computed again. If that would lose or repeat something, you are asked first.
 
     Ctrl-C shuts down cleanly; press it twice to stop immediately.
     """
@@ -116,6 +116,10 @@ def command(
             raise click.UsageError(f"use {flag} in place of -X {name}")
     if remote_storage is not None:
         settings[STORE_URL] = remote_storage
+    if keep_state and data_dir is not None:
+        from flowlog.streams.control.commands.recompute.code_record import refuse_unfinished
+
+        refuse_unfinished(Path(data_dir) / "code")
     session = DevSession(
         port=port,
         data_dir=None if data_dir is None else Path(data_dir),
@@ -194,6 +198,8 @@ class DevLoop:
         """Serve; return the exit code."""
         while True:
             event = wait_event(self._session.events, 0.5)
+            if self._reloads and self._reloader and (saved := self._reloader.files.take_saved()):
+                self._session.events.put(FilesChanged(saved))
             exit_code = None if event is None else self._handle(event)
             if exit_code is not None:
                 return exit_code

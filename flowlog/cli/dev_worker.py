@@ -13,11 +13,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.base.background import in_background
-from flowlog.base.text_values import plural
+from flowlog.base.text_values import listed, plural
 from flowlog.cli.processes.dev_link import DevLink
 from flowlog.config.sections import WorkerSettings
 from flowlog.errors import FlowlogError
 from flowlog.running.dev_targets import DevTargets
+from flowlog.running.following import Following
+from flowlog.running.read_files import ReadFiles
 from flowlog.streams.control.commands.recompute.recompute import (
     Decision,
     Recompute,
@@ -25,16 +27,18 @@ from flowlog.streams.control.commands.recompute.recompute import (
 )
 from flowlog.streams.control.commands.recompute.recompute_plan import (
     RecomputePlan,
-    listed,
+    kept_records,
     repeated_calls,
     sinks_of,
 )
 from flowlog.streams.ports import Admin
+from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options
 from .apps import load_app_with_login
+from .dev_following import DevFollowing, watching_after_failure
 from .progress import progress
 
 if TYPE_CHECKING:
@@ -49,24 +53,40 @@ _IS_HELD: Final = re.compile(r"\block(ed)?\b|in use|temporarily unavailable", re
 
 def prepare_worker(
     link: DevLink, target: str, own: WorkerSettings
-) -> tuple[Any, DevTargets] | None:
-    """Return the app and its targets if this process is to run the worker; None after a trial.
+) -> tuple[Any, DevFollowing] | None:
+    """Return the app if this process is to run the worker; None after a trial.
 
     Raises:
         FlowlogError: the code fails, or does not fit the state that is kept.
     """
-    started_s = time.monotonic()
+    started_s, files = time.monotonic(), ReadFiles()
     try:
-        app = load_app_with_login(target)
+        with watching_after_failure(link, files), files.importing():
+            app = load_app_with_login(target)
     except FlowlogError as error:
         if link.role == "follow" or _IS_HELD.search(str(error.__cause__)):
             link.request("busy")
         raise
-    admin, state_dir = admin_of(options.current().cluster()), Path(own.state_dir or "")
+    admin, topology = admin_of(options.current().cluster()), app.topology()
+    files.keep_in(link.record_dir, name_and_version(topology.app)[0])
+    targets: DevTargets | None
     if link.role == "follow":
         _warm_up(app, admin)
         link.request("run")
-        return app, DevTargets(app, admin, link.record_dir, lambda _: False)
+        targets = DevTargets(app, admin, link.record_dir, lambda _: False)
+    else:
+        with watching_after_failure(link, files, topology):
+            targets = _bring_up_to_date(link, app, admin, own, files, started_s)
+    if targets is None:
+        return None
+    following = Following(admin, topology, link.record_dir)
+    return app, DevFollowing(link, topology, files, following, targets)
+
+
+def _bring_up_to_date(
+    link: DevLink, app: Any, admin: Admin, own: WorkerSettings, files: ReadFiles, started_s: float
+) -> DevTargets | None:
+    """None if the follower runs the worker."""
     targets = DevTargets(
         app, admin, link.record_dir, lambda text: link.request("ask", text) == "yes"
     )
@@ -74,26 +94,35 @@ def prepare_worker(
         admin,
         app.topology(),
         record_dir=link.record_dir,
-        state_dir=state_dir,
+        state_dir=Path(own.state_dir or ""),
         earlier_ids=targets.earlier.ids,
+        code_files=files.changed,
     )
-    is_rebuilt = link.role == "switch" and recompute.edit.change.can_start
-    decision = Decision("restart") if is_rebuilt else _decide(link, recompute)
-    if decision.action == "recompute":
-        _recompute(link, app, admin, recompute, decision, started_s)
-        return None
-    is_tried = (
-        link.role == "save" and decision.plan is not None and not repeated_calls(app.topology())
-    )
-    if is_tried:
-        _try(link, app, admin, decision)
+    question, edit = _Question(link, recompute), recompute.edit
+    is_rebuilt = link.role == "switch" and edit.change.can_start
+    decision = Decision("restart") if is_rebuilt else question.decide()
+    for source in (one for one in edit.edited_connectors if one.kind == "source"):
+        link.request("say", f"warning: {kept_records(source)}")
+    may_try = link.role == "save" and edit.code_reason and not repeated_calls(app.topology())
+    trial = None
+    if decision.action == "recompute" or (may_try and decision.plan is not None):
+        if decision.plan is not None and decision.plan.risks:  # The question takes no time.
+            started_s = time.monotonic()
+        trial = _try(link, app, admin, decision)
     link.request("stop")
+    decision = question.decide_again(decision)
+    question.confirm_replacing(decision)
     recompute.apply(decision)
-    if is_tried:
+    files.remember(as_current=True)
+    if trial is None:
+        link.request("run")
+        return targets
+    if decision.action == "recompute":
+        link.request("start", "the state is deleted, and the app computes it again")
+        _report(link, app, admin, decision, trial, started_s)
+    else:
         link.request("start")
-        return None
-    link.request("run")
-    return app, targets
+    return None
 
 
 def _warm_up(app: Any, admin: Admin) -> None:
@@ -104,43 +133,58 @@ def _warm_up(app: Any, admin: Admin) -> None:
             describe_target(admin, sink, ())
 
 
-def _decide(link: DevLink, recompute: Recompute) -> Decision:
-    answers = []
+class _Question:
+    """Has `Recompute` decide, with the user at the terminal of `flowlog dev`."""
 
-    def agrees(reason: str, risks: Collection[str]) -> bool:
+    def __init__(self, link: DevLink, recompute: Recompute) -> None:
+        self._link, self._recompute, self._answer = link, recompute, ""
+
+    def decide(self) -> Decision:
+        is_save = self._link.role == "save"
+        return self._explained(self._recompute.decide(self._agrees, is_save=is_save))
+
+    def decide_again(self, decision: Decision) -> Decision:
+        again = self._recompute.decide_again(decision, self._agrees)
+        return again if again.action == decision.action else self._explained(again)
+
+    def confirm_replacing(self, decision: Decision) -> None:
+        """Raises FlowlogError if an earlier recompute cannot be finished."""
+        risks, reason = (
+            self._recompute.added_since_consent(decision),
+            "the last recompute has not ended",
+        )
+        if risks and not self._agrees(reason, risks):
+            hint = "move them to another table; or start it again at a terminal, and agree"
+            message = f"{reason}, and finishing it would {'; '.join(risks)}"
+            raise FlowlogError(message, code="CONFIRMATION_NEEDED", hint=hint)
+
+    def _agrees(self, reason: str, risks: Collection[str]) -> bool:
         lines = [f"{reason}. Recomputing would:", *(f"  - {risk}" for risk in risks)]
-        answers.append(link.request("ask", "\n".join([*lines, "Recompute? [y/N]"])))
-        return answers[-1] == "yes"
+        self._answer = self._link.request("ask", "\n".join([*lines, "Recompute? [y/N]"]))
+        return self._answer == "yes"
 
-    decision = recompute.decide(agrees, is_save=link.role == "save")
-    if decision.action == "keep":
+    def _explained(self, decision: Decision) -> Decision:
+        """Raises FlowlogError if the code cannot run on the state that is kept."""
+        if decision.action != "keep":
+            return decision
         line = f"kept the state, although {decision.reason}"
-        if answers == ["nobody"] and decision.plan is not None:
-            line += f": there is no terminal to ask at, and recomputing would {'; '.join(decision.plan.risks)}"
-        link.request("say", line)
-        for finding in (one for one in recompute.edit.change.findings if one.code):
+        if decision.plan is not None and (self._answer == "nobody" or decision.is_optional):
+            nobody = "there is no terminal to ask at, and " * (self._answer == "nobody")
+            line += f": {nobody}recomputing would {'; '.join(decision.plan.risks)}"
+        self._link.request("say", line)
+        for finding in (one for one in self._recompute.edit.change.findings if one.code):
             hint = "undo the edit; or save it again at a terminal, and agree to the recompute"
             raise FlowlogError(finding.message, code=finding.code, hint=hint)
-    return decision
+        return decision
 
 
-def _recompute(
-    link: DevLink,
-    app: Any,
-    admin: Admin,
-    recompute: Recompute,
-    decision: Decision,
-    started_s: float,
+def _report(
+    link: DevLink, app: Any, admin: Admin, decision: Decision, trial: Trial, started_s: float
 ) -> None:
+    """Wait until the follower has recomputed the state, and say so."""
     plan, rereads = decision.plan, decision.rereads or {}
     assert plan is not None, "a recompute has a plan"
-    if plan.risks:  # The time of the question does not count.
-        started_s = time.monotonic()
-    trial = _try(link, app, admin, decision)
-    link.request("stop")
-    recompute.apply(decision)
-    link.request("start", "the state is deleted, and the app computes it again")
-    _watch(link, app, admin, trial.record_count, {x: len(one.rows) for x, one in rereads.items()})
+    _watch(link, app, admin, trial.record_count, {x: one.row_count for x, one in rereads.items()})
     duration_s = time.monotonic() - started_s
     line = summary(app.topology(), decision.reason, plan, trial.record_count, duration_s)
     if trial.failed_count:
@@ -157,7 +201,8 @@ def _try(link: DevLink, app: Any, admin: Admin, decision: Decision) -> Trial:
     from flowlog.running.trial import Trial
 
     rows = {name: one.rows for name, one in (decision.rereads or {}).items()}
-    trial = Trial(app, admin, decision.plan.inputs, rows)
+    kept = decision.plan.kept
+    trial = Trial(app, admin, decision.plan.inputs, rows, kept.steps if kept else ())
     try:
         with progress("trying the new code", lambda: trial.record_count, None):
             trial.run()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+from contextlib import closing, nullcontext
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,7 +23,16 @@ if TYPE_CHECKING:
     from flowlog.running.summary import RunSummary
 
 _COLUMNS: Final = Column("what"), Column("name"), Column("count", "count")
-_COUNTS: Final = "read", "written", "late", "failed", "unreadable", "dropped"
+_COUNTS: Final = (
+    "read",
+    "written",
+    "late",
+    "failed",
+    "unreadable",
+    "dropped",
+    "unmatched",
+    "repeated_keys",
+)
 
 
 @click.command("run", cls=Command)
@@ -44,29 +55,57 @@ _COUNTS: Final = "read", "written", "late", "failed", "unreadable", "dropped"
     envvar=WORKER_VARIABLES["state_memory"],
     help="How much memory the tables may take, as 2GB (default 512MB).",
 )
-def command(app: str, data_dir: str | None, state_dir: str | None, state_memory: str | None) -> int:
+@click.option(
+    "--yes",
+    "-y",
+    is_flag=True,
+    help="Replace or recompute the results even if that loses rows or repeats calls.",
+)
+@click.option(
+    "--keep-state",
+    is_flag=True,
+    help="With --data, never recompute: as on a cluster, new code applies to new records.",
+)
+def command(
+    app: str,
+    data_dir: str | None,
+    state_dir: str | None,
+    state_memory: str | None,
+    yes: bool,
+    keep_state: bool,
+) -> int:
     """Run APP (module:attr or file.py[:attr]) to the end of its input, and print a summary.
 
     It starts a broker of its own, closes all windows at the end, and replaces the results of an
     earlier run. With --data, or with a cluster from -b, the environment or flowlog.toml, it processes
     what is new and leaves windows open. It exits with 7 if records were late or have failed.
 
+    With --data, an edit, a corrected file or a late file recomputes the results that it reaches.
     For an app without sinks, it also shows the first rows of each final table and stream.
     """
     from flowlog.base.own_process import stop_event
+    from flowlog.running.data_run import Consent
     from flowlog.running.once import Run
+    from flowlog.running.read_files import ReadFiles
     from flowlog.running.workers import uses_cluster
 
     chosen = options.current()
     own = worker_settings(chosen.config(), WorkerSettings(state_dir, None, state_memory))
     has_cluster = uses_cluster(chosen.given_bootstrap(), data_dir, chosen.config())
-    loaded = load_app(app)
-    run = Run(loaded, chosen.settings() if has_cluster else None, own, data_dir)
-    stores = [node for part in loaded.topology().sub_topologies for node in part.stores]
     chosen.data_dir, chosen.has_own_broker = data_dir or "", not has_cluster  # For the hints.
     set_data_option(chosen.data_option())
-    with stop_event() as stop, progress("records read", run.read_count, None):
-        summary = run.run(stop, owns_process=True)
+    again = ["flowlog", "run", app, *(("--data", data_dir) if data_dir else ())]
+    again += ("-b", chosen.bootstrap) if has_cluster and chosen.bootstrap else ()
+    with closing(ReadFiles()) as files:
+        with files.importing() if data_dir else nullcontext():
+            loaded = load_app(app)
+        stores = [node for part in loaded.topology().sub_topologies for node in part.stores]
+        cluster = chosen.settings() if has_cluster else None
+        run = Run(
+            loaded, cluster, own, data_dir, Consent(yes, keep_state, shlex.join(again)), files
+        )
+        with stop_event() as stop, progress("records read", run.read_count, None):
+            summary = run.run(stop, owns_process=True)
     _print(chosen, summary, has_windows=any(node.window for node in stores))
     return ExitCode.OK if summary.is_complete else ExitCode.INCOMPLETE
 
@@ -76,7 +115,7 @@ def _print(chosen: options.Options, summary: RunSummary, *, has_windows: bool) -
 
     document: dict[str, Any] = asdict(summary) | {"is_complete": summary.is_complete}
     rows = [
-        {"what": what, "name": name, "count": count}
+        {"what": what.replace("_", " "), "name": name, "count": count}
         for what in _COUNTS
         for name, count in getattr(summary, what).items()
     ]
@@ -87,6 +126,8 @@ def _print(chosen: options.Options, summary: RunSummary, *, has_windows: bool) -
             document.setdefault("tables", {})[table.node.name] = shown
             sections.append(preview_section(chosen, table, shown))
         lines = [f"Lost: {one}." for one in summary.losses]
+        if summary.recomputed:
+            lines.append(f"Recomputed the results, because {summary.recomputed}.")
         lines += [f"Replaced the rows of an earlier run in {one}." for one in summary.replaced]
         lines += [
             f"The records of stream {one} are not kept: give it a sink, or run without --data and a cluster."

@@ -105,19 +105,20 @@ def command(
 def _run_one(app: str, own: WorkerSettings) -> int:
     settings, is_under_dev = options.current().settings(), bool(os.environ.pop(UNDER_DEV, ""))
     if (link := DevLink.from_environment()) is None:
-        loaded, targets = load_app(app), None
+        loaded, following = load_app(app), None
     else:
         from .dev_worker import prepare_worker
 
         if (prepared := prepare_worker(link, app, own)) is None:
             return ExitCode.OK
-        loaded, targets = prepared
+        loaded, following = prepared
     from flowlog.base.own_process import stop_event
     from flowlog.running.workers import new_worker
 
-    worker = new_worker(loaded, settings, own, is_alone=is_under_dev)
+    backlog = following.backlog if following else None
+    worker = new_worker(loaded, settings, own, is_alone=is_under_dev, backlog=backlog)
     try:
-        with stop_event() as stop, targets.beside(worker) if targets else nullcontext():
+        with stop_event() as stop, following.beside(worker) if following else nullcontext():
             worker.run(stop)
     except FlowlogError as error:
         if is_under_dev and worker.has_started and error.code == "APP_REPLACED":

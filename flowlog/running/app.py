@@ -168,11 +168,14 @@ class App(DeclaredApp):
         state_memory: str | None = None,
         settings: Mapping[str, Any] | None = None,
         profile: str | None = None,
+        yes: bool = False,
+        keep_state: bool = False,
     ) -> RunSummary:
         """Process the input to its end, write the results to the sinks, and return, as `flowlog run` does.
 
         It starts a broker of its own, closes all windows at the end, and replaces what an earlier run has
         written. With a data folder or a cluster, it processes what is new, and leaves windows open.
+        A data folder's results are recomputed after an edit, and after a corrected or a late file.
         Late and failed records raise nothing: check `is_complete` of the summary.
         Afterwards, `table.rows()`, `table.to_pandas()` and `summary.tables` give the results.
 
@@ -180,17 +183,21 @@ class App(DeclaredApp):
             bootstrap: a cluster. The environment or `flowlog.toml` may name one too.
             data_dir: keep the topics and tables in this folder, and use no cluster.
             state_dir, state_memory, settings, profile: as in `run`; `state_dir` only with a cluster.
+            yes: replace or recompute the results even if that loses rows or repeats calls.
+            keep_state: never recompute. As on a cluster, new code applies to new records.
 
         Raises:
             ConfigError: a source has no end, or there is nothing to read.
-            StateError: TARGET_NOT_EMPTY; a sink's target could get rows twice.
+            StateError: TARGET_NOT_EMPTY; a sink's target could get rows twice. CONFIRMATION_NEEDED;
+                the run needs `yes`.
             ProcessingError: a step raised and its policy is to stop.
         """
+        from .data_run import Consent
         from .once import run_once
 
         folder = None if data_dir is None else os.fspath(data_dir)
         given = WorkerSettings(state_dir, None, state_memory)
-        return run_once(self, bootstrap, settings, profile, given, folder)
+        return run_once(self, bootstrap, settings, profile, given, folder, Consent(yes, keep_state))
 
     @naming_platform()
     def start(

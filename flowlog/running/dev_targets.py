@@ -50,6 +50,8 @@ class DevTargets:
         for warning in self._warnings:
             log.warning("%s", warning)
         ended = threading.Event()
+        for orders in worker.connectors.orders.values():
+            orders.counts_rows = True
         if self.earlier.sinks:
             worker.connectors.hold_sinks()
             in_background(lambda: self._replace(worker, ended), "flowlog-earlier-rows")

@@ -12,9 +12,11 @@ from typing import Final
 
 from msgspec import structs
 
+from flowlog.base.text_values import listed
 from flowlog.streams.connectors.clearing import ClearableSink, TargetFacts
 from flowlog.streams.connectors.protocols import ListedSource
-from flowlog.streams.control.commands.recompute.recompute_plan import listed, sinks_of
+from flowlog.streams.control.commands.recompute.code_record import RecordFile
+from flowlog.streams.control.commands.recompute.recompute_plan import added_rows, sinks_of
 from flowlog.streams.control.creating import ids_of
 from flowlog.streams.control.resources.connector_runs import (
     outside_errors,
@@ -25,8 +27,10 @@ from flowlog.streams.control.resources.sink_starts import run_of, sink_id
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource
+from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
+from .data_run import Consent
 from .whole_input import WHOLE_INPUT, whole_input_run
 from .writer_records import WriterRecord, WriterRecords, blank_record
 
@@ -64,17 +68,22 @@ class EarlierRows:
         self._own_ids = set[str]()
         if not is_whole:
             self._own_ids = {*self._current_ids(), *(self._own.sink_ids if self._own else ())}
+        if record_dir is not None:
+            record = RecordFile(record_dir, name_and_version(topology.app)[0]).read()
+            self._own_ids.update(record.sink_ids if record else ())
         self._unwritten: list[DeclaredSink] = []
         self._targets = dict(self._own.targets) if self._own else {}
         self._written: WriterRecord | None = None
 
-    def plan_run(self) -> None:
-        """Raises StateError if a target could get rows twice, and ConnectorError if one is away."""
+    def plan_run(self, consent: Consent) -> None:
+        """Raises StateError if a target could get rows twice or lose some; ConnectorError if one is away."""
         self._find_unwritten()
         ids, risks = {*self._whole_ids}, list[str]()
         for record, sinks in self._earlier_writers():
             found = [] if record.data_id == WHOLE_INPUT else list(self._risks(record, sinks))
-            if found or any(self._facts(one, ()).is_shared for one in sinks):
+            if any(self._facts(one, ()).is_shared for one in sinks):
+                continue
+            if found and not consent.yes:
                 risks += found
             else:
                 ids.update(record.sink_ids)
@@ -82,19 +91,33 @@ class EarlierRows:
         self.ids = ids
         for sink in self._unwritten:
             target = self._facts(sink, {*ids, *self._own_ids})
-            if target.has_own_offsets and target.loses_other_rows:
-                raise _refusal(
-                    sink, f"has the rows of an earlier run, among rows from elsewhere{why}"
+            is_replaced = target.has_own_offsets or (self._is_whole and target.loses_other_rows)
+            may_consent = bool(risks) or (
+                is_replaced and target.loses_other_rows and not target.is_shared
+            )
+            if problem := self._problem(target, why):
+                if not (consent.yes and may_consent):
+                    raise _refusal(sink, problem, consent if may_consent else None)
+            elif is_replaced and target.added_count and not consent.yes:
+                risk = added_rows(sink, target.added_count)
+                raise StateError(
+                    f"replacing the rows of the last run would {risk}. Nothing has changed",
+                    code="CONFIRMATION_NEEDED",
+                    hint=f"move them to another table, or run again with {consent.option('yes')}",
+                    try_command=consent.with_yes,
                 )
-            if target.may_repeat_rows:
-                raise _refusal(
-                    sink, f"has rows that this app may have written with other data{why}"
-                )
-            if self._is_whole and target.has_other_rows:
-                raise _refusal(sink, f"has rows that no earlier run of this kind has written{why}")
-            if target.has_own_offsets:
+            if is_replaced:
                 self.sinks.append(sink)
         self._note_plan()
+
+    def _problem(self, target: TargetFacts, why: str) -> str:
+        if target.has_own_offsets and target.loses_other_rows:
+            return f"has the rows of an earlier run, among rows from elsewhere{why}"
+        if target.may_repeat_rows:
+            return f"has rows that this app may have written with other data{why}"
+        if self._is_whole and target.has_other_rows:
+            return f"has rows that no earlier run of this kind has written{why}"
+        return ""
 
     def plan_dev(self, agrees: Callable[[Sequence[str]], bool]) -> list[str]:
         """Return a warning for each target that will get rows again. Raises ConnectorError.
@@ -109,6 +132,7 @@ class EarlierRows:
                 risks += self._risks(record, written)
                 sinks += [one for one in written if one not in sinks]
         risks += (_lost_rows(one) for one in sinks if self._facts(one, ids).loses_other_rows)
+        risks += (added_rows(x, count) for x in sinks if (count := self._facts(x, ids).added_count))
         risks = list(dict.fromkeys(risks))
         if not risks or agrees(risks):
             self.ids, self.sinks, risks = ids, sinks, []
@@ -130,10 +154,14 @@ class EarlierRows:
                 with outside_errors(one):
                     one.sink.clear_target(whole_input_run(one), self.ids, may_drop=False)
                 cleared.append(one.info.description)
-            self._targets[one.info.description] = True
+        self.note_replaced()
+        return cleared
+
+    def note_replaced(self) -> None:
+        """The targets of `sinks` have only the rows of this data now."""
+        self._targets |= dict.fromkeys((one.info.description for one in self.sinks), True)
         self.sinks = []
         self._mark_waiting()
-        return cleared
 
     def remember(self) -> bool:
         """Note what the sinks write, for later data. Return whether all their ids are known."""
@@ -155,7 +183,7 @@ class EarlierRows:
             sink_ids=tuple(sorted({*own.sink_ids, *ids})),
             targets=dict(self._targets),
             files=files,
-            has_other_input=bool(read_topics),
+            has_other_input=bool(read_topics) and not self._is_whole,
         )
         if self._own != self._written:
             self._records.write(self._own)
@@ -226,9 +254,12 @@ def _lost_rows(sink: DeclaredSink) -> str:
     return f"delete the rows of {sink.info.description}, of which some may come from elsewhere"
 
 
-def _refusal(sink: DeclaredSink, reason: str) -> StateError:
+def _refusal(sink: DeclaredSink, reason: str, consent: Consent | None) -> StateError:
+    """`consent`: if it would let the run replace the rows."""
+    anyway = consent and f". To delete those rows, run again with {consent.option('yes')}"
     return StateError(
         f"sink {sink.name} could write rows twice: {sink.info.description} {reason}",
         code="TARGET_NOT_EMPTY",
-        hint=_NEW_TARGET,
+        hint=_NEW_TARGET + (anyway or ""),
+        try_command=consent.with_yes if consent else "",
     )

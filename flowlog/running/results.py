@@ -52,8 +52,6 @@ from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.windows.keys import SPAN_BYTES, START_BYTES
 from flowlog.streams.windows.kinds import SessionWindow
 
-from .workers import watch_stores
-
 if TYPE_CHECKING:
     import polars
 
@@ -208,7 +206,7 @@ class RunResults:
         def note(name: str, partition: int, store: Store) -> None:
             self._stores.setdefault(name, {})[partition] = store
 
-        watch_stores(worker, note)
+        worker.watch_stores(note)
 
     def keep(self, settings: ClientSettings, state_dir: str | None) -> RunTables:
         """Call it when the worker has ended, and its broker still runs."""

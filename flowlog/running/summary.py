@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Self
 
 if TYPE_CHECKING:
@@ -27,8 +27,11 @@ class RunSummary(_WithTables):
     failed: skipped, or made dead letters; also those whose time is too far ahead.
     unreadable: the files that a source has had to leave out, or a part of which is damaged.
     dropped: left out for lack of a key or a value. That is no problem by itself.
+    unmatched: left out by an inner join, because its table has no row for them.
+    repeated_keys: the rows of a table's files that have the key of an earlier row, and replace it.
     losses: sentences on data that was lost in other ways.
     replaced: the sinks' targets in which it has replaced the rows of an earlier run.
+    recomputed: why the results in a data folder were computed again; "" if they were not.
     has_closed_windows: false with a data folder or a cluster.
     """
 
@@ -38,8 +41,11 @@ class RunSummary(_WithTables):
     failed: Mapping[str, int]
     unreadable: Mapping[str, int]
     dropped: Mapping[str, int]
+    unmatched: Mapping[str, int] = field(default_factory=dict)
+    repeated_keys: Mapping[str, int] = field(default_factory=dict)
     losses: tuple[str, ...]
     replaced: tuple[str, ...] = ()
+    recomputed: str = ""
     has_closed_windows: bool
 
     @property

@@ -17,11 +17,16 @@ from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
 from flowlog.streams.runtime.results.counters import Counters
 from flowlog.streams.runtime.tasks.pace import Pace
+from flowlog.streams.topology.build_scope import steps_left_out
 from flowlog.streams.topology.history import history_topics
+from flowlog.streams.topology.switched_off import without_steps
 
 
 class Trial:
-    """`rows`: the records of further topics, in place of those that the cluster has."""
+    """`rows`: the records of further topics, in place of those that the cluster has.
+
+    `left_out`: see `KeptResults.steps`.
+    """
 
     def __init__(
         self,
@@ -29,8 +34,9 @@ class Trial:
         admin: Admin,
         topics: Collection[str],
         rows: Mapping[str, Sequence[OutRow]],
+        left_out: Collection[str] = (),
     ) -> None:
-        self._app, self._admin, self._rows = app, admin, rows
+        self._app, self._admin, self._rows, self._left_out = app, admin, rows, left_out
         self._ranges = stable_ranges(admin, admin.partitions(topics))
         self.record_count = 0
         """How many records it has copied so far."""
@@ -40,6 +46,8 @@ class Trial:
     def run(self) -> None:
         """Raises what would stop a worker, such as `ProcessingError`; also if a step fails on every record."""
         topology = self._app.topology()
+        if self._left_out:
+            topology = without_steps(topology, steps_left_out(topology, self._left_out), {})
         count = max((part.number + 1 for part in self._ranges), default=self._app.partitions or 1)
         with _silence(), rare_garbage_collection():
             worker = LockstepWorker(topology, partitions=count, now_ms=self._admin.clock.now_ms())
@@ -62,7 +70,7 @@ class Trial:
         got, failed = Counter[str](), Counter[str]()
         for task in counters.snapshot().values():
             for name, step in task.steps.items():
-                got[name] += step.records or task.topics.get(name, 0)
+                got[name] += (step.records or task.topics.get(name, 0)) - step.unmatched
                 failed[name] += step.skipped + step.dead_letters
         self.failed_count = failed.total()
         for last in counters.last_errors():

@@ -5,8 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import threading
-from collections.abc import Callable, Mapping
-from dataclasses import replace
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -20,9 +19,9 @@ from flowlog.console.mount import MountedConsole, chosen_mode
 from flowlog.errors import ConfigError
 from flowlog.streams.api.app_core import AppCore
 from flowlog.streams.runnable import RunnableApp
+from flowlog.streams.runtime.jobs.job import Backlog
 from flowlog.streams.runtime.serving.http_server import Pages
 from flowlog.streams.runtime.worker import Worker
-from flowlog.streams.state.store import Store
 
 from .data_folder import DataFolder
 from .table_records import TableRecorder
@@ -46,7 +45,12 @@ def share_login_with_registry(app: RunnableApp, settings: ClientSettings) -> Non
 
 
 def new_worker(
-    app: RunnableApp, settings: ClientSettings, own: WorkerSettings, *, is_alone: bool = False
+    app: RunnableApp,
+    settings: ClientSettings,
+    own: WorkerSettings,
+    *,
+    is_alone: bool = False,
+    backlog: Backlog | None = None,
 ) -> Worker:
     """A worker with resolved settings. In a data folder, it leaves its tables readable for commands."""
     if own.http is not None:
@@ -64,22 +68,12 @@ def new_worker(
         transport=own.transport,
         open_pages=open_console,
         is_alone=is_alone,
+        backlog=backlog,
     )
     if own.state_dir is not None and (folder := DataFolder.around(Path(own.state_dir))):
         folder.app_file.write_bytes(os.fsencode(app_argument()))
-        watch_stores(worker, TableRecorder(folder, app.topology()).on_open)
+        worker.watch_stores(TableRecorder(folder, app.topology()).on_open)
     return worker
-
-
-def watch_stores(worker: Worker, on_open: Callable[[str, int, Store], None]) -> None:
-    """Before the worker runs: have it pass each store that it opens, with its name and partition."""
-    open_store = worker._options.open_store
-
-    def open_watched(name: str, partition: int) -> Store:
-        on_open(name, partition, store := open_store(name, partition))
-        return store
-
-    worker._options = replace(worker._options, open_store=open_watched)
 
 
 def run_until_stopped(worker: Worker, stop: threading.Event | None) -> None:

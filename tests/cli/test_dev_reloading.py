@@ -140,7 +140,9 @@ def test_an_import_that_needs_a_port_or_a_lock_is_repeated_alone() -> None:
     dev.request(candidate, "trial")
     dev.request(dev.children[-1], "busy")
     dev.request(candidate, "stop", "start")
-    assert dev.running() == ["plain"]
+    assert dev.running() == ["follow"], "a plain worker would write the kept results again"
+    dev.request(dev.worker, "run")
+    assert dev.worker.answers == ["yes"]
 
 
 def test_a_saved_module_is_compiled_again_even_within_the_same_second(tmp_path: Path) -> None:

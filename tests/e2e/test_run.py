@@ -24,7 +24,7 @@ from benchmarks import run_once as flights
 from flowlog.cli.main import main
 from flowlog.demo.flight_data import january
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.running import once
+from flowlog.running import run_watch
 from flowlog.streams.control.resources.sink_starts import run_of
 from flowlog.streams.errors import ProcessingError, StateError
 
@@ -96,17 +96,16 @@ def test_each_run_closes_all_windows_of_files_in_any_order_and_replaces_the_last
 
 
 @pytest.mark.thorough
-def test_a_data_folder_gets_what_is_new_leaves_windows_open_and_counts_late_records():
+def test_a_data_folder_gets_what_is_new_and_leaves_windows_open():
     deliver("a.csv", (2, 1))
     deliver("b.csv", (1, 2))
     shop().run_once()
     summary = shop(history=True).run_once(data_dir="data")
     assert (totals(), summary.is_complete, summary.has_closed_windows) == ([2], True, False)
-    deliver("c.csv", (2, 4), (3, 8), (1, 16))
+    deliver("c.csv", (3, 8), (2, 4))
     summary = shop(history=True).run_once(data_dir="data")
-    assert (totals(), sql("select sum(amount) from sales")) == ([2, 5], [31])
-    assert (summary.read, summary.late) == ({"shop-sales": 3}, {"days": 1})
-    assert not summary.is_complete
+    assert (totals(), sql("select sum(amount) from sales")) == ([2, 5], [15])
+    assert (summary.read, summary.recomputed, summary.is_complete) == ({"shop-sales": 2}, "", True)
     with pytest.raises(StateError, match="may have written with other data"):
         shop().run_once()
     assert totals() == [2, 5]
@@ -333,7 +332,7 @@ def test_a_sink_that_cannot_replace_its_rows_is_written_only_once():
 
 @pytest.mark.thorough
 def test_a_sink_that_keeps_failing_ends_the_run(monkeypatch):
-    monkeypatch.setattr(once, "FAILING_S", 0)
+    monkeypatch.setattr(run_watch, "FAILING_S", 0)
     with pytest.raises(FlowlogError, match="keeps failing: OSError: it is away"):
         counting(ListSink({}, OSError("it is away"))).run_once()
 

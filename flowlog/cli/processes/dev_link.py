@@ -24,7 +24,7 @@ REPLACED: Final = 75
 Role = Literal["start", "save", "switch", "follow"]
 """The first two compare the code with the state. After a "switch", the state is the result of the code.
 "follow" only runs the worker after a recompute."""
-Request = Literal["ask", "say", "trial", "stop", "start", "run", "busy"]
+Request = Literal["ask", "say", "trial", "stop", "start", "run", "busy", "reload", "watch"]
 """What a child sends. It gets an answer to each.
 
 ask: put this question to the user. say: print this line.
@@ -33,6 +33,8 @@ stop: stop the earlier worker. From now on, the child must not be interrupted by
 start: let that other process run the worker. If it cannot, print this line in place of a summary.
 run: it is going to run the worker itself. A follower sends this first, and waits for its turn.
 busy: the import has failed, perhaps because the earlier worker holds a port or a lock.
+reload: from the worker. Its files have changed, so that its state may need a recompute.
+watch: a save of one of these files, a JSON list, is an edit too.
 """
 Answer = Literal["yes", "no", "nobody"]
 """"nobody": there is no terminal to ask at."""
@@ -51,6 +53,7 @@ class DevLink:
     def __init__(self, terms: _Terms) -> None:
         os.set_inheritable(terms.descriptor, False)
         self._pipe = message_pipe(terms.descriptor)
+        self._lock = threading.Lock()
         self.role, self.record_dir = terms.role, Path(terms.record_dir)
 
     @classmethod
@@ -62,8 +65,9 @@ class DevLink:
     def request(self, kind: Request, text: str = "") -> str:
         """Return the `Answer`. The process exits if `flowlog dev` is gone."""
         try:
-            self._pipe.send_bytes(msgspec.json.encode((kind, text)))
-            return self._pipe.recv_bytes().decode()
+            with self._lock:
+                self._pipe.send_bytes(msgspec.json.encode((kind, text)))
+                return self._pipe.recv_bytes().decode()
         except (EOFError, OSError):
             raise SystemExit(0) from None
 

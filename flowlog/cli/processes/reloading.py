@@ -7,6 +7,7 @@ trial may have changed the variables of the user's modules. `cli/dev_worker.py` 
 
 from __future__ import annotations
 
+import json
 import os
 import threading
 from collections.abc import Callable
@@ -15,6 +16,7 @@ from typing import Protocol
 from .children import Child, ChildRequest, Events, Typed
 from .dev_link import Answer, Role
 from .session import DevSession
+from .watching import NamedFiles
 
 
 class Keyboard(Protocol):
@@ -68,6 +70,7 @@ class Reloader:
     ) -> None:
         self._session, self._app, self._keyboard = session, app, keyboard
         self._recomputes, self._say, self._ask = recomputes, say, ask
+        self.files = NamedFiles()
         self._candidate: Child | None = None
         self._follower: Child | None = None
         self._role: Role = "start"
@@ -91,7 +94,14 @@ class Reloader:
 
     def on_request(self, request: ChildRequest) -> None:
         child = request.child
-        if child is self._candidate:
+        if request.kind == "watch":
+            self.files.watch(json.loads(request.text), is_complete=child is self._session.worker)
+            child.answer("yes")
+        elif request.kind == "reload":
+            child.answer("yes")
+            if child is self._session.worker:
+                self.load("save")
+        elif child is self._candidate:
             self._serve_candidate(child, request)
         elif child is self._follower and request.kind == "busy":
             child.stop()
@@ -171,7 +181,7 @@ class Reloader:
         """The follower's import has failed, perhaps because the candidate holds a port or a lock."""
         self._give_up()
         self._session.stop_worker()
-        self._session.start_worker(self._app)
+        self._session.worker = self._session.start_linked(self._app, "follow")
         if self._unwatched_line:
             self._say(self._unwatched_line)
 

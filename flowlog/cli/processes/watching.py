@@ -1,7 +1,8 @@
-"""Turns saved Python files into events."""
+"""Notices saves of Python files, and of the other files that an app has read."""
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -72,6 +73,29 @@ class Watcher:
                 self._events.put(FilesChanged(tuple(sorted(path for _kind, path in changes))))
             elif watch_folders(self._source) != folders:
                 return
+
+
+class NamedFiles:
+    """Files that the app's processes have named. They may be anywhere, so they are polled."""
+
+    def __init__(self) -> None:
+        self._stamps: dict[str, tuple[int, int] | None] = {}
+
+    def watch(self, paths: Iterable[str], *, is_complete: bool) -> None:
+        """`is_complete`: other files no longer matter."""
+        named = {path: self._stamps.get(path) or _stamp(path) for path in paths}
+        self._stamps = named if is_complete else self._stamps | named
+
+    def take_saved(self) -> tuple[str, ...]:
+        before, self._stamps = self._stamps, {path: _stamp(path) for path in self._stamps}
+        return tuple(path for path in before if before[path] != self._stamps[path])
+
+
+def _stamp(path: str) -> tuple[int, int] | None:
+    with suppress(OSError):
+        status = os.stat(path)
+        return status.st_size, status.st_mtime_ns
+    return None
 
 
 def forget_bytecode(paths: Iterable[str]) -> None:

@@ -24,7 +24,7 @@ from flowlog.streams.control.commands.recompute.rereading import reread
 from flowlog.streams.control.resources.connector_runs import outside_run
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.testing import TopologyTestDriver
-from flowlog.streams.topology.step_digests import step_digests
+from flowlog.streams.topology.step_digests import StepDigests
 
 SHOP = """
 import functools
@@ -198,8 +198,8 @@ def test_a_step_differs_if_something_that_it_reads_does(dev: Dev, use, old, new,
     helpers = "cached = functools.cache(lambda cents: rates.TAX.on(cents))\n"
     helpers += "def late():\n    from rates import LOW\n    return LOW\n"
     code = SHOP.replace("total + cents", f"total + {use}") + helpers
-    before = step_digests(dev.load(code).app.topology())
-    after = step_digests(dev.load(code, RATES.replace(old, new)).app.topology())
+    before = StepDigests(dev.load(code).app.topology()).parts
+    after = StepDigests(dev.load(code, RATES.replace(old, new)).app.topology()).parts
     assert [name for name in before if before[name] != after[name]] == ["step spent"] * differs
 
 
@@ -241,6 +241,21 @@ def test_on_error_hides_no_step_that_fails_on_every_record(dev: Dev, policy: str
     assert dev.rows() == {"ada": 101, "bob": 10}
     assert dev.save(code.replace("total + cents", "total + 1 // (cents - 100)")) == "recompute"
     assert dev.trial.failed_count == 1
+
+
+def test_unmatched_records_hide_no_join_that_fails_on_every_pair(dev: Dev) -> None:
+    code = SHOP.replace('"shop"', '"shop", on_error="skip"')
+    code += """
+@app.join(orders, app.table(app.topic("rates", value=int)))
+def taxed(cents: int, rate: int) -> int:
+    return cents * rate
+"""
+    dev.start(code, sends=False)
+    dev.driver.send("rates", 2, key="ada")
+    for key in "ada", "bob":
+        dev.driver.send("orders", 1, key=key)
+    with pytest.raises(FlowlogError, match="shop/taxed fails on every record"):
+        dev.save(code.replace("* rate", "* rate.typo"))
 
 
 def test_dead_letters_of_records_that_are_read_again_are_dropped(dev: Dev) -> None:
@@ -315,6 +330,7 @@ def test_code_is_tried_also_if_the_state_is_kept(dev: Dev, monkeypatch) -> None:
         requests: list[str] = []
         link = SimpleNamespace(role="save", record_dir=dev.folder)
         link.request = lambda kind, text="": requests.append(kind) or "nobody"
+        monkeypatch.setattr(sys, "addaudithook", lambda hook: None)
         monkeypatch.setattr(dev_worker, "load_app_with_login", lambda _: dev.load(code).app)
         with suppress(ProcessingError):
             assert dev_worker.prepare_worker(link, "shop.py", WorkerSettings()) is None
@@ -325,7 +341,12 @@ def test_code_is_tried_also_if_the_state_is_kept(dev: Dev, monkeypatch) -> None:
     monkeypatch.setattr(dev_worker, "options", Mock())
     monkeypatch.setattr(dev_worker, "progress", lambda *_: nullcontext())
     monkeypatch.setattr(dev_worker, "admin_of", lambda _: dev.admin)
-    assert save(SHOP.replace("total + cents", "total + cents.typo")) == ["ask", "say", "trial"]
+    assert save(SHOP.replace("total + cents", "total + cents.typo")) == [
+        "ask",
+        "say",
+        "trial",
+        "watch",
+    ]
     assert save(DOUBLED) == ["ask", "say", "trial", "stop", "start"]
 
 
@@ -384,7 +405,7 @@ def test_an_edit_that_leaves_the_rows_right_needs_no_question(dev: Dev) -> None:
             "lose the results of spent that depend on the wall clock",
         ),
         (
-            SHOP + '@app.stream(orders, to="sent")\nasync def mail(n: int) -> int:\n    return n\n',
+            SHOP + '@app.stream(spent, to="sent")\nasync def mail(n: int) -> int:\n    return n\n',
             "make the calls of mail again",
         ),
         (

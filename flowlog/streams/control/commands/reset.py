@@ -107,6 +107,7 @@ class ResetPlan:
     placement: the app's new one; None if it stays.
     cleared: the sinks of tables, which get a delete for each row. There are none unless all input is
         read again, because a target may then have the only copy of a row.
+    kept_topics, kept_steps: for a recompute; see `KeptResults`.
     """
 
     app: str
@@ -120,6 +121,8 @@ class ResetPlan:
     topology: Topology | None = None
     placement: Placement | None = None
     cleared: tuple[ClearedSink, ...] = ()
+    kept_topics: Collection[str] = ()
+    kept_steps: Collection[str] = ()
 
     @property
     def is_empty(self) -> bool:
@@ -420,7 +423,7 @@ def apply_reset(admin: Admin, plan: ResetPlan, steps: Iterable[Callable[[], obje
             admin.set_offsets(plan.app, plan.offsets, metadata)
         held = admin.offset_ranges(admin.partitions(plan.sources)).values()
         is_whole = not any(plan.offsets.values()) and not any(one.start for one in held)
-        note_repeated_results(admin, plan.app, is_whole=is_whole)
+        note_repeated_results(admin, plan.app, plan.kept_topics, is_whole=is_whole)
         count = _drop_letters(admin, plan, store, lock)
         unlock(admin, plan.app, lock)
     except BaseException:
@@ -445,7 +448,7 @@ def _carry_letters(admin: Admin, app: str, store: AppLetters, lock: ResetLock) -
 
 def _drop_letters(admin: Admin, plan: ResetPlan, store: AppLetters, lock: ResetLock) -> int:
     """Before workers may start: a replay would count its record twice, and new letters must stay."""
-    letters = [letter for letter in store.read() if not letter.is_settled]
+    letters = [x for x in store.read() if not (x.is_settled or x.exact_step in plan.kept_steps)]
     ranges = admin.offset_ranges(admin.partitions({x.origin[0] for x in letters if x.origin}))
     letters = read_again(letters, {**{p: one.start for p, one in ranges.items()}, **plan.offsets})
     lock.keep()

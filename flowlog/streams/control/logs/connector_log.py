@@ -5,6 +5,7 @@ All versions of the app share it, and a reset keeps it. It is created with its f
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any, TypeVar
 
 import msgspec
@@ -137,11 +138,15 @@ class ConnectorLog(ControlLog[ConnectorEvent]):
         return None
 
 
-def note_repeated_results(admin: Admin, app: str, *, is_whole: bool) -> None:
+def note_repeated_results(
+    admin: Admin, app: str, kept: Collection[str] = (), *, is_whole: bool
+) -> None:
     """For a reset, which may not have the app's code: note where its sinks' topics end."""
     name = name_and_version(app)[0]
     topics = [
-        t for t in admin.partition_counts() if t.startswith(f"{name}-") and t.endswith("-sink")
+        t
+        for t in admin.partition_counts()
+        if t.startswith(f"{name}-") and t.endswith("-sink") and t not in kept
     ]
     if events := [ResultsRepeated(*_topic_now(admin, topic), is_whole) for topic in topics]:
         ConnectorLog(admin, app).append(*events)

@@ -1,4 +1,4 @@
-"""What `flowlog dev` remembers of the code that computed an app's state. A stored format.
+"""What `flowlog dev` and `flowlog run` remember of the code that computed an app's state. A stored format.
 
 It is a file in the data folder. Workers and commands neither read nor need it.
 """
@@ -10,17 +10,26 @@ from pathlib import Path
 
 import msgspec
 
+from flowlog.streams.errors import StateError
+from flowlog.streams.stored.kept_results import KeptResults
+
 
 class CodeRecord(msgspec.Struct, frozen=True):
     """One app's record.
 
-    digests: see `step_digests`; "" for a part whose results come from several versions of its code.
+    digests: see `StepDigests`; "" for a part whose results come from several versions of its code.
     wall_clock: the steps whose results depend on when they ran.
     outputs: by a sink's description, whether its target was empty when the app got it.
     sinks: their topics, by name.
     sink_ids: those that the sinks had before their topics were deleted.
     declined: the id of the code for which the state was kept after a question.
     begun: the id of the code for which the state is being deleted.
+    digested_by: the versions of flowlog and Python. The digests of others cannot be compared.
+    lineages: by the name of an `Outlet`, the digest of all that has computed its results.
+    kept: of the last recompute, until the app is where it was before.
+    replacing: by sink, the target that still has the results from before a recompute.
+    accepted: by source, the changed files that the next worker may read.
+    accepts_late: the state was kept although rows had come late, so more of them start no recompute.
     """
 
     digests: dict[str, str] = {}
@@ -30,6 +39,12 @@ class CodeRecord(msgspec.Struct, frozen=True):
     sink_ids: tuple[str, ...] = ()
     declined: str = ""
     begun: str = ""
+    digested_by: str = ""
+    lineages: dict[str, str] = {}
+    kept: KeptResults | None = None
+    replacing: dict[str, str] = {}
+    accepted: dict[str, list[str]] = {}
+    accepts_late: bool = False
 
 
 class RecordFile:
@@ -45,6 +60,9 @@ class RecordFile:
         except (FileNotFoundError, msgspec.DecodeError):
             return None
 
+    def update(self, **fields: object) -> None:
+        self.write(msgspec.structs.replace(self.read() or CodeRecord(), **fields))
+
     def write(self, record: CodeRecord) -> None:
         self._path.parent.mkdir(parents=True, exist_ok=True)
         draft = self._path.with_suffix(".draft")
@@ -53,3 +71,14 @@ class RecordFile:
             file.flush()
             os.fsync(file.fileno())
         draft.replace(self._path)
+
+
+def refuse_unfinished(folder: Path) -> None:
+    """For a worker that does not read the records: it would write earlier results a second time."""
+    for app in (one.stem for one in folder.glob("*.json")):
+        if (record := RecordFile(folder, app).read()) and (record.kept or record.replacing):
+            raise StateError(
+                f"the last recompute of {app} has not ended, so its state cannot be kept",
+                code="CONFIRMATION_NEEDED",
+                hint="start it once without --keep-state",
+            )

@@ -1,13 +1,14 @@
-"""Brings an app's state in line with edited code, on a cluster where one worker runs it.
+"""Brings an app's state in line with its code and its files, on a cluster where one worker runs it.
 
-The plan of `flowlog app plan` and the steps' digests say whether the state is out of date. The new code
-is first tried on a copy of the input. Then a reset deletes the state, and with it the earlier results,
-so the next worker finds what a first run would find. See docs/decisions/0211-recompute-on-save.md.
+The plan of `flowlog app plan`, the steps' digests and the sources say whether the state is out of date.
+A reset then deletes the state, and with it the earlier results that the change reaches, so the next
+worker finds what a first run would find. See docs/decisions/0211-recompute-on-save.md.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+import sys
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -15,10 +16,12 @@ from typing import Final, Literal
 
 from msgspec import structs
 
+from flowlog.base.version import __version__
 from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.clearing import ClearableSink, TargetFacts
 from flowlog.streams.control.commands.reset import (
     ResetFacts,
+    ResetPlan,
     apply_reset,
     plan_reset,
     survey_reset,
@@ -32,17 +35,23 @@ from flowlog.streams.control.planning.rebuild_input import InputFacts, survey_in
 from flowlog.streams.control.resources.connector_runs import outside_errors, outside_run
 from flowlog.streams.control.resources.letters import READ_AGAIN, AppLetters, refuse_unsent_commands
 from flowlog.streams.control.resources.sink_starts import sink_id
+from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
+from flowlog.streams.stored.kept_results import KeptResults
+from flowlog.streams.topology.build_scope import steps_left_out
 from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource
 from flowlog.streams.topology.names import application_id, name_and_version
-from flowlog.streams.topology.step_digests import part_of, step_digests
+from flowlog.streams.topology.step_digests import StepDigests, parts_of
 from flowlog.streams.topology.topology import Topology
 
 from .code_record import CodeRecord, RecordFile
+from .input_changes import late_steps, survey_changes
+from .kept_outlets import Outlet, find_kept, outlets_of
 from .recompute_plan import (
     Edit,
     RecomputeFacts,
     RecomputePlan,
+    added_rows,
     plan_recompute,
     rewritten_topics,
     sinks_of,
@@ -52,6 +61,7 @@ from .rereading import Reread, reread
 LEAVE_S: Final = 60.0
 """A worker that was killed stays in its group until its session has timed out."""
 POLL_S: Final = 0.1
+_VERSIONS: Final = f"flowlog {__version__}, Python {sys.version_info[0]}.{sys.version_info[1]}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,16 +70,18 @@ class Decision:
 
     action: "restart" if the state fits the code, and "keep" if it stays although it does not.
     reason: see `Edit.reason`.
+    is_optional: the state is kept without a question, because a worker would go on with such a change.
     """
 
     action: Literal["restart", "keep", "recompute"]
     reason: str = ""
     plan: RecomputePlan | None = None
     rereads: Mapping[str, Reread] | None = None
+    is_optional: bool = False
 
 
 class Recompute:
-    """One look at edited code. Nothing changes before `apply`, so the earlier code may still run."""
+    """One look at the code and the files. Nothing changes before `apply`, so a worker may still run."""
 
     def __init__(
         self,
@@ -79,57 +91,110 @@ class Recompute:
         record_dir: Path,
         state_dir: Path | None = None,
         earlier_ids: Collection[str] = (),
+        digests: StepDigests | None = None,
+        code_files: Callable[[bool], Sequence[str]] = lambda is_edited: (),
+        is_run: bool = False,
     ) -> None:
         """Raises ClientError if the cluster is away, and ConnectorError if a sink's target is.
 
-        `earlier_ids`: those of the sinks of earlier data, whose rows count as the app's own.
+        Args:
+            earlier_ids: those of the sinks of earlier data, whose rows count as the app's own.
+            digests: of the code, if it has run since they were made.
+            code_files: see `InputChanges`. It is told whether a digest differs.
+            is_run: no trial follows, and the run replaces the sinks' targets at its end.
         """
-        digests = step_digests(code)
-        self._admin, self._state_dir = admin, state_dir
+        digests = digests or StepDigests(code)
+        self._admin, self._state_dir, self._is_run = admin, state_dir, is_run
         self._topology = topology = with_current_matches(admin, as_placed(admin, code))
+        self._outlets = outlets_of(topology, digests)
         name = name_and_version(code.app)[0]
         self._file = RecordFile(record_dir, name)
         versions = VersionLog(admin, name).refresh()
         self._live = application_id(name, versions.live)
         self._is_switching = bool(versions.next)
-        record = self._file.read() or self._as_computed(CodeRecord(), digests)
+        record = self._file.read() or self._as_computed(CodeRecord(), digests.parts)
         topics = {**record.sinks, **{one.name: one.topic.name for one in sinks_of(topology)}}
         ids = ids_of(admin, set(topics.values()) & admin.partition_counts().keys())
         now = (sink_id(name, sink, ids[topic]) for sink, topic in topics.items() if topic in ids)
         self._sink_ids = tuple(sorted({*record.sink_ids, *earlier_ids, *now}))
-        record = structs.replace(record, outputs=self._with_new_outputs(record.outputs))
-        self.edit = Edit(
-            topology, digests, record, survey_change(admin, topology), {}, self._sink_ids
+        targets = {one.name: one.info.description for one in sinks_of(topology)}
+        record = structs.replace(
+            record,
+            outputs=self._with_new_outputs(record.outputs),
+            replacing=dict(record.replacing.items() & targets.items()),
         )
+        change, is_comparable = survey_change(admin, topology), record.digested_by == _VERSIONS
+        edit = Edit(topology, digests.parts, record, change, {}, self._sink_ids)
+        inputs = survey_changes(admin, topology, code_files(bool(edit.differing)))
+        self.edit = replace(edit, inputs=inputs, is_comparable=is_comparable)
 
-    def decide(self, agrees: Callable[[str, Collection[str]], bool], *, is_save: bool) -> Decision:
+    def decide(
+        self,
+        agrees: Callable[[str, Collection[str]], bool],
+        *,
+        is_save: bool,
+        asks_always: bool = False,
+    ) -> Decision:
         """Ask if something would be lost or repeated.
 
         Args:
             agrees: gets the reason and the risks.
             is_save: do not ask again about code for which the state was kept.
+            asks_always: ask also where a worker would go on.
 
         Raises:
             FlowlogError: the code cannot run, either after a recompute or on the state that is kept.
         """
-        edit = self.edit
+        edit, inputs = self.edit, self.edit.inputs
         if edit.obstacle is not None:
             raise edit.obstacle
         if not edit.reason or self._is_switching:
             return Decision("restart")
-        if is_save and edit.record.declined == edit.code_id and edit.change.can_start:
+        is_declined = is_save and edit.record.declined == edit.code_id and edit.change.can_start
+        if is_declined and not (inputs.reason or self._is_run):
             return Decision("keep", edit.reason)
         facts = self._survey()
         plan = plan_recompute(facts)
-        if plan.risks and edit.may_keep_state:
+        is_code_fine = not edit.code_reason or edit.may_keep_state
+        if plan.risks and is_code_fine and edit.is_comparable and not inputs.reason:
             return Decision("restart")
-        if plan.risks and not agrees(edit.reason, plan.risks):
-            return Decision("keep", edit.reason, plan, facts.rereads)
+        # A pattern such as f"in/{today}/*" differs from run to run without any edit.
+        is_code_fine = is_code_fine or (self._is_run and edit.has_only_other_patterns)
+        is_optional = (is_code_fine or is_declined) and not (inputs.has_corrections or asks_always)
+        if plan.risks and (is_optional or not agrees(edit.reason, plan.risks)):
+            return Decision("keep", edit.reason, plan, facts.rereads, is_optional)
         refuse_unsent_commands(self._live, facts.reset.letters, "reset")
         return Decision("recompute", edit.reason, plan, facts.rereads)
 
+    def decide_again(
+        self, decision: Decision, agrees: Callable[[str, Collection[str]], bool]
+    ) -> Decision:
+        """Once the earlier worker has stopped, it is known how far each output has got."""
+        if decision.action != "recompute" or decision.plan is None or decision.plan.kept is None:
+            return decision
+        self._wait_for_workers(())
+        self._note_finished_recompute()
+        inputs = replace(self.edit.inputs, late_steps=late_steps(self._admin, self._topology))
+        self.edit = replace(self.edit, inputs=inputs)
+        plan = plan_recompute(self._survey(decision.rereads))
+        risks = [one for one in plan.risks if one not in decision.plan.risks]
+        is_agreed = not risks or agrees(decision.reason, risks)
+        return replace(decision, action="recompute" if is_agreed else "keep", plan=plan)
+
+    def added_since_consent(self, decision: Decision) -> list[str]:
+        """The risks of replacing the targets of an earlier recompute that has not ended."""
+        plan = decision.plan if decision.action == "recompute" else None
+        waiting = (x for x in sinks_of(self._topology) if x.name in self.edit.record.replacing)
+        return [
+            added_rows(one, target.added_count)
+            for one in waiting
+            if not (plan and plan.risks and one in plan.cleared)
+            if (target := describe_target(self._admin, one, self._sink_ids)) and target.added_count
+        ]
+
     def apply(self, decision: Decision) -> None:
         """Call it once the earlier worker has stopped. If it is interrupted, the next look goes on."""
+        self._note_finished_recompute()
         edit, record = self.edit, self.edit.record
         computed = self._as_computed(record, edit.digests)
         mixed = structs.replace(
@@ -139,30 +204,60 @@ class Recompute:
             sinks={**record.sinks, **computed.sinks},
             sink_ids=edit.sink_ids,
             begun=record.begun,
+            lineages={name: one.lineage for name, one in self._unchanged().items()},
         )
         if decision.action != "recompute":
-            kept = structs.replace(mixed, declined=edit.code_id)
-            self._file.write(kept if decision.action == "keep" else computed)
+            is_mixed = decision.action == "keep" and edit.code_reason and not edit.may_keep_state
+            written = structs.replace(mixed, declined=edit.code_id) if is_mixed else computed
+            written = structs.replace(
+                written,
+                lineages=mixed.lineages,
+                accepted=edit.inputs.unread_names,
+                accepts_late=bool(edit.inputs.late_steps),
+            )
+            self._finish(written)
             return
         plan = decision.plan
         assert plan is not None, "a recompute has a plan"
-        reset = plan_reset(self._facts_without_workers(plan), "reread")
-        reset = replace(
-            reset,
-            topics=tuple(sorted({*reset.topics, *plan.topics})),
-            cleared=tuple(one for one in reset.cleared if one.topic not in plan.topics),
-        )
-        steps = [partial(self._clear, one) for one in plan.cleared]
-        steps.append(
-            partial(
-                self._drop_letters, {*(decision.rereads or ()), *(x.name for x in plan.cleared)}
-            )
-        )
-        self._file.write(structs.replace(mixed, begun=edit.code_id))
+        replacing = record.replacing | {one.name: one.info.description for one in plan.cleared}
+        pending = {"kept": plan.kept, "replacing": replacing, "sink_ids": edit.sink_ids}
+        reset = self._plan_reset(plan)
+        steps = [partial(self._forget_offsets, one) for one in plan.cleared]
+        started_over = {*(decision.rereads or ()), *(one.name for one in plan.cleared)}
+        steps.append(partial(self._drop_letters, started_over))
+        self._file.write(structs.replace(mixed, begun=edit.code_id, **pending))
         apply_reset(self._admin, reset, steps)
         emptied = (one.info.description for one in plan.cleared)
         outputs = record.outputs | dict.fromkeys(emptied, True)
-        self._file.write(structs.replace(computed, outputs=outputs, sink_ids=edit.sink_ids))
+        self._finish(structs.replace(computed, outputs=outputs, **pending))
+
+    def _note_finished_recompute(self) -> None:
+        """The earlier worker may have ended one since the record was read."""
+        kept = (self._file.read() or self.edit.record).kept
+        self.edit = replace(self.edit, record=structs.replace(self.edit.record, kept=kept))
+
+    def _finish(self, record: CodeRecord) -> None:
+        """A run replaces the targets itself, at its end."""
+        self._file.write(record)
+        if record.replacing and not self._is_run:
+            for sink in (one for one in sinks_of(self._topology) if one.name in record.replacing):
+                self._clear(sink)
+            self._file.update(replacing={})
+
+    def _plan_reset(self, plan: RecomputePlan) -> ResetPlan:
+        facts = self._facts_without_workers(plan)
+        reset = plan_reset(facts, "reread")
+        kept = plan.kept or KeptResults((), (), {}, {})
+        left_alone = {*plan.topics, *kept.topics}
+        return replace(
+            reset,
+            topics=tuple(sorted({*reset.topics, *plan.topics})),
+            cleared=tuple(one for one in reset.cleared if one.topic not in left_alone),
+            # With offsets, the worker does not warn that it writes the kept topics again.
+            offsets={x: one.start for x, one in facts.ranges.items() if x.topic in kept.offsets},
+            kept_topics=kept.topics,
+            kept_steps={one.name for one in steps_left_out(self._topology, kept.steps)},
+        )
 
     def _as_computed(self, record: CodeRecord, digests: Mapping[str, str]) -> CodeRecord:
         """The record of state that is the result of this code."""
@@ -172,7 +267,26 @@ class Recompute:
             record.outputs,
             {one.name: one.topic.name for one in sinks_of(self._topology)},
             record.sink_ids,
+            digested_by=_VERSIONS,
+            lineages={name: one.lineage for name, one in self._outlets.items()},
+            kept=record.kept,
+            replacing=record.replacing,
         )
+
+    def _unchanged(self) -> dict[str, Outlet]:
+        """The outlets that no edit, no change of a file and no late row has reached."""
+        edit = self.edit
+        doubted = {x.subject for x in edit.change.findings if x.recomputes}
+        is_unexplained = doubted and not edit.differing
+        if edit.inputs.code_files or is_unexplained or (edit.record.begun and not edit.record.kept):
+            return {}
+        return {
+            name: one
+            for name, one in self._outlets.items()
+            if edit.record.lineages.get(name) == one.lineage
+            if one.steps.isdisjoint(edit.inputs.late_steps)
+            if one.topics.isdisjoint(edit.inputs.pressing)
+        }
 
     def _with_new_outputs(self, known: Mapping[str, bool]) -> dict[str, bool]:
         """Only now can it be told whether a target holds more than the app's results."""
@@ -185,7 +299,7 @@ class Recompute:
             found[sink.info.description] = target is not None and not target.loses_other_rows
         return found
 
-    def _survey(self) -> RecomputeFacts:
+    def _survey(self, rereads: Mapping[str, Reread] | None = None) -> RecomputeFacts:
         admin, topology = self._admin, self._topology
         targets = {
             x.name: facts
@@ -202,17 +316,37 @@ class Recompute:
             | dict(held.policies),
         )
         sources = [one for one in topology.connectors if isinstance(one, DeclaredSource)]
-        # A source that starts over would bring erased keys back.
-        stale = [one for one in sources if self._is_stale(one, held) and not reset.erased_count]
-        rereads = {one.name: reread(admin, one) for one in stale}
+        if rereads is None:
+            stale = [one for one in sources if self._is_stale(one, held, reset)]
+            rereads = {
+                x.name: reread(
+                    admin, x, edit.inputs.found.get(x.name, ()), keeps_rows=not self._is_run
+                )
+                for x in stale
+            }
+        changed = {*rereads, *edit.inputs.pressing}
+        kept = find_kept(admin, topology, self._unchanged(), changed, edit.record.kept)
         own = {topology.app, self._live, *(one.group for one in sources)}
-        shared = {x for x in (*rewritten_topics(topology), *rereads) if admin.writers(x) - own}
-        return RecomputeFacts(edit, reset, held, rereads, shared)
+        deleted = {*rewritten_topics(topology), *rereads} - {*(kept.topics if kept else ())}
+        shared = {one for one in deleted if admin.writers(one) - own}
+        return RecomputeFacts(edit, reset, held, rereads, shared, kept, self._is_run)
 
-    def _is_stale(self, source: DeclaredSource, held: InputFacts) -> bool:
-        """Whether its topic lacks what the source would give now."""
-        is_other = part_of(source) in self.edit.differing or any(held.missed([source.name]))
-        return source.info.can_reread and is_other
+    def _is_stale(self, source: DeclaredSource, held: InputFacts, reset: ResetFacts) -> bool:
+        """Whether it has to start over, because its topic lacks what it would give now."""
+        edit = self.edit
+        if reset.erased_count:  # That would bring erased keys back.
+            if any(x.kind == "corrected" for x in edit.inputs.pressing.get(source.name, ())):
+                raise StateError(
+                    f"{edit.inputs.reason}, but reading the files of {source.name} again would bring"
+                    " erased keys back",
+                    code="CANNOT_RESYNC",
+                    hint="restore the file; or remove the erased keys from all files, and start with"
+                    " a new data folder",
+                )
+            return False
+        is_edited = edit.is_comparable and not {*parts_of(source)}.isdisjoint(edit.differing)
+        is_other = is_edited or any(held.missed([source.name]))
+        return source.info.can_reread and (is_other or edit.inputs.needs_reread(source.name))
 
     def _survey_reset(self) -> ResetFacts:
         """After a higher `version=`, the state is that of the live version."""
@@ -220,11 +354,14 @@ class Recompute:
         app, topology = (self._topology.app, self._topology) if is_live else (self._live, None)
         return survey_reset(self._admin, app, topology, state_dir=self._state_dir)
 
-    def _facts_without_workers(self, plan: RecomputePlan) -> ResetFacts:
-        clock, groups = self._admin.clock, [self._live, *(one.group for one in plan.cleared)]
+    def _wait_for_workers(self, sinks: Iterable[DeclaredSink]) -> None:
+        clock, groups = self._admin.clock, [self._live, *(one.group for one in sinks)]
         end_s = clock.monotonic_s() + LEAVE_S
         while any(map(self._admin.members, groups)) and clock.monotonic_s() < end_s:
             clock.sleep(POLL_S)
+
+    def _facts_without_workers(self, plan: RecomputePlan) -> ResetFacts:
+        self._wait_for_workers(plan.cleared)
         facts = self._survey_reset()
         if plan.topics.isdisjoint(self._topology.irreplaceable_topics()):
             return facts
@@ -235,6 +372,8 @@ class Recompute:
         assert isinstance(sink.sink, ClearableSink), sink.name
         with outside_errors(sink):
             sink.sink.clear_target(outside_run(self._admin, sink)[1], self._sink_ids, may_drop=True)
+
+    def _forget_offsets(self, sink: DeclaredSink) -> None:
         if self._admin.commits(sink.group):
             self._admin.delete_group(sink.group)
 

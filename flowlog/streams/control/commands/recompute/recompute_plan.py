@@ -1,30 +1,33 @@
-"""Decides whether edited code needs a recompute, what that deletes, and what to ask first. Pure."""
+"""Decides whether edited code or changed files need a recompute, what that deletes, and what to ask first. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from typing import Final
 
-from flowlog.base.text_values import plural
+from flowlog.base.text_values import listed, plural
 from flowlog.errors import FlowlogError
-from flowlog.streams.connectors.clearing import TargetFacts
+from flowlog.streams.connectors.clearing import ClearableSink, TargetFacts
 from flowlog.streams.control.checks.state_changes import event_problems
 from flowlog.streams.control.commands.reset import ResetFacts, erasure_warning
 from flowlog.streams.control.planning.change_plan import ChangePlan
 from flowlog.streams.control.planning.rebuild_input import InputFacts, gaps_in
 from flowlog.streams.control.planning.rebuild_plan import calling_steps
+from flowlog.streams.stored.kept_results import KeptResults
+from flowlog.streams.topology.build_scope import steps_from, steps_left_out
 from flowlog.streams.topology.compile import all_steps
-from flowlog.streams.topology.connectors import DeclaredSink, sink_topic
+from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSink, sink_topic
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.rekeying import skips_old_events
-from flowlog.streams.topology.sends import sent_topics
-from flowlog.streams.topology.step_digests import WHOLE_APP, part_of
+from flowlog.streams.topology.step_digests import PATTERN, WHOLE_APP, part_of, parts_of
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upstream import Upstream, written_by
 from flowlog.streams.topology.view_names import ViewNames
 
 from .code_record import CodeRecord
+from .input_changes import InputChanges, shown_path
 from .rereading import Reread
 
 NOT_MENDED: Final = "NAME_TAKEN", "NOT_COPARTITIONED", "INPUT_GROWN", "APP_REPLACED"
@@ -39,6 +42,8 @@ class Edit:
     change: the plan of `flowlog app plan`.
     targets: of the sinks that can be cleared, by name.
     sink_ids: see `ClearableSink`.
+    inputs: how its files differ.
+    is_comparable: false if another version of flowlog or Python has made the record's digests.
     """
 
     topology: Topology
@@ -47,6 +52,8 @@ class Edit:
     change: ChangePlan
     targets: Mapping[str, TargetFacts]
     sink_ids: tuple[str, ...]
+    inputs: InputChanges = field(default_factory=InputChanges)
+    is_comparable: bool = True
 
     @property
     def code_id(self) -> str:
@@ -54,9 +61,25 @@ class Edit:
 
     @property
     def differing(self) -> list[str]:
-        """The parts that are changed, new or gone."""
+        """The parts that are changed, new or gone, except for `edited_connectors`."""
+        old, new, inert = self.record.digests, self.digests, map(part_of, self.edited_connectors)
+        differing = {name: None for name in {**new, **old} if old.get(name) != new.get(name)}
+        for name in inert:
+            del differing[name]
+        return list(differing)
+
+    @property
+    def edited_connectors(self) -> list[DeclaredConnector]:
+        """The edited sources that cannot be read again, and the edited sinks that cannot be emptied."""
         old, new = self.record.digests, self.digests
-        return [name for name in {**new, **old} if old.get(name) != new.get(name)]
+        return [
+            one
+            for one in self.topology.connectors
+            if old.get(part_of(one), new[part_of(one)]) != new[part_of(one)]
+            if not (
+                one.info.can_reread if one.kind == "source" else isinstance(one.sink, ClearableSink)
+            )
+        ]
 
     @property
     def changed(self) -> list[str]:
@@ -68,10 +91,18 @@ class Edit:
 
     @property
     def reason(self) -> str:
-        """Why the state is not that of a fresh run; "" if it is, or if the code migrates it."""
-        if self.change.can_start and any(one.action == "migrate" for one in self.change.parts):
+        """Why the state is not that of a fresh run; "" if it is."""
+        both = self.inputs.reason, self.code_reason
+        return ", and ".join(filter(None, both))
+
+    @property
+    def code_reason(self) -> str:
+        """It is "" too if the code migrates the state."""
+        if self._is_migration:
             return ""
         old, new = self.record.digests, self.digests
+        if self.differing and not self.is_comparable:
+            return "flowlog or Python was upgraded, so an edit would not show"
         for names, one, several in (
             (self.changed, "has changed", "have changed"),
             ([x for x in self.differing if x not in old], "is new", "are new"),
@@ -87,9 +118,30 @@ class Edit:
     @property
     def may_keep_state(self) -> bool:
         """Whether the stored rows stay right, as when a step is removed, or added with a backfill."""
-        is_fine = self.change.can_start and not (self.changed or self.record.begun)
-        return is_fine and not any(
-            x.recomputes or x.subject in self._sinks for x in self.change.findings
+        return self._can_go_on and not (self.changed and self.is_comparable)
+
+    @property
+    def has_only_other_patterns(self) -> bool:
+        """Whether the same code reads other files."""
+        return self._can_go_on and all(one.endswith(PATTERN) for one in self.changed)
+
+    @property
+    def _can_go_on(self) -> bool:
+        is_doubted = any(x.recomputes or x.subject in self._sinks for x in self.change.findings)
+        return self.change.can_start and not (self.record.begun or is_doubted)
+
+    @property
+    def _is_migration(self) -> bool:
+        """Whether the code migrates tables, and changes only steps before or behind them."""
+        names = {one.name for one in self.change.parts if one.action == "migrate"}
+        if not (names and self.change.can_start):
+            return False
+        steps = all_steps(self.topology)
+        tables = [node for _, node in self.topology.stores() if node.name in names]
+        related = Upstream(self.topology).of(tables).union(*map(steps_from, tables))
+        others = {one.name for one in steps} - {one.name for one in related}
+        return not (
+            tables and self.is_comparable and {f"step {x}" for x in others} & {*self.changed}
         )
 
     @property
@@ -99,6 +151,7 @@ class Edit:
     def _shown(self, parts: Sequence[str]) -> list[str]:
         """Without the steps that only write a sink's topic."""
         hidden = {f"step {one.topic.name}" for one in sinks_of(self.topology) if one.owns_topic}
+        parts = list(dict.fromkeys(one.removesuffix(PATTERN) for one in parts))
         names = [one for one in parts if one not in hidden] or parts
         names = ["the app" if one == WHOLE_APP else one.removeprefix("step ") for one in names]
         return ViewNames(self.topology).shown(names)
@@ -111,6 +164,8 @@ class RecomputeFacts:
     input: also that of sinks.
     rereads: of the sources whose topics are filled anew, by name.
     shared_topics: those of these topics, and of the outputs, that others may have written too.
+    kept: the outputs that no change has reached.
+    is_run: the targets are replaced at the end of a run, and not emptied at once.
     """
 
     edit: Edit
@@ -118,6 +173,8 @@ class RecomputeFacts:
     input: InputFacts
     rereads: Mapping[str, Reread]
     shared_topics: Collection[str]
+    kept: KeptResults | None = None
+    is_run: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +186,7 @@ class RecomputePlan:
     cleared: the sinks whose targets it empties.
     inputs: the topics that are kept and read again.
     risks: what the user must agree to. Each completes the sentence "Recomputing would".
-    notes: where the result will differ from that of a fresh run.
+    notes: warnings, such as where the result will differ from that of a fresh run.
     """
 
     topics: frozenset[str]
@@ -138,6 +195,7 @@ class RecomputePlan:
     inputs: tuple[str, ...]
     risks: tuple[str, ...]
     notes: tuple[str, ...]
+    kept: KeptResults | None = None
 
 
 def plan_recompute(facts: RecomputeFacts) -> RecomputePlan:
@@ -147,13 +205,14 @@ def plan_recompute(facts: RecomputeFacts) -> RecomputePlan:
         facts.reset.inventory.partition_counts,
     )
     again, once = written_topics(topology)
-    outputs = rewritten_topics(topology)
+    unreached = set(facts.kept.topics if facts.kept else ())
+    outputs = rewritten_topics(topology) - unreached
     topics = outputs | _misread_events(facts)
     sources = [one for one in topology.connectors if one.kind == "source"]
     topics |= {
         x for one in sources if one.name in facts.rereads for x in (one.name, one.positions_topic)
     }
-    refilled = [one for one in sinks_of(topology) if _is_refilled(one, edit, topics)]
+    refilled = [one for one in sinks_of(topology) if _is_refilled(one, edit, topics, unreached)]
     kept = {one.info.description for one in sinks_of(topology) if one not in refilled}
     cleared = [
         one
@@ -168,17 +227,22 @@ def plan_recompute(facts: RecomputeFacts) -> RecomputePlan:
     risks = [*_lost_input(facts, topics, cleared), *_lost_state(facts)]
     risks += _lost_outputs(facts, cleared)
     if any(one.end for one in facts.reset.ranges.values()) or facts.reset.inventory.positions:
-        risks += _repeats(facts, again & {None, *once}, [x for x in refilled if x not in cleared])
+        repeated = (again & {None, *once}) - unreached
+        risks += _repeats(facts, repeated, [x for x in refilled if x not in cleared])
     notes = [
-        f"topic {one.name} keeps the records that its source gave before the edit"
+        kept_records(one)
         for one in sources
-        if part_of(one) in edit.changed and one.name not in facts.rereads
+        if {*parts_of(one)} & {*edit.changed} and one.name not in facts.rereads
     ]
     notes += [
         f"{one.info.description} keeps rows from elsewhere, such as those of a run with other data"
         for one in cleared
         if (target := edit.targets[one.name]).has_other_rows and target.keeps_other_rows
     ]
+    if late := edit.inputs.late_names:
+        notes.append(
+            f"with a longer grace=, {listed(late)} would take such rows without a recompute"
+        )
     return RecomputePlan(
         frozenset(topics),
         tuple(sorted(outputs & existing.keys())),
@@ -186,7 +250,17 @@ def plan_recompute(facts: RecomputeFacts) -> RecomputePlan:
         tuple(sorted((_read_topics(topology) & existing.keys()) - topics)),
         () if edit.record.begun == edit.code_id else tuple(dict.fromkeys(risks)),
         tuple(notes),
+        facts.kept,
     )
+
+
+def kept_records(source: DeclaredConnector) -> str:
+    return f"topic {source.name} keeps the records that its source gave before the edit"
+
+
+def added_rows(sink: DeclaredSink, count: int) -> str:
+    """It completes "Recomputing would"."""
+    return f"delete {plural(count, 'row')} of {sink.info.description} that flowlog has not written"
 
 
 def sinks_of(topology: Topology) -> list[DeclaredSink]:
@@ -200,9 +274,7 @@ def written_topics(topology: Topology) -> tuple[set[str | None], set[str | None]
     """
     again, once = set[str | None](), set[str | None]()
     for node in all_steps(topology):
-        names: set[str | None] = {x.name for x in (node.written_topic, node.late_topic) if x}
-        names.update(topic for one in node.senders for topic in sent_topics(one))
-        (once if skips_old_events(node) else again).update(names)
+        (once if skips_old_events(node) else again).update(written_by(node))
     others = {name for one in topology.aggregate_topics() for name in one} | topology.own_topics()
     others |= {x.topic.name for x in topology.connectors if x.kind == "source" or x.owns_topic}
     return again - others, once - others - {None}
@@ -214,16 +286,10 @@ def rewritten_topics(topology: Topology) -> set[str]:
     return {one for one in again - once if one is not None}
 
 
-def repeated_calls(topology: Topology) -> Sequence[str]:
+def repeated_calls(topology: Topology, kept: KeptResults | None = None) -> Sequence[str]:
     """The steps that would call other systems again for old input."""
-    return calling_steps(topology, {x for x in all_steps(topology) if skips_old_events(x)})
-
-
-def listed(names: Sequence[str], most: int = 3) -> str:
-    """As in "a, b and c", or "a, b and 2 more"."""
-    if len(names) > most:
-        names = [*names[: most - 1], f"{len(names) - most + 1} more"]
-    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))
+    off = {x for x in all_steps(topology) if skips_old_events(x)}
+    return calling_steps(topology, off | steps_left_out(topology, kept.steps if kept else ()))
 
 
 def _read_topics(topology: Topology) -> set[str]:
@@ -233,12 +299,15 @@ def _read_topics(topology: Topology) -> set[str]:
     return (read | topology.irreplaceable_topics()) - topology.own_topics() - decided
 
 
-def _is_refilled(sink: DeclaredSink, edit: Edit, deleted: Collection[str]) -> bool:
+def _is_refilled(
+    sink: DeclaredSink, edit: Edit, deleted: Collection[str], unreached: Collection[str]
+) -> bool:
     if sink.owns_topic:
-        return sink.repeats_after_reset
-    return sink.topic.name in deleted or (
-        part_of(sink) in edit.changed and sink.name in edit.targets
-    )
+        return sink.repeats_after_reset and sink.topic.name not in unreached
+    if (target := edit.targets.get(sink.name)) is None:
+        return sink.topic.name in deleted
+    is_renamed = sink.name not in edit.record.sinks and target.has_own_offsets
+    return sink.topic.name in deleted or part_of(sink) in edit.changed or is_renamed
 
 
 def _misread_events(facts: RecomputeFacts) -> set[str]:
@@ -265,8 +334,8 @@ def _lost_input(
             yield f"lose the rows of sink {sink.name} whose records are gone from {sink.topic.name}"
     for name, one in facts.rereads.items():
         if one.gone:
-            yield f"lose the records of {listed(one.gone)}, which source {name} no longer finds"
-        elif (count := one.held_count - len(one.rows)) > 0:
+            yield f"lose the records of {listed([*map(shown_path, one.gone)])}, which source {name} no longer finds"
+        elif (count := one.lost_count) > 0:
             yield f"lose {plural(count, 'record')} of {name} that its source does not give again"
 
 
@@ -286,7 +355,9 @@ def _lost_outputs(facts: RecomputeFacts, cleared: Sequence[DeclaredSink]) -> Ite
         yield f"delete topic {topic}, which has records that another program may have written"
     for sink in cleared:
         target = sink.info.description
-        if not edit.targets[sink.name].is_local:
+        if count := edit.targets[sink.name].added_count:
+            yield added_rows(sink, count)
+        elif not (edit.targets[sink.name].is_local or facts.is_run):
             yield f"delete the rows of {target}, which is on another machine"
         elif not edit.record.outputs[target]:
             yield f"delete the rows of {target}, of which some were there before this app's data"
@@ -296,8 +367,9 @@ def _repeats(
     facts: RecomputeFacts, topics: Collection[str | None], sinks: Sequence[DeclaredSink]
 ) -> Iterator[str]:
     topology = facts.edit.topology
-    if steps := repeated_calls(topology):
-        yield f"make the calls of {listed(steps)} again, once in a trial and once for the results"
+    if steps := repeated_calls(topology, facts.kept):
+        twice = "" if facts.is_run else ", once in a trial and once for the results"
+        yield f"make the calls of {listed(steps)} again{twice}"
     for sink in sinks:
         yield f"write all results to {sink.info.description} again"
     for name in sorted(one or "the topics that a step chooses as it runs" for one in topics):

@@ -1,12 +1,14 @@
-"""Reads an edited source from its start, to see what its topic would hold. Nothing changes."""
+"""Reads an edited or corrected source from its start, to see what its topic would hold. Nothing changes."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import Any
 
 from flowlog.client.bounded import read_records, stable_ranges
+from flowlog.streams.connectors.corrections import SourceChange
 from flowlog.streams.connectors.protocols import ConnectorError
 from flowlog.streams.control.resources.connector_runs import outside_errors, source_run
 from flowlog.streams.on_error import STOP
@@ -17,30 +19,54 @@ from flowlog.streams.topology.connectors import DeclaredSource
 
 @dataclass(frozen=True, slots=True)
 class Reread:
-    """`gone`: the files that it had read, and no longer finds. `held_count`: the records in its topic."""
+    """`rows`: empty unless they were asked for. `gone`: the files that it had read, and no longer finds.
+
+    lost_count: at least so many other records of its topic would not come again.
+    """
 
     rows: list[OutRow]
+    row_count: int
     gone: list[str]
-    held_count: int
+    lost_count: int
 
 
-def reread(admin: Admin, source: DeclaredSource) -> Reread:
+def reread(
+    admin: Admin,
+    source: DeclaredSource,
+    changes: Sequence[SourceChange] = (),
+    *,
+    keeps_rows: bool = True,
+) -> Reread:
     """Raises ConnectorError if the source fails, or has a bad row that would stop the worker."""
     run, clock = source_run(admin, source), admin.clock
     held = stable_ranges(admin, admin.partitions([source.name]))
-    held_count = sum(1 for _ in read_records(admin, held))
-    rows, gone = list[OutRow](), set(run.positions)
+    held_count = _row_count(read_records(admin, held), is_table=_is_compacted(admin, source))
+    held_count -= sum(one.row_count for one in changes if one.kind == "corrected")
+    rows, count, gone = list[OutRow](), 0, set(run.positions)
     if not gone:
-        return Reread(rows, [], held_count)
+        return Reread(rows, 0, [], held_count)
+    gone -= {one.name for one in changes if one.kind == "renamed"}
     run = replace(run, positions={}, is_once=True)
     with outside_errors(source), closing(source.source.read(run)) as chunks:
         for chunk in chunks:
             for bad in chunk.bad_rows if source.on_error == STOP else ():
                 raise ConnectorError(f"source {source.name}: {bad.place}: {bad.error}")
-            now_ms = clock.now_ms()
-            rows += [_encoded(source, one, now_ms) for one in chunk.records]
+            now_ms, count = clock.now_ms(), count + len(chunk.records)
+            rows += [_encoded(source, one, now_ms) for one in chunk.records] if keeps_rows else []
             gone -= chunk.positions.keys()
-    return Reread(rows, sorted(gone), held_count)
+    return Reread(rows, count, sorted(gone), held_count - count)
+
+
+def _is_compacted(admin: Admin, source: DeclaredSource) -> bool:
+    is_there = source.name in admin.partition_counts()
+    return is_there and "compact" in admin.topic_settings(source.name).get("cleanup.policy", "")
+
+
+def _row_count(records: Iterable[Any], *, is_table: bool) -> int:
+    """A table's topic also has the earlier rows of its keys."""
+    if is_table:
+        return sum({one.key: one.value is not None for one in records}.values())
+    return sum(1 for _ in records)
 
 
 def _encoded(source: DeclaredSource, record: Any, now_ms: int) -> OutRow:

@@ -1,0 +1,74 @@
+"""Tells `flowlog dev` which files its worker depends on, and when the worker's results are out of date."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+from flowlog.base.background import in_background
+from flowlog.cli.processes.dev_link import DevLink
+from flowlog.running.dev_targets import DevTargets
+from flowlog.running.following import Following
+from flowlog.running.read_files import ReadFiles
+from flowlog.streams.connectors.protocols import ListedSource
+from flowlog.streams.topology.topology import Topology
+
+POLL_S: Final = 0.25
+
+
+class DevFollowing:
+    """Give the worker its `backlog`, and run the worker within `beside`."""
+
+    def __init__(
+        self,
+        link: DevLink,
+        topology: Topology,
+        files: ReadFiles,
+        following: Following,
+        targets: DevTargets,
+    ) -> None:
+        self._link, self._topology, self._files = link, topology, files
+        self._following, self._targets, self.backlog = following, targets, following.backlog
+
+    @contextmanager
+    def beside(self, worker: Any) -> Iterator[None]:
+        self._following.follow(worker)
+        ended = threading.Event()
+        in_background(lambda: self._report(ended), "flowlog-following")
+        with watching_after_failure(self._link, self._files, self._topology):
+            try:
+                with self._targets.beside(worker):
+                    yield
+            finally:
+                ended.set()
+                self._files.remember()
+
+    def _report(self, ended: threading.Event) -> None:
+        watched, reported = None, (0, False)
+        while not ended.is_set():
+            if (paths := self._files.paths()) != watched:
+                self._files.remember()
+                self._link.request("watch", json.dumps(watched := paths))
+            if (outdated := (self._following.deferred_count, self.backlog.has_late)) != reported:
+                reported = outdated
+                self._link.request("reload")
+            ended.wait(POLL_S)
+
+
+@contextmanager
+def watching_after_failure(
+    link: DevLink, files: ReadFiles, topology: Topology | None = None
+) -> Iterator[None]:
+    """If the block fails, a save of one of the sources' files may mend that too."""
+    try:
+        yield
+    except Exception:
+        sources = [
+            x.source for x in (topology.connectors if topology else ()) if x.kind == "source"
+        ]
+        listed = (name for x in sources if isinstance(x, ListedSource) for name in x.unread({}))
+        link.request("watch", json.dumps([*files.paths(), *listed]))
+        raise

@@ -1,0 +1,158 @@
+"""Before each pass of `flowlog run --data`: recompute what is out of date, or say why not."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from flowlog.streams.control.commands.recompute.code_record import CodeRecord, RecordFile
+from flowlog.streams.control.commands.recompute.recompute import Decision, Recompute
+from flowlog.streams.control.commands.recompute.recompute_plan import kept_records
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
+from flowlog.streams.runnable import RunnableApp
+from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.step_digests import StepDigests
+
+from .data_folder import DataFolder
+from .following import Following
+from .read_files import ReadFiles
+
+log: Final = logging.getLogger("flowlog.run")
+
+_AFTER_RUNS: Final = WeakKeyDictionary[RunnableApp, tuple[StepDigests, StepDigests]]()
+"""For each app, the digests before and after its last run in this process."""
+
+
+@dataclass(frozen=True, slots=True)
+class Consent:
+    """`--yes` and `--keep-state`. `command` repeats the run; "" if Python has called it."""
+
+    yes: bool = False
+    keep_state: bool = False
+    command: str = ""
+
+    def option(self, name: str) -> str:
+        """As the user writes it."""
+        return f"--{name.replace('_', '-')}" if self.command else f"{name}=True"
+
+    @property
+    def with_yes(self) -> str:
+        return self.command and f"{self.command} --yes"
+
+
+class DataRun:
+    """One run on a data folder.
+
+    recomputed: why it has recomputed the results; "" if it has not.
+    lacks_late_rows: rows have come late, and the recompute that would count them needs consent.
+    """
+
+    def __init__(
+        self, app: RunnableApp, admin: Admin, folder: DataFolder, consent: Consent, files: ReadFiles
+    ) -> None:
+        self._app, self._admin, self._consent, self._files = app, admin, consent, files
+        self._topology, self._folder = app.topology(), folder
+        self.record_dir, name = folder.path / "code", name_and_version(app.topology().app)[0]
+        self.record_file = RecordFile(self.record_dir, name)
+        files.keep_in(self.record_dir, name)
+        files.watch()
+        self._digests = StepDigests(self._topology)
+        if app in _AFTER_RUNS:
+            self._digests.undo_run(*_AFTER_RUNS[app])
+        self.recomputed, self.lacks_late_rows = "", False
+
+    @property
+    def record(self) -> CodeRecord:
+        return self.record_file.read() or CodeRecord()
+
+    def prepare(self, earlier_ids: Collection[str]) -> tuple[Following, Decision]:
+        """Return what the next worker needs, and what has become of the state.
+
+        Raises:
+            StateError: CONFIRMATION_NEEDED; nothing has changed.
+        """
+        consent = self._consent
+        recompute = Recompute(
+            self._admin,
+            self._topology,
+            record_dir=self.record_dir,
+            state_dir=self._folder.state_dir,
+            earlier_ids=earlier_ids,
+            digests=self._digests,
+            code_files=self._files.changed,
+            is_run=True,
+        )
+        edit = recompute.edit
+        if consent.keep_state:
+            decision = Decision("keep" if edit.reason else "restart")
+        else:
+            decision = recompute.decide(
+                lambda *_: consent.yes, is_save=True, asks_always=consent.yes
+            )
+        self.lacks_late_rows = False
+        if decision.action == "keep" and decision.plan is not None:
+            self._explain(recompute, decision)
+        if not consent.yes and (risks := recompute.added_since_consent(decision)):
+            raise StateError(
+                f"finishing the last recompute would {'; '.join(risks)}. Nothing has changed",
+                code="CONFIRMATION_NEEDED",
+                hint=f"move them to another table, or run again with {consent.option('yes')}",
+                try_command=consent.with_yes,
+            )
+        self._folder.unfinished_run.touch()
+        recompute.apply(decision)
+        self._files.remember(as_current=True)
+        notes = [kept_records(one) for one in edit.edited_connectors if one.kind == "source"]
+        if decision.action == "recompute" and decision.plan is not None:
+            self.recomputed = self.recomputed or decision.reason
+            notes += decision.plan.notes
+        elif edit.record.replacing:
+            self.recomputed = self.recomputed or "the last recompute had not ended"
+        for note in notes:
+            log.warning("%s", note)
+        keeps_state = consent.keep_state
+        following = Following(self._admin, self._topology, self.record_dir, keeps_state=keeps_state)
+        return following, decision
+
+    def note_finished(self) -> None:
+        """The sinks' targets have all results."""
+        if self.record.replacing:
+            self.record_file.update(replacing={})
+        self._folder.unfinished_run.unlink(missing_ok=True)
+
+    def close(self) -> None:
+        self._files.remember()
+        if not self._consent.command:
+            _AFTER_RUNS[self._app] = self._digests, StepDigests(self._topology)
+
+    def _explain(self, recompute: Recompute, decision: Decision) -> None:
+        """Raises StateError unless a worker would go on."""
+        assert decision.plan is not None, "the plan has the risks"
+        consent, edit = self._consent, recompute.edit
+        problem = f"{decision.reason}, and recomputing would {'; '.join(decision.plan.risks)}"
+        hint = f"to recompute anyway, run again with {consent.option('yes')}"
+        if any(one.gone for one in (decision.rereads or {}).values()):
+            hint = f"put those files back; or, {hint}"
+        if edit.change.can_start and edit.inputs.can_keep_state:
+            goal = (
+                "accept the results as they are"
+                if decision.is_optional
+                else "change only new results"
+            )
+            hint += f"; to {goal}, with {consent.option('keep_state')}"
+        if not decision.is_optional:
+            raise StateError(
+                f"{problem}. Nothing has changed",
+                code="CONFIRMATION_NEEDED",
+                hint=hint,
+                try_command=consent.with_yes,
+            )
+        self.lacks_late_rows = bool(edit.inputs.late_steps)
+        if self.lacks_late_rows:
+            log.warning("%s, so the results lack those rows. Hint: %s", problem, hint)
+        else:
+            log.warning("%s, so the earlier results stay as they are", problem)

@@ -1,0 +1,57 @@
+"""The drafts in which a run's sinks write, so that a run that fails or is killed leaves the last results."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack
+from dataclasses import dataclass, replace
+from typing import Any
+
+from flowlog.streams.connectors.clearing import ClearableSink, Draft
+from flowlog.streams.connectors.protocols import Sink, SinkInfo, SinkRun, SinkWriter
+from flowlog.streams.control.resources.connector_runs import outside_errors, outside_run
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.connectors import DeclaredSink
+
+from .whole_input import whole_input_run
+
+
+@dataclass(frozen=True, slots=True)
+class _DraftSink:
+    info: SinkInfo
+    draft: Draft
+    id: str
+
+    def open(self, run: SinkRun) -> AbstractContextManager[SinkWriter]:
+        return self.draft.open(replace(run, id=self.id))
+
+
+class Drafts:
+    """Those of one pass. `close` discards what is not published."""
+
+    def __init__(self, admin: Admin, sinks: Sequence[DeclaredSink], *, is_whole: bool) -> None:
+        self._admin, self._sinks, self._is_whole = admin, sinks, is_whole
+        self._stack = ExitStack()
+        self._begun: list[tuple[DeclaredSink, Draft]] = []
+
+    def begin(self, replaced_ids: Mapping[str, Collection[str]]) -> dict[str, Sink]:
+        """Return what the sinks are to write to. `replaced_ids`: by sink; see `ClearableSink.draft`."""
+        found, shared = dict[str, Sink](), dict[Any, Any]()
+        for one in self._sinks:
+            if isinstance(one.sink, ClearableSink):
+                run = replace(outside_run(self._admin, one)[1], counts_rows=True)
+                run = replace(run, id=whole_input_run(one).id) if self._is_whole else run
+                with outside_errors(one):
+                    begin = one.sink.draft(run, replaced_ids.get(one.name), shared)
+                    draft = self._stack.enter_context(begin)
+                self._begun.append((one, draft))
+                found[one.name] = _DraftSink(one.info, draft, run.id)
+        return found
+
+    def publish(self) -> None:
+        for sink, draft in self._begun:
+            with outside_errors(sink):
+                draft.publish()
+
+    def close(self) -> None:
+        self._stack.close()

@@ -1,0 +1,80 @@
+"""What the worker of `flowlog dev` or `flowlog run --data` does when its files change.
+
+It leaves a change unread that needs a recompute, and tells its owner, who then asks `Recompute`.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from flowlog.streams.connectors.corrections import SourceChange
+from flowlog.streams.control.commands.recompute.code_record import CodeRecord, RecordFile
+from flowlog.streams.control.commands.recompute.input_changes import shown_path
+from flowlog.streams.losses import note_loss
+from flowlog.streams.ports import Admin
+from flowlog.streams.runtime.jobs.job import Backlog
+from flowlog.streams.topology.file_inputs import FileInputs
+from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.topology import Topology
+
+if TYPE_CHECKING:
+    from flowlog.streams.runtime.worker import Worker
+
+log: Final = logging.getLogger("flowlog.run")
+
+_OUT_OF_ORDER: Final = (
+    "%s comes after files that sort later. Its rows count, but in the order in which they came: a"
+    " recompute would lose the rows of the files that were moved away"
+)
+
+
+class Following:
+    """For one worker. Make it after `Recompute.apply`, and give the worker its `backlog`.
+
+    deferred_count: how many changes the sources have left unread so far.
+    """
+
+    def __init__(
+        self, admin: Admin, topology: Topology, record_dir: Path, *, keeps_state: bool = False
+    ) -> None:
+        """`keeps_state`: no recompute will follow, so the worker goes on as on a cluster."""
+        self.record_file = RecordFile(record_dir, name_and_version(topology.app)[0])
+        record = self.record_file.read() or CodeRecord()
+        self._inputs, self._keeps_state = FileInputs(topology), keeps_state
+        self._accepted = {(source, x) for source, names in record.accepted.items() for x in names}
+        self._is_fresh = not any(one.offset > 0 for one in admin.positions(topology.app).values())
+        self.deferred_count = 0
+        self.backlog = Backlog(
+            record.kept,
+            partial(self.record_file.update, kept=None),
+            notes_late=not keeps_state,
+            recomputes_late=not (keeps_state or record.accepts_late),
+        )
+
+    def follow(self, worker: Worker) -> None:
+        """Call it before the worker starts."""
+        for name in () if self._keeps_state else self._inputs.sources:
+            worker.connectors.orders[name].defers = partial(self._defers, worker, name)
+
+    def _defers(self, worker: Worker, source: str, change: SourceChange) -> bool:
+        inputs, name = self._inputs, shown_path(change.name)
+        is_accepted = (source, change.name) in self._accepted
+        self._accepted.discard((source, change.name))
+        if not inputs.needs_recompute(source, change):
+            if change.kind == "earlier" and inputs.needs_order(source):
+                log.warning(_OUT_OF_ORDER, name)
+            return False
+        is_first = self._is_fresh and worker.connectors.are_reading_to_end
+        if is_accepted:
+            if inputs.can_apply(source, change):
+                return False
+            note_loss("source")
+            log.warning("%s was corrected, but the results keep its earlier rows", name)
+            return True
+        if is_first and inputs.can_apply(source, change):
+            return False
+        self.deferred_count += 1
+        return True

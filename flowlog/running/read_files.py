@@ -1,0 +1,166 @@
+"""The files that an app's own code reads, such as a query or a table of rates. A save of one is an edit.
+
+No digest of a step shows a file that the step opens while it runs, so an audit hook notes them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import sys
+import sysconfig
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import cache
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final
+
+import msgspec
+
+_OWN_FOLDER: Final = f"{Path(__file__).parents[1]}{os.sep}"
+_LIBRARIES: Final = (_OWN_FOLDER, *map(sysconfig.get_path, ("stdlib", "purelib", "platlib")))
+_CONNECTORS: Final = (
+    f"{_OWN_FOLDER}streams/connectors/",
+    f"{_OWN_FOLDER}streams/runtime/connectors/",
+)
+_WRITING: Final = os.O_WRONLY | os.O_RDWR
+_WRITTEN: Final = "written"
+"""It is stored in place of a digest."""
+HASHED_BYTES_MAX: Final = 16 << 20
+PATHS_MAX: Final = 200
+"""Code that opens more files takes them for data, and each run would have to read them all."""
+_WATCHING: Final[list[ReadFiles]] = []
+
+
+class ReadFiles:
+    """Those in the current folder, or beside the code. A file that the code also writes does not count."""
+
+    def __init__(self, *, owns_process: bool = True) -> None:
+        """In another program's process, only the code that flowlog has called counts."""
+        self._owns_process = owns_process
+        self._is_written: dict[Any, bool] = {}
+        """By the name with which a file was opened."""
+        self._paths: dict[str, bool] = {}
+        """For each, whether the import has read it."""
+        self._written: set[str] = set()
+        self._is_importing = False
+        self._record: Path | None = None
+
+    @contextmanager
+    def importing(self) -> Iterator[None]:
+        """Import the app within this."""
+        self.watch()
+        self._is_importing = True
+        try:
+            yield
+        finally:
+            self._is_importing = False
+
+    def watch(self) -> None:
+        """From now on, until `close`."""
+        _add_hook()
+        if self not in _WATCHING:
+            _WATCHING.append(self)
+
+    def close(self) -> None:
+        if self in _WATCHING:
+            _WATCHING.remove(self)
+
+    def keep_in(self, record_dir: Path, app: str) -> None:
+        self._record = record_dir / f"{app}.files"
+
+    def paths(self) -> list[str]:
+        """Those that this process or an earlier one has read."""
+        stored = self._stored()
+        return sorted(x for x in self._known(stored) if not self._is_output(x, stored))
+
+    def changed(self, is_edited: bool) -> list[str]:
+        """Since the state was computed. What the import reads shows in the digests, if any differs."""
+        stored = self._stored()
+        read = (path for path in stored if not self._is_output(path, stored))
+        found = (path for path in read if _digest(path) not in ("", stored[path]))
+        return [path for path in found if not (is_edited and self._paths.get(path))]
+
+    def remember(self, *, as_current: bool = False) -> None:
+        """Add the files that are new. `as_current`: the state counts as computed from today's files."""
+        stored, now = self._stored(), dict[str, str]()
+        for path in self._known(stored):
+            if self._is_output(path, stored):
+                now[path] = _WRITTEN
+            else:
+                is_read = as_current or path not in stored
+                now[path] = (is_read and _digest(path)) or stored.get(path, "")
+        if self._record is not None and now != stored:
+            draft = self._record.with_suffix(f".{os.getpid()}")
+            draft.write_bytes(msgspec.json.encode({x: one for x, one in now.items() if one}))
+            draft.replace(self._record)
+
+    def _known(self, stored: Mapping[str, str]) -> list[str]:
+        return [*{**self._paths.copy(), **stored}][:PATHS_MAX]
+
+    def _is_output(self, path: str, stored: Mapping[str, str]) -> bool:
+        return path in self._written or stored.get(path) == _WRITTEN
+
+    def _stored(self) -> dict[str, str]:
+        with suppress(OSError, msgspec.DecodeError):
+            if self._record is not None:
+                return msgspec.json.decode(self._record.read_bytes(), type=dict[str, str])
+        return {}
+
+    def note_opened(self, name: str, is_written: bool, frame: FrameType) -> None:
+        if self._is_written.get(name) in (True, is_written):
+            return
+        if (folder := _folder_of_caller(frame, self._owns_process)) is None:
+            return
+        self._is_written[name], path = is_written, os.path.abspath(name)
+        is_near = path.startswith((folder + os.sep, os.getcwd() + os.sep)) and path.isprintable()
+        if is_written:
+            self._written.add(path)
+        elif is_near and not _is_library(path) and os.path.isfile(path):
+            self._paths.setdefault(path, self._is_importing)
+
+
+@cache
+def _add_hook() -> None:
+    """Python cannot remove a hook, so there is one for all runs of a process."""
+    sys.addaudithook(_on_event)
+
+
+def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
+    if event != "open" or not _WATCHING or isinstance(name := arguments[0], int):
+        return
+    if not (name := os.fsdecode(name)).endswith((".py", ".pyc")):
+        for files in _WATCHING.copy():
+            files.note_opened(name, bool(arguments[2] & _WRITING), sys._getframe(1))
+
+
+def _folder_of_caller(frame: FrameType | None, is_called: bool) -> str | None:
+    """That of the user's innermost code; None if flowlog opens the file, or a source or a sink does.
+
+    It is None too if flowlog has not called that code, unless `is_called` says so.
+    """
+    folder = None
+    while frame is not None:
+        file = frame.f_code.co_filename
+        if file.startswith(_OWN_FOLDER if folder is None else _CONNECTORS):
+            return None
+        is_called = is_called or file.startswith(_OWN_FOLDER)
+        if folder is None and file.endswith(".py") and not _is_library(file):
+            folder = os.path.dirname(os.path.abspath(file))
+        frame = frame.f_back
+    return folder if is_called else None
+
+
+def _is_library(path: str) -> bool:
+    return path.startswith(_LIBRARIES) or "/site-packages/" in path
+
+
+def _digest(path: str) -> str:
+    """It is "" for a file that is gone."""
+    try:
+        if (status := os.stat(path)).st_size > HASHED_BYTES_MAX:
+            return f"{status.st_size} bytes at {status.st_mtime_ns}"
+        return hashlib.sha256(Path(path).read_bytes()).hexdigest()
+    except OSError:
+        return ""

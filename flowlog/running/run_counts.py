@@ -1,0 +1,74 @@
+"""Adds up what the workers of a run have counted."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection
+from itertools import product
+
+from flowlog.streams.losses import MEANINGS
+from flowlog.streams.runtime.results.counters import Outcome
+from flowlog.streams.runtime.worker import Worker
+from flowlog.streams.topology.topology import Topology
+
+from .summary import RunSummary
+
+_OUTCOMES: dict[Outcome, str] = {
+    "late": "late",
+    "skipped": "failed",
+    "dead_letters": "failed",
+    "set_aside": "failed",
+    "dropped": "dropped",
+    "unmatched": "unmatched",
+}
+_LACKS_LATE_ROWS = "rows that came late are missing from the results"
+
+
+class RunCounts:
+    """A run has several workers if it finds out only on its way that it has to recompute."""
+
+    def __init__(self, topology: Topology) -> None:
+        self._own = {one.name for one in topology.internal_topics}
+        self._of_steps = defaultdict[str, Counter[str]](Counter)
+        self._of_sources = defaultdict[str, Counter[str]](Counter)
+
+    def add(self, worker: Worker, losses: Counter[str]) -> None:
+        """Call it when the worker has stopped."""
+        self._of_steps["losses"] += losses
+        for task in worker.counters.snapshot().values():
+            self._of_steps["read"].update(task.topics)
+            for name, step in task.steps.items():
+                for outcome, line in _OUTCOMES.items():
+                    self._of_steps[line][name] += getattr(step, outcome)
+        for one in (one for one in worker.connectors.statuses() if one.kind == "source"):
+            self._of_sources["read"][one.name] += one.records
+            self._of_sources["failed"][one.name] += one.skipped + one.dead_letters
+            self._of_sources["repeated"][one.name] += worker.connectors.orders[
+                one.name
+            ].repeated_count
+
+    def start_over(self, sources: Collection[str]) -> None:
+        """The steps get all records again, and these sources read all rows again."""
+        self._of_steps.clear()
+        for counts, name in product(self._of_sources.values(), sources):
+            del counts[name]
+
+    def summary(self, last: Worker, *, lacks_late_rows: bool) -> RunSummary:
+        steps, sources, statuses = self._of_steps, self._of_sources, last.connectors.statuses()
+        sinks = [one for one in statuses if one.kind == "sink"]
+        of_sinks = Counter({one.name: one.skipped + one.dead_letters for one in sinks})
+        late = +steps["late"]
+        losses = [MEANINGS[kind] for kind in steps["losses"] if not (late and kind == "late")]
+        read = {name: count for name, count in steps["read"].items() if name not in self._own}
+        return RunSummary(
+            read=read | sources["read"],
+            written={one.name: one.records for one in sinks},
+            late=dict(late),
+            failed=dict(steps["failed"] + sources["failed"] + of_sinks),
+            unreadable={one.name: one.unreadable for one in statuses if one.unreadable},
+            dropped=dict(+steps["dropped"]),
+            unmatched=dict(+steps["unmatched"]),
+            repeated_keys=dict(+sources["repeated"]),
+            losses=tuple(losses or [_LACKS_LATE_ROWS] * (lacks_late_rows and not late)),
+            has_closed_windows=False,
+        )

@@ -1,0 +1,103 @@
+"""One worker of a run, from its start until its sinks have all results."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Collection, Mapping
+from contextlib import closing
+
+from flowlog.base.background import in_background
+from flowlog.client.settings import ClientSettings
+from flowlog.streams.connection.kafka import KafkaConnection
+from flowlog.streams.runnable import RunnableApp
+from flowlog.streams.runtime.worker import Worker
+
+from .drafts import Drafts
+from .following import Following
+from .run_watch import RunWatch
+
+
+class RunPass:
+    """`following`: on a data folder."""
+
+    def __init__(
+        self,
+        app: RunnableApp,
+        settings: ClientSettings,
+        worker: Worker,
+        following: Following | None,
+        *,
+        is_whole: bool,
+    ) -> None:
+        self._app, self._settings, self._worker = app, settings, worker
+        self._following, self._is_whole = following, is_whole
+
+    def run(
+        self,
+        drafts: Drafts,
+        replaced_ids: Mapping[str, Collection[str]],
+        stop: threading.Event,
+        *,
+        owns_process: bool,
+    ) -> bool:
+        """Return whether the drafts have all results; if not, the results need a recompute.
+
+        Raises:
+            KeyboardInterrupt: someone has set `stop`.
+            FlowlogError: as for a worker.
+        """
+        worker, ended = self._worker, threading.Event()
+        watch = RunWatch(worker, (stop, ended))
+        for orders in worker.connectors.orders.values():
+            orders.is_once = orders.counts_rows = True
+        worker.connectors.hold_sinks()
+
+        def accompany() -> bool | None:
+            try:
+                is_current = self._process(watch)
+                if is_current and not watch.is_stopped:
+                    self._write(watch, drafts, replaced_ids)
+                return None if watch.is_stopped else is_current
+            finally:
+                ended.set()
+
+        ending = in_background(accompany, "flowlog-run")
+        try:
+            worker.run(ended, owns_process=owns_process)
+        finally:
+            ended.set()
+            ending.exception()
+        if (is_current := ending.result()) is None:
+            raise KeyboardInterrupt
+        return is_current
+
+    def _process(self, watch: RunWatch) -> bool:
+        worker, following = self._worker, self._following
+        watch.until(watch.unfinished_source)
+        if following is not None:
+            if following.deferred_count:
+                return False
+            watch.until(lambda: "" if following.backlog.is_processed else "the steps")
+        watch.until(lambda: "" if worker.is_ready() else "the tasks to start")
+        worker.input_end.closes_steps = self._is_whole
+        # On a cluster, others may write the input.
+        worker.input_end.is_requested = self._is_whole or following is not None
+        if self._is_whole:
+            watch.until(lambda: "" if worker.input_end.is_reached else "the steps to finish")
+        if watch.is_stopped:
+            return False
+        with closing(KafkaConnection(self._app, self._settings)) as connection:
+            watch.erasures(connection)
+            watch.replays(connection, of_sinks=False)
+            watch.catch_up(connection, sinks=False)
+        return not (following and following.backlog.has_late)
+
+    def _write(
+        self, watch: RunWatch, drafts: Drafts, replaced_ids: Mapping[str, Collection[str]]
+    ) -> None:
+        self._worker.connectors.flush_sinks()
+        self._worker.connectors.release_sinks(drafts.begin(replaced_ids))
+        watch.until(watch.unfinished_sink)
+        with closing(KafkaConnection(self._app, self._settings)) as connection:
+            watch.replays(connection, of_sinks=True)
+            watch.catch_up(connection, sinks=True)

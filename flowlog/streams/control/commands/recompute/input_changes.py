@@ -1,0 +1,108 @@
+"""What has happened to an app's files since its state was computed, and whether that needs a recompute."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from flowlog.base.text_values import listed
+from flowlog.streams.connectors.corrections import CorrectedSource, SourceChange
+from flowlog.streams.control.resources.connector_runs import outside_errors, source_run
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.file_inputs import FileInputs
+from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.topology import Topology
+
+
+@dataclass(frozen=True, slots=True)
+class InputChanges:
+    """By the names of sources.
+
+    found: all changes of their files.
+    pressing: those of them after which the results would not be those of a fresh run.
+    late_steps: the steps for which a row of a file has come too late.
+    code_files: other files that the code has read, and that have changed in ways that no digest shows.
+    tables: see `FileInputs`.
+    """
+
+    found: Mapping[str, Sequence[SourceChange]] = field(default_factory=dict)
+    pressing: Mapping[str, Sequence[SourceChange]] = field(default_factory=dict)
+    late_steps: Collection[Node] = ()
+    code_files: Sequence[str] = ()
+    tables: Collection[str] = ()
+
+    @property
+    def reason(self) -> str:
+        """Why the state is not that of a fresh run; "" if it is."""
+        if names := self._names("corrected"):
+            return f"{listed(names)} {'were' if names[1:] else 'was'} corrected"
+        if names := [*map(shown_path, self.code_files)]:
+            return f"{listed(names)} {'have' if names[1:] else 'has'} changed"
+        if names := self._names("earlier"):
+            return f"{listed(names)} came after files that sort later"
+        if names := self._names("added"):
+            return f"{listed(names)} {'have' if names[1:] else 'has'} new rows to look up"
+        return f"rows came late for {listed(self.late_names)}" if self.late_steps else ""
+
+    @property
+    def late_names(self) -> list[str]:
+        """What the user calls `late_steps`."""
+        return sorted({one.public_name for one in self.late_steps})
+
+    @property
+    def has_corrections(self) -> bool:
+        """Whether input that has counted is no longer there. Any other change only adds input."""
+        return bool(self._names("corrected") or self.code_files)
+
+    @property
+    def unread_names(self) -> dict[str, list[str]]:
+        """The files that have something to read."""
+        return {
+            source: [one.name for one in changes if one.kind not in ("gone", "renamed")]
+            for source, changes in self.found.items()
+        }
+
+    @property
+    def can_keep_state(self) -> bool:
+        """Whether a worker could read all changes. It cannot take back the rows of a stream."""
+        streams = (changes for name, changes in self.pressing.items() if name not in self.tables)
+        return not any(one.kind == "corrected" for changes in streams for one in changes)
+
+    def needs_reread(self, source: str) -> bool:
+        """Whether its topic has other rows than its files, or in another order that can be put right."""
+        changes = self.pressing.get(source, ())
+        return any(x.kind == "corrected" or (x.kind == "earlier" and x.is_whole) for x in changes)
+
+    def _names(self, kind: str) -> list[str]:
+        return [shown_path(x.name) for one in self.pressing.values() for x in one if x.kind == kind]
+
+
+def survey_changes(admin: Admin, topology: Topology, code_files: Sequence[str]) -> InputChanges:
+    """Nothing changes. Raises ConnectorError as the sources would."""
+    inputs, found, positions = FileInputs(topology), {}, admin.positions(topology.app)
+    for name, source in inputs.sources.items():
+        assert isinstance(source.source, CorrectedSource), name
+        if (run := source_run(admin, source)).positions or positions:
+            with outside_errors(source):
+                found[name] = source.source.changes(run)
+    has_run = any(one.offset > 0 for one in positions.values())
+    pressing = {
+        name: some
+        for name, changes in found.items()
+        if (some := [x for x in changes if inputs.needs_recompute(name, x)])
+        if has_run or any(one.kind != "added" for one in some)
+    }
+    return InputChanges(found, pressing, late_steps(admin, topology), code_files, inputs.tables)
+
+
+def late_steps(admin: Admin, topology: Topology) -> list[Node]:
+    """The steps for which a row of a file has come too late, as the commits say."""
+    positions = admin.positions(topology.app).values()
+    late = {name for one in positions for name in one.late_steps}
+    return [one for one in FileInputs(topology).held if one.name in late] if late else []
+
+
+def shown_path(name: str) -> str:
+    """Relative if it is in the current folder."""
+    return name.removeprefix(os.getcwd() + os.sep)

@@ -1,0 +1,193 @@
+"""Finds the outputs that no change has reached, so that a recompute leaves them alone.
+
+A recompute resets the whole app. The worker then reads the earlier input again without writing to these
+outputs, which is right only if they have got all results of that input. See `runtime/jobs/backlog.py`.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from hashlib import sha256
+
+from flowlog.client.bounded import BoundedReader, skip_deleted, stable_ranges
+from flowlog.client.offsets import OffsetRange
+from flowlog.streams.connectors.clearing import ClearableSink
+from flowlog.streams.control.planning.rebuild_plan import calling_steps
+from flowlog.streams.control.resources.letters import open_letters
+from flowlog.streams.ports import Admin, TopicPart
+from flowlog.streams.stored.kept_results import KeptResults
+from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.build_scope import steps_from, steps_left_out
+from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.rekeying import has_state
+from flowlog.streams.topology.step_digests import WHOLE_APP, StepDigests, part_of, parts_of
+from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upstream import Upstream, topics_read_by, written_by
+
+
+@dataclass(frozen=True, slots=True)
+class Outlet:
+    """An output topic, or a step that calls other systems and leads to no state.
+
+    steps: all that its results or its calls depend on.
+    topics: those that these steps read, also repartition topics.
+    lineage: a digest of these steps, of their sources, and of the sinks of its target.
+    later: for a step, the topics that it leads to.
+    """
+
+    steps: set[Node]
+    topics: set[str]
+    lineage: str
+    later: Collection[str | None] = ()
+
+
+def outlets_of(topology: Topology, digests: StepDigests) -> dict[str, Outlet]:
+    """By names such as "topic totals" or "step mail"; only those that a recompute could leave alone."""
+    if topology.patterns or topology.aggregates():
+        return {}
+    upstream, found = Upstream(topology), dict[str, Outlet]()
+    read = {*topology.source_topics(), *(one.topic.name for one in topology.global_tables)}
+    of_sinks = {x.topic.name for x in topology.connectors if x.kind == "sink" and x.owns_topic}
+
+    def add(name: str, last: Collection[Node], later: Collection[str | None] = ()) -> None:
+        steps = upstream.of(last, digests.named_by)
+        topics = upstream.topics_between(steps)
+        if not any(map(_depends_on_commits, steps)):
+            texts = digests.of_steps(steps), *_other_digests(topology, digests, name, steps)
+            found[name] = Outlet(steps, topics, sha256("".join(texts).encode()).hexdigest(), later)
+
+    for topic, writers in upstream.writers.items():
+        if topic and topic not in read and (topic in of_sinks or None not in upstream.writers):
+            add(f"topic {topic}", writers)
+    calling = calling_steps(topology, ())
+    for node in all_steps(topology):
+        if node.name in calling and node.record_function and not has_state(node):
+            later = steps_from(node)
+            add(f"step {node.name}", later, {x for one in later for x in written_by(one)})
+    return found
+
+
+def _depends_on_commits(node: Node) -> bool:
+    """Whether it may emit other results for the same input, as `emit=fl.every(...)` does."""
+    return node.uses_wall_clock or node.is_clock or (node.emits_updates and bool(node.schedule))
+
+
+def _other_digests(
+    topology: Topology, digests: StepDigests, name: str, steps: set[Node]
+) -> Iterator[str]:
+    yield digests.parts[WHOLE_APP]
+    if any(function.resources for node in steps for function in node.functions):
+        yield from (digests.parts[f"resource {one.name}"] for one in topology.resources)
+    sinks = [one for one in topology.connectors if one.kind == "sink"]
+    for source in (one for one in topology.connectors if one.kind == "source"):
+        if source.info.can_reread and source.name in topics_read_by(steps):
+            yield from (digests.parts[part] for part in parts_of(source))
+    for sink in (x for x in sinks if x.owns_topic and name == f"topic {x.topic.name}"):
+        if isinstance(sink.sink, ClearableSink):
+            yield digests.parts[part_of(sink)]
+            yield from sorted(x.name for x in sinks if x.info.description == sink.info.description)
+
+
+def find_kept(
+    admin: Admin,
+    topology: Topology,
+    unchanged: Mapping[str, Outlet],
+    changed_topics: Collection[str],
+    unfinished: KeptResults | None,
+) -> KeptResults | None:
+    """Those of the unchanged outlets that have had all results of what the app has read.
+
+    `unfinished`: of an earlier recompute. The app's commits then say nothing of its outlets.
+    """
+    outlets = {x: one for x, one in unchanged.items() if one.topics.isdisjoint(changed_topics)}
+    if unfinished is None:
+        positions = admin.positions(topology.app)
+        busy = _busy_topics(admin, topology, positions) if outlets else ()
+        read = {topic for topic, _ in positions}
+        outlets = {
+            name: one
+            for name, one in outlets.items()
+            if one.topics.isdisjoint(busy) and not one.topics.isdisjoint(read)
+        }
+        offsets, times_ms = _progress(topology, positions)
+    else:
+        names = {
+            *(f"topic {x}" for x in unfinished.topics),
+            *(f"step {x}" for x in unfinished.steps),
+        }
+        outlets = {name: one for name, one in outlets.items() if name in names}
+        offsets, times_ms = unfinished.offsets, unfinished.times_ms
+    failed = {x.exact_step for x in open_letters(admin, topology.app, topology) if x.origin}
+    topics, steps = _consistent(topology, outlets, failed)
+    offsets = {topic: one for topic, one in offsets.items() if topic not in changed_topics}
+    return KeptResults(topics, steps, offsets, times_ms) if topics or steps else None
+
+
+def _consistent(
+    topology: Topology, outlets: Mapping[str, Outlet], failed: Collection[str]
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """The topics and the steps.
+
+    A record with a dead letter may not fail again, and its result would be lost, unless the step does
+    not run. A target is emptied as a whole, so its sinks go together.
+    """
+    sinks = [one for one in topology.connectors if one.kind == "sink"]
+    kept = set(outlets)
+    while True:
+        off = steps_left_out(topology, _named("step", kept))
+        reached = {x.info.description for x in sinks if f"topic {x.topic.name}" not in kept}
+        lost = {f"topic {x.topic.name}" for x in sinks if x.info.description in reached}
+        for name in kept:
+            has_failed = any(one.name in failed for one in outlets[name].steps - off)
+            if has_failed or not kept.issuperset(f"topic {x}" for x in outlets[name].later):
+                lost.add(name)
+        if kept.isdisjoint(lost):
+            break
+        kept -= lost
+    return _named("topic", kept), _named("step", kept)
+
+
+def _named(kind: str, outlets: Collection[str]) -> tuple[str, ...]:
+    return tuple(x.removeprefix(f"{kind} ") for x in sorted(outlets) if x.startswith(f"{kind} "))
+
+
+def _busy_topics(
+    admin: Admin, topology: Topology, positions: Mapping[TopicPart, TaskPosition]
+) -> set[str]:
+    """Those with records in flight, and the inputs of tasks that owe results."""
+    busy = {
+        topic
+        for (topic, _), one in positions.items()
+        if one.due or one.backfills or one.walks or one.loading or one.held or one.routed
+        or not all(one.histories.values())
+    }  # fmt: skip
+    between = {x.name for x in topology.internal_topics if x.kind == "repartition"}
+    between |= topology.own_inputs()
+    for part, held in stable_ranges(admin, admin.partitions(between)).items():
+        at = positions.get((part.topic, part.number))
+        unread = OffsetRange(max(held.start, at.offset if at else 0), held.end)
+        if unread.start < unread.end:
+            records = BoundedReader(admin, {part: unread}, on_deleted=skip_deleted)
+            is_own = part.topic in topology.own_topics()
+            if any(one.key() is not None or not is_own for one in records):  # A mark has no key.
+                busy.add(part.topic)
+    return busy
+
+
+def _progress(
+    topology: Topology, positions: Mapping[TopicPart, TaskPosition]
+) -> tuple[dict[str, dict[int, int]], dict[str, dict[int, int]]]:
+    """See `KeptResults`."""
+    offsets, times_ms = (
+        defaultdict[str, dict[int, int]](dict),
+        defaultdict[str, dict[int, int]](dict),
+    )
+    inputs = set(topology.source_topics()) - topology.own_topics() - {*Upstream(topology).writers}
+    for (topic, number), one in positions.items():
+        times_ms[topic][number] = one.stream_time_ms
+        if topic in inputs:
+            offsets[topic][number] = max(0, one.offset)
+    return dict(offsets), dict(times_ms)

@@ -1,0 +1,106 @@
+"""Under a real `flowlog dev`, the results follow the files. `flowlog run` has the other cases."""
+
+from __future__ import annotations
+
+import signal
+import sqlite3
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.cli.test_dev_process import WAIT_S, wait_until
+from tests.cli.test_dev_process import dev as dev
+from tests.e2e.test_run import deliver, sql
+from tests.e2e.test_run_follows_files import DAYS, LOOKUP, SALES
+
+pytestmark = [
+    pytest.mark.e2e,
+    pytest.mark.thorough,
+    pytest.mark.skipif(sys.platform == "win32", reason="stops by signals"),
+]
+
+VIEW = """
+from pathlib import Path
+app.view("sums", Path("sums.sql").read_text()).to(table("sums"))
+"""
+TIPS = """
+tips = app.topic("tips", value=int)
+tips.filter(lambda tip: tip > 0).to(table("tips"))
+"""
+NUMBERS = """
+from collections.abc import Iterator
+import flowlog as fl
+
+app = fl.App("numbers")
+
+@app.source("numbers")
+def numbers(position: int | None) -> Iterator[tuple[int, int]]:
+    yield from ((number, number + 1) for number in range(position or 0, 3))
+
+numbers.to(fl.io.sql("sqlite:///shop.db", table="numbers"))
+"""
+
+
+@pytest.fixture(autouse=True)
+def _in_own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "in").mkdir()
+
+
+def flowlog(*arguments, **options):
+    command = sys.executable, "-m", "flowlog", *arguments
+    subprocess.run(command, check=True, timeout=WAIT_S, capture_output=True, text=True, **options)
+
+
+def wait_for(statement, rows):
+    def has_rows():
+        try:
+            return sql(statement) == rows
+        except sqlite3.OperationalError:  # The table is not there yet.
+            return False
+
+    wait_until(has_rows, f"{statement} gives {rows}")
+
+
+def test_corrected_late_and_saved_files_recompute_only_the_sinks_that_they_reach(dev, tmp_path):
+    Path("app.py").write_text(SALES + DAYS + LOOKUP + VIEW + TIPS)
+    Path("sums.sql").write_text("select shop, sum(amount) as n from sales group by shop")
+    Path("shops.csv").write_text("shop,city\nnorth,Oslo\n")
+    deliver("a.csv", (5, 1), (1, 100))
+    running = dev("app.py", "--data", "data", "--http", "127.0.0.1:0", cwd=tmp_path)
+    bootstrap = running.wait_line(r"  kafka +(\S+)")[1]
+    wait_for("select n from days", [100])
+    flowlog("-b", bootstrap, "produce", "tips", input="1\n2\n")
+    wait_for("select value from tips", [1, 2])
+    sql("insert into tips (value) values (7)")
+
+    deliver("a.csv", (5, 1), (1, 90))
+    running.wait_line("^in/a.csv was corrected: recomputed ")
+    assert (sql("select n from sums"), sql("select n from days")) == ([91], [90])
+
+    deliver("b.csv", (2, 3))
+    running.wait_line("^rows came late for days: recomputed ")
+    assert sql("select n from days order by window_start") == [90, 3]
+
+    Path("shops.csv").write_text("shop,city\nnorth,Bergen\n")
+    running.wait_line("^shops.csv was corrected: .* and rewrote cities in sqlite:///shop.db$")
+    assert sql("select value from cities") == ["Bergen"] * 3
+
+    Path("sums.sql").write_text("select shop, count(*) as n from sales group by shop")
+    running.wait_line("^sums has changed: .* and rewrote sums in sqlite:///shop.db$")
+    assert sql("select n from sums") == [3]
+
+    flowlog("-b", bootstrap, "produce", "tips", input="3\n")
+    wait_for("select value from tips", [1, 2, 7, 3])
+    assert running.end(signal.SIGINT) == 0
+
+
+def test_dev_replaces_the_rows_that_a_run_has_written_from_a_function(dev, tmp_path):
+    Path("app.py").write_text(NUMBERS)
+    flowlog("run", "app.py")
+    sql("update numbers set value = value + 10")
+    running = dev("app.py", "--http", "127.0.0.1:0", cwd=tmp_path)
+    wait_for("select value from numbers", [0, 1, 2])
+    assert running.end(signal.SIGINT) == 0
