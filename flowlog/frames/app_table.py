@@ -91,10 +91,11 @@ class AppTable(Source):
         if until_ms <= min([kept_ms, *oldest.values()]):
             raise expired_error(self.name, kept_ms)
         asked_ms = max(start_ms, since_ms)
-        if asked_ms or (compares_times and any(one <= kept_ms for one in oldest.values())):
-            text = self._watch.warnings[f"expired {self.name}"] = incomplete_text(
-                self.name, kept_ms
-            )
+        is_old = any(one <= kept_ms for one in oldest.values())
+        text = incomplete_text(self.name, kept_ms)
+        if asked_ms or is_old:
+            self._watch.warnings[f"expired {self.name}"] = text
+        if asked_ms or (compares_times and is_old):
             # A young table lacks old windows too, but it has none that are about to expire.
             is_sure = any(0 < asked_ms < one <= kept_ms for one in oldest.values())
             hint = "compare _window_start itself with a later time; retention= of the window keeps future ones for longer"
