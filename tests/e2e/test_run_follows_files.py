@@ -338,21 +338,24 @@ def test_a_pattern_that_names_the_day_goes_on_and_keeps_the_earlier_rows(run, mo
 
 def test_rows_that_were_added_after_a_failed_recompute_need_consent(run):
     code = """
+import os
+
 @app.stream(sales)
 def rows(sale: Sale) -> Sale:
-    assert sale.amount != 2
+    assert not os.path.exists("broken")
     return sale
 
 rows.to(table("rows"))
 """
     deliver("a.csv", (1, 1))
     run(code)
-    deliver("a.csv", (1, 2))
+    deliver("a.csv", (1, 3))
+    Path("broken").touch()
     run(code, exits=1)
     output = run(code, "flowlog dev shop_app.py --data data --keep-state", exits=1)
     assert "the last recompute of shop has not ended" in output
     sql("insert into rows select key, at, shop, 7 from rows")
-    deliver("a.csv", (1, 3))
+    os.remove("broken")
     output = run(code, exits=1)
     assert ("delete 1 row" in output, sql("select amount from rows")) == (True, [1, 7])
     run(code, tried(output))
