@@ -109,7 +109,7 @@ class DrillDeployment:
 
     def start_console(self):
         login = "" if self.has_logins else " --profile admin"
-        command = says("upgrading", f"flowlog console{login}")
+        command = says("upgrading-earlier", f"flowlog console{login}")
         self.shell.serve("console", f"{command} --http {CONSOLE_HTTP}")
 
     def start_worker(self):

@@ -73,7 +73,7 @@ def let_people_log_in(deployment):
 
 
 def _turn_logins_on(deployment):
-    with following("upgrading", "Personal logins and the metrics token") as guide:
+    with following("upgrading-earlier", "Personal logins and the metrics token") as guide:
         deployment.type(*guide.rest())
         guide.says("Add these keys to `[http]` in `flowlog.toml`")
         deployment.shell.edit("flowlog.toml", r"^\[http\]\n", "[http]\n" + guide.block("toml"))

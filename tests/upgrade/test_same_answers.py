@@ -62,12 +62,12 @@ def run_all(release, broker, commands, folder):
 
 
 def check_kinds(differences):
-    """Each is a release, the words of docs/upgrading.md for its kind or None, and its details."""
+    """Each is a release, the words of docs/upgrading-earlier.md for its kind or None, and its details."""
     counts = Counter((release, kind) for release, kind, _ in differences)
     print(*(f"{count} {release}: {kind}" for (release, kind), count in counts.items()), sep="\n")
     unknown = [f"{release}: {details}" for release, kind, details in differences if not kind]
     assert not unknown, "\n".join(unknown[:40])
-    page = (DOCS / "upgrading.md").read_text()
+    page = (DOCS / "upgrading-earlier.md").read_text()
     assert [kind for _, kind in counts if kind not in page] == []
 
 

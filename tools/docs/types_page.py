@@ -114,7 +114,7 @@ def blocks() -> Iterator[str]:
     )
     yield (
         "[`ts=`](../guide/time.md) takes a time without a zone for the worker's local time. So do"
-        " [targets that `02b56778` has written](../upgrading.md#types-and-files)."
+        " [targets that `02b56778` has written](../upgrading-earlier.md#types-and-files)."
     )
 
 
