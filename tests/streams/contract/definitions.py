@@ -1,0 +1,49 @@
+"""What an app of the contract stores about itself, as JSON. Rewording any of it would stop users' apps.
+
+`definitions.json` was written by release 0.3.0. To add a new case, run this with the first release that has it:
+
+    python -m tests.streams.contract.definitions CASE...
+"""
+
+import json
+import sys
+from pathlib import Path
+
+import msgspec
+
+from flowlog.streams.topology.definition import define
+from tests.streams.contract.cases import CASES, Kit
+
+FILE = Path(__file__).with_suffix(".json")
+OF_BYTECODE = "code", "other_codes", "row_functions"
+"""These differ between versions of Python."""
+
+
+def stored_by(case):
+    topology = Kit(case).app.topology()
+    definition = json.loads(msgspec.json.encode(define(topology, {})))
+    stores = {
+        name: {field: one for field, one in store.items() if field not in OF_BYTECODE}
+        for name, store in definition["stores"].items()
+    }
+    return {
+        "state id": definition["id"].partition(".")[0],
+        "topics": sorted(one.name for one in topology.internal_topics),
+        "inputs": definition["inputs"],
+        **{f"store {name}": one for name, one in stores.items()},
+    }
+
+
+def read():
+    return json.loads(FILE.read_text())
+
+
+if __name__ == "__main__":
+    cases = read() | {name: stored_by(CASES[name]) for name in sys.argv[1:]}
+    blocks = (
+        f"{json.dumps(name)}: {{\n"
+        + ",\n".join(f"  {json.dumps(part)}: {json.dumps(one)}" for part, one in parts.items())
+        + "\n}"
+        for name, parts in sorted(cases.items())
+    )
+    FILE.write_text("{\n" + ",\n".join(blocks) + "\n}\n")
