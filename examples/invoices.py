@@ -42,7 +42,7 @@ invoices = app.topic("invoices", value=Invoice)
 
 
 @app.join(
-    orders.by(lambda order: order.customer, name="orders-by-customer"),
+    orders.by("customer", name="orders-by-customer"),
     customers,
     how="left",
     to=invoices,

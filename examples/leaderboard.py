@@ -30,7 +30,7 @@ class Player:
 
 app = fl.App("leaderboard")
 games = app.topic("games", value=Game)
-by_player = games.by(lambda game: game.player, name="by-player")
+by_player = games.by("player", name="by-player")
 
 
 @app.table(by_player)

@@ -36,7 +36,7 @@ clicks = app.topic("clicks", value=Click, ts="at")
 
 @app.table(
     clicks,
-    by=lambda click: click.page,
+    by="page",
     window=fl.tumbling("1m", grace="10s"),
     emit="close",
     late="clicks-late",

@@ -53,14 +53,14 @@ shops = app.table(app.source("shops", fl.io.postgres(URL, table="shops", value=S
 sales = app.source("sales", fl.io.postgres(URL, table="sales", value=Sale), ts="sold_at")
 
 
-@app.join(sales.by(lambda sale: sale.shop, name="sales-by-shop"), shops, how="left")
+@app.join(sales.by("shop", name="sales-by-shop"), shops, how="left")
 def regional(sale: Sale, shop: Shop | None) -> RegionalSale:
     return RegionalSale(sale.id, shop.region if shop else "unknown", sale.price)
 
 
 revenue = app.table(
     regional,
-    by=lambda sale: sale.region,
+    by="region",
     name="revenue",
     window=fl.tumbling("1h", grace="1d"),
     agg=fl.agg(sales=fl.count(), total=fl.sum("price")),

@@ -31,7 +31,7 @@ clicks = app.topic("clicks", value=Click, ts="at")
 
 @app.table(
     clicks,
-    by=lambda click: click.user,
+    by="user",
     window=fl.session("30m", grace="1m"),
     emit="close",
     idle_close="1m",

@@ -13,14 +13,19 @@ __all__ = [
     "Batch",
     "Broker",
     "Client",
+    "ClientError",
     "CommandError",
+    "ConfigError",
     "Ctx",
     "Feed",
+    "FlowlogError",
     "GlobalTable",
     "HistoryEntry",
     "Index",
+    "NotHereError",
     "Outcome",
     "OutcomeUnknown",
+    "ProcessingError",
     "Ranking",
     "Rec",
     "Record",
@@ -30,11 +35,13 @@ __all__ = [
     "RunSummary",
     "Serde",
     "State",
+    "StateError",
     "StateMap",
     "Stream",
     "Table",
     "Tombstone",
     "Topic",
+    "TopologyError",
     "VersionConflict",
     "Window",
     "Windowed",
@@ -86,6 +93,9 @@ if TYPE_CHECKING:
     from flowlog import tracing as tracing
     from flowlog.base.version import __version__ as __version__
     from flowlog.broker.embedded import Broker as Broker
+    from flowlog.client.errors import ClientError as ClientError
+    from flowlog.errors import ConfigError as ConfigError
+    from flowlog.errors import FlowlogError as FlowlogError
     from flowlog.registry.client import Registry as Registry
     from flowlog.running.app import App as App
     from flowlog.running.client import Client as Client
@@ -123,8 +133,12 @@ if TYPE_CHECKING:
     from flowlog.streams.context import State as State
     from flowlog.streams.context import StateMap as StateMap
     from flowlog.streams.errors import CommandError as CommandError
+    from flowlog.streams.errors import NotHereError as NotHereError
     from flowlog.streams.errors import OutcomeUnknown as OutcomeUnknown
+    from flowlog.streams.errors import ProcessingError as ProcessingError
     from flowlog.streams.errors import Reject as Reject
+    from flowlog.streams.errors import StateError as StateError
+    from flowlog.streams.errors import TopologyError as TopologyError
     from flowlog.streams.errors import VersionConflict as VersionConflict
     from flowlog.streams.on_error import dlq as dlq
     from flowlog.streams.queries.event_history import HistoryEntry as HistoryEntry
@@ -161,28 +175,35 @@ _HOMES = {
     "Batch": "streams.context",
     "Broker": "broker.embedded",
     "Client": "running.client",
+    "ClientError": "client.errors",
     "CommandError": "streams.errors",
+    "ConfigError": "errors",
     "Ctx": "streams.context",
     "Feed": "streams.connection.feeds",
+    "FlowlogError": "errors",
     "GlobalTable": "streams.api.table",
-    "Index": "streams.api.indexes",
-    "Ranking": "streams.api.indexes",
     "HistoryEntry": "streams.queries.event_history",
-    "RunSummary": "running.summary",
+    "Index": "streams.api.indexes",
+    "NotHereError": "streams.errors",
     "Outcome": "streams.connection.commands",
     "OutcomeUnknown": "streams.errors",
+    "ProcessingError": "streams.errors",
+    "Ranking": "streams.api.indexes",
     "Rec": "streams.records",
     "Record": "streams.connection.records",
     "Registry": "registry.client",
     "Reject": "streams.errors",
     "Resource": "streams.context",
+    "RunSummary": "running.summary",
     "Serde": "streams.serdes.serde",
     "State": "streams.context",
+    "StateError": "streams.errors",
     "StateMap": "streams.context",
     "Stream": "streams.api.stream",
     "Table": "streams.api.table",
     "Tombstone": "streams.records",
     "Topic": "streams.api.stream",
+    "TopologyError": "streams.errors",
     "VersionConflict": "streams.errors",
     "Window": "streams.reading",
     "Windowed": "streams.records",

@@ -16,7 +16,6 @@ from fastapi import FastAPI, HTTPException
 from fastapi.responses import FileResponse, StreamingResponse
 
 import flowlog as fl
-from flowlog.errors import ConfigError
 
 
 @dataclass
@@ -37,7 +36,7 @@ async def add_view(view: View, wait: bool = False) -> None:
     """With `?wait=true`, the view is counted when this returns."""
     try:
         await views.send(view, key=view.user)
-    except ConfigError as error:
+    except fl.ConfigError as error:
         raise HTTPException(422, str(error)) from error
     if wait:
         await app.caught_up()

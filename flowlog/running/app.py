@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flowlog.base.extras import require
 from flowlog.base.platforms import naming_platform
@@ -15,18 +15,41 @@ from flowlog.streams.durations import Duration
 from flowlog.streams.on_error import OnError
 from flowlog.streams.topology.resources import Fakes
 
+V = TypeVar("V")
+
 if TYPE_CHECKING:
     import threading
 
+    from flowlog.streams.api.stream import Stream
+    from flowlog.streams.api.table import Table
     from flowlog.streams.testing import TopologyTestDriver
 
     from .opening import Connecting
     from .summary import RunSummary
     from .worker_processes import Workers
 
+    class ViewResult(Table[Any, V], Stream[Any, V]):  # type: ignore[misc]  # Only the query tells which.
+        """For type checkers: a table or a stream."""
+
 
 class App(DeclaredApp):
     """A stream application. Creating one and decorating functions with it does no I/O.
+
+    The examples of all steps go on from this one:
+
+        from dataclasses import dataclass
+
+        import flowlog as fl
+
+        @dataclass
+        class Order:
+            customer: str
+            item: str
+            amount: int
+
+        app = fl.App("shop")
+        orders = app.topic("orders", value=Order)
+        cities = app.table("cities", value=str)  # by customer
 
     Args:
         name: the consumer group's name, and the prefix of the app's internal topics.
@@ -52,6 +75,42 @@ class App(DeclaredApp):
         registry: the schema registry, as a URL or an `fl.Registry`; `FLOWLOG_REGISTRY` if None.
     """
 
+    @overload
+    def view(
+        self,
+        name: str,
+        sql: str,
+        *,
+        value: type[V],
+        functions: Iterable[Callable[..., Any]] | Mapping[str, Callable[..., Any]] = (),
+        keep_streams: bool = False,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+        grace: Duration | None = None,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        history: Duration | None = None,
+        emit: Literal["close", "update"] = "close",
+        retention: Duration | None = None,
+    ) -> ViewResult[V]: ...
+    @overload
+    def view(
+        self,
+        name: str,
+        sql: str,
+        *,
+        value: None = None,
+        functions: Iterable[Callable[..., Any]] | Mapping[str, Callable[..., Any]] = (),
+        keep_streams: bool = False,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+        grace: Duration | None = None,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        history: Duration | None = None,
+        emit: Literal["close", "update"] = "close",
+        retention: Duration | None = None,
+    ) -> ViewResult[dict[str, Any]]: ...
     def view(
         self,
         name: str,
@@ -77,6 +136,8 @@ class App(DeclaredApp):
         A table has the key of its GROUP BY or its source, or else an opaque text. Several columns make a
         tuple, and a single NULL is the key `r"\\N"`. An aggregate without GROUP BY has the key `"all"`,
         and no row until one of its sources has had one.
+
+            sold = app.view("sold", "select item, sum(amount) as total from orders group by item")
 
         Args:
             value: a class with a field for each column. Without it, rows are dicts.

@@ -24,7 +24,7 @@ from functools import partial, reduce
 from math import ceil, log
 from operator import add, attrgetter, itemgetter
 from types import GenericAlias, UnionType
-from typing import Any, Final, Generic, NoReturn, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, TypeVar, overload
 
 import msgspec
 
@@ -78,6 +78,12 @@ from .serdes.typed_json import (
 from .sorted_columns import distinct_column, extreme_column, top_column
 
 R = TypeVar("R")
+if TYPE_CHECKING:  # A single aggregate does not tell a type checker the type of its result.
+    import typing_extensions
+
+    Result = typing_extensions.TypeVar("Result", default=Any)
+else:
+    Result = TypeVar("Result")
 
 Of = str | Callable[[Any], Any]
 """A field of the value, or a function of it."""
@@ -163,17 +169,20 @@ def collect(of: Of) -> Column:
 
 
 def distinct(of: Of) -> Column:
-    """The exact number of distinct values, which are all stored; 0 if there are none."""
+    """The same as `count_distinct(of, exact=True)`."""
     return Column("distinct", of)
 
 
-def count_distinct(of: Of) -> Column:
-    """The approximate number of distinct values, in about 4 kB of state at most (HyperLogLog).
+def count_distinct(of: Of, *, exact: bool = False) -> Column:
+    """The number of distinct values; 0 if there are none. Over the rows of a table it is always exact.
 
-    The standard error is 1.6 %. The same values give the same count, in any order and process.
-    It needs flowlog's extra `sketches`.
+    Over a stream it is an estimate, in about 4 kB of state at most (HyperLogLog), which needs flowlog's
+    extra `sketches`. The standard error is 1.6 %. The same values give the same count, in any order and process.
+
+    Args:
+        exact: store all values, and count them exactly.
     """
-    return Column("count_distinct", of)
+    return Column("distinct" if exact else "count_distinct", of)
 
 
 def top(size: int, *, by: Of) -> Column:
@@ -222,12 +231,28 @@ def agg(into: Any = None, /, **columns: Column) -> Aggregation[Any]:
     return Aggregation(into, columns)
 
 
+def aggregation_of(given: object) -> Aggregation[Any]:
+    """What an `agg=` stands for. Raises ConfigError unless it is an aggregate, or the result of `agg`."""
+    if isinstance(given, Column):
+        return Aggregation(None, {given.kind: given}, is_single=True)
+    if not isinstance(given, Aggregation):
+        raise ConfigError(
+            f"agg= takes an aggregate or the result of fl.agg(), not a {type(given).__name__}",
+            hint='as in fl.sum("total"), or fl.agg(n=fl.count(), mean=fl.mean("total"))',
+        )
+    return given
+
+
 @dataclass(frozen=True, slots=True)
 class Aggregation(Generic[R]):
-    """The result of `fl.agg`; `for_values` compiles it for a value type."""
+    """The result of `fl.agg`; `for_values` compiles it for a value type.
+
+    is_single: its result is the value of its only column.
+    """
 
     into: Callable[..., R] | None
     columns: Mapping[str, Column]
+    is_single: bool = False
 
     def for_values(
         self, value_type: Any, *, row_type: Any = None, subtracts: bool = False
@@ -301,7 +326,7 @@ class ReadyAggregation:
         if self.needs_a_value:
             raise ConfigError(
                 f"{table}: {self.needs_a_value[0]} is None once a group has lost its last row",
-                hint=f"declare it as {self.needs_a_value[0]}: float | None",
+                hint=f"declare it as {self.needs_a_value[0]}: float | None, or add drop_empty=True",
             )
         return self._subtract
 
@@ -313,6 +338,7 @@ _KEPT_BY_JSON: Final = (bool, int, float, str)
 _NUMBERS: Final = ("sum", "mean", "quantile")
 _ORDERED: Final = ("first", "last", "collect")
 _PLAIN_RESULTS: Final = ("count", "distinct", "count_distinct", "quantile")
+_NEVER_NONE: Final = ("count", "sum", "distinct", "count_distinct", "collect", "top")
 _SORTED: Final = ("min", "max", "distinct", "count_distinct", "top")
 _UNDOABLE: Final = ("count", "sum", "mean", "quantile", "key", *_SORTED)
 _KEY_FIELD: Final = "group_key"
@@ -336,6 +362,7 @@ class _Generator:
         }
         self._reads: dict[Of, tuple[str, Any]] = {}
         self._generic_fields: set[Of] = set()
+        self._optional: set[Of] = set()
         self._read_lines: list[str] = []
         self._parts: dict[str, tuple[str, Part, str]] = {}
         self._sorted: dict[str, SortedColumn] = {}
@@ -344,7 +371,9 @@ class _Generator:
         columns = self._aggregation.columns
         results = {name: self._column(name, column) for name, column in columns.items()}
         into = self._aggregation.into
-        if into is None:
+        if self._aggregation.is_single:
+            [literal] = results.values()
+        elif into is None:
             literal = "{" + ", ".join(f"{name!r}: {code}" for name, code in results.items()) + "}"
         else:
             _check_takes(into, columns)
@@ -365,7 +394,7 @@ class _Generator:
         encode = packer(has_datetimes=may_hold_datetimes(state))
         return ReadyAggregation(
             state_serde=Serde(f"agg:{described}", state, encode, decode, "agg", needs_check=True),
-            result_serde=serde_for(into) if into else self._dict_serde(),
+            result_serde=self._result_serde(),
             init=state,
             update=functions["update"],
             checked_update=partial(functions["checked"], state),
@@ -412,6 +441,8 @@ class _Generator:
     def _needs_a_value(self) -> tuple[str, ...]:
         """The columns that are None for no values, although the result class does not allow that."""
         types = field_types(self._aggregation.into)
+        if self._aggregation.is_single:
+            types = dict.fromkeys(self._aggregation.columns, object)
         return tuple(
             name
             for name, column in self._aggregation.columns.items()
@@ -419,6 +450,18 @@ class _Generator:
             and types.get(name, Any) is not Any
             and without_none(types[name]) == types[name]
         )
+
+    def _result_serde(self) -> Serde[Any]:
+        if self._aggregation.is_single:
+            [column] = self._aggregation.columns.values()
+            if column.kind not in _NEVER_NONE and column.of in self._optional:
+                raise ConfigError(
+                    f"fl.{column.kind}() is None for a key whose values are all None, and a row cannot be None",
+                    hint=f"name it, as in fl.agg({column.kind}=fl.{column.kind}(...))",
+                )
+            return serde_for(without_none(self._row_type_of(column)))
+        into = self._aggregation.into
+        return serde_for(into) if into else self._dict_serde()
 
     def _dict_serde(self) -> Serde[Any]:
         """Reads results by their columns' types: in JSON, a Decimal or a datetime is text."""
@@ -620,6 +663,8 @@ class _Generator:
             self._row_kinds[of] = without_none(picked)
             if self._row_kinds[of] not in _KEPT_BY_JSON:
                 kind = picked
+        if kind is Any or without_none(kind) != kind:
+            self._optional.add(of)
         self._read_lines.append(f"{x} = {code}")
         self._reads[of] = x, without_none(kind)
         return self._reads[of]

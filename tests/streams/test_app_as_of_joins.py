@@ -136,7 +136,11 @@ def test_it_equals_a_join_that_forgets_nothing(
 
 @pytest.mark.parametrize(
     ("options", "said"),
-    [({"grace": "2s"}, "longer than"), ({"how": "outer"}, "inner or left"), ({"within": 1}, "key")],
+    [
+        ({"grace": "2s"}, "longer than"),
+        ({"how": "outer"}, "no outer join"),
+        ({"within": 1}, "no within="),
+    ],
 )
 def test_options_that_do_not_fit_are_refused(options: Any, said: str) -> None:
     with pytest.raises(ConfigError, match=said):

@@ -308,5 +308,5 @@ def test_a_record_fails_if_compaction_may_have_removed_its_row(is_compacted, mon
 
 def test_a_global_table_does_not_wait():
     app = fl.App("market")
-    with pytest.raises(ConfigError, match="never waits"):
+    with pytest.raises(ConfigError, match="global table has no grace="):
         app.join(app.topic("sales", value=Sale), app.global_table("rows", value=int), **OPTIONS)

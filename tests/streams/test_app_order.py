@@ -491,7 +491,7 @@ def test_a_change_that_the_stored_frames_do_not_fit_is_refused(change):
     [
         (lambda x: x.rolling(AGG, over=1, rows=1, name="x"), "not both"),
         (lambda x: x.rolling(AGG, rows=0, name="x"), "not a number of records"),
-        (lambda x: x.rolling(fl.count(), name="x"), "takes the result of fl.agg"),
+        (lambda x: x.rolling(len, name="x"), "or the result of fl.agg"),
         (lambda x: x.distinct("nothing", within=1, name="x"), "has no field 'nothing'"),
         (lambda x: x.to_table(name="x", ties="n"), "by_time=True"),
     ],

@@ -200,9 +200,9 @@ def topic_of_another_app(w: World) -> None:
     w.app.stream(fl.App("other").topic("x", value=str))
 
 
-@mistake("'page' is not a function", "lambda click: click.page")
-def key_as_text(w: World) -> None:
-    w.clicks.by("page", name="by-page")
+@mistake("Click has no field 'pgae'", "page")
+def key_of_no_field(w: World) -> None:
+    w.clicks.by("pgae")
 
 
 @mistake("a new key cannot start from", "defaults")
@@ -299,7 +299,7 @@ def name_of_no_topic(w: World) -> None:
     w.clicks.merge("visits")
 
 
-@mistake("fk= joins two tables", "stream.by(")
+@mistake("a join of two streams has no fk=", "with on=")
 def foreign_key_of_streams(w: World) -> None:
     w.app.join(w.clicks, w.names, within="1s", fk="user")
 
@@ -317,7 +317,7 @@ def sum_of_durations(w: World) -> None:
     w.app.table(w.clicks, agg=fl.agg(total=fl.sum(duration)), name="totals")
 
 
-@mistake("never waits", "leave out grace=")
+@mistake("global table has no grace=", "in_order(grace=")
 def grace_for_a_global_table(w: World) -> None:
     w.app.join(w.clicks, w.app.global_table("rates", value=float), on=str, grace="1s")
 

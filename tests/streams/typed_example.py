@@ -376,3 +376,7 @@ stats = fl.agg(Stats, n=fl.count())
 assert_type(ordered.rolling(stats, over="1m", name="minute"), fl.Stream[int, tuple[Click, Stats]])
 assert_type(ordered.count_windows(10, stats, name="tens"), fl.Stream[int, Stats])
 assert_type(clicks.to_table(name="latest", by_time=True), fl.Table[int, Click])
+
+assert_type(clicks.by("page"), fl.Stream[Any, Click])
+assert_type(app.table(clicks, by="page", agg=fl.sum("user"), name="sums"), fl.Table[Any, Any])
+rows: fl.Table[Any, Stats] = app.view("rows", "select count(*) as n from clicks", value=Stats)

@@ -29,6 +29,11 @@ def blocks(docstring: str) -> Iterator[str]:
             yield prose(paragraph)
 
 
+def examples(docstring: str) -> list[str]:
+    """Its indented blocks of code."""
+    return [one for one in _paragraphs(docstring) if one.startswith(" ")]
+
+
 def arguments(docstring: str) -> dict[str, str]:
     """The meaning of each argument in the `Args:` section."""
     for paragraph in _paragraphs(docstring):

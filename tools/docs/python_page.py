@@ -59,10 +59,8 @@ REACHED: Final = {
     "testing.connectors.checks": ("ConnectorReport",),
     "testing.broker_process": ("BrokerProcess",),
     "testing.cluster_process": ("ClusterProcess",),
-    "errors": ("FlowlogError", "ConfigError"),
-    "streams.errors": ("TopologyError", "ProcessingError", "StateError", "NotHereError"),
 }
-"""Classes that users get from a call or catch, and that `flowlog` does not export."""
+"""Classes that users get from a call, and that `flowlog` does not export."""
 INTERNAL: Final = {
     "App.answer_with",
     "App.set_query_service",
@@ -104,7 +102,7 @@ def blocks() -> Iterator[str]:
     yield "# Python API"
     yield (
         "`import flowlog as fl` gives the names that begin with `fl.`, and `flowlog.__all__` lists them."
-        " The other classes on this page are returned or raised by flowlog."
+        " The other classes on this page are returned by flowlog."
         ' A duration is text with a unit, such as `"10s"`, milliseconds, or a `timedelta`.'
     )
     yield table(
@@ -135,12 +133,9 @@ def _object(name: str, value: Any, shown: dict[Any, str]) -> Iterator[str]:
 
 def _class(name: str, kind: type, shown: dict[Any, str]) -> Iterator[str]:
     """`shown` has the heading of each member that the page has explained, for those inherited."""
-    if issubclass(kind, Exception):
-        is_exported = name.startswith("fl.")
-        yield "" if is_exported else fenced("python", f"from {kind.__module__} import {name}")
-    elif kind.__name__ in CONSTRUCTED:
+    if kind.__name__ in CONSTRUCTED:
         yield fenced("python", _signature(name, kind.__init__, returns=False))
-    elif fields := _fields(kind):
+    elif (fields := _fields(kind)) and not issubclass(kind, Exception):
         yield fenced("python", "\n    ".join([f"class {kind.__name__}:", *fields]))
     yield from docstrings.blocks(inspect.getdoc(kind) or "")
     if kind.__name__ in CONSTRUCTED:

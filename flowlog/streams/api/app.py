@@ -20,7 +20,7 @@ from .decorators import (
     BatchDecorator,
     StreamDecorator,
 )
-from .stream import StreamLike, Topic
+from .stream import Output, StreamLike
 
 if TYPE_CHECKING:
     from flowlog.streams.control.commands.forget.forget_plan import ForgetStep
@@ -43,7 +43,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         self,
         source: StreamLike[K, V],
         *more: StreamLike[K, V],
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         ttl: Duration | None = None,
         on_error: OnError | None = None,
@@ -58,7 +58,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         self,
         source: str,
         *more: str,
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         ttl: Duration | None = None,
         on_error: OnError | None = None,
@@ -75,7 +75,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         *more: StreamLike[K, V],
         batch: int,
         within: Duration | None = None,
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         concurrency: int | None = None,
@@ -91,7 +91,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         *more: str,
         batch: int,
         within: Duration | None = None,
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         concurrency: int | None = None,
@@ -104,7 +104,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         self,
         source: str | StreamLike[Any, Any],
         *more: str | StreamLike[Any, Any],
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         ttl: Duration | None = None,
         on_error: OnError | None = None,
@@ -122,10 +122,14 @@ class DeclaredApp(TableMethods, JoinMethods):
         headers), a generator gives any number of values, an `async def` may wait. A function that takes
         a `polars.DataFrame` or a `pyarrow.Table` gets many records at once, as columns.
 
+            @app.stream(orders, to="alerts")
+            def large(order: Order) -> str | None:
+                return f"{order.customer} has spent {order.amount}" if order.amount > 100 else None
+
         Args:
             source: a stream, a table's changes, a topic; or a topic's name, whose values are then
                 of the type that the function takes.
-            to: a topic for the results, or its name.
+            to: a topic for the results, its name, or a sink of `fl.io`.
             name: the step's name; defaults to the function's.
             ttl: forget a key's `fl.State` after this long in stream time without a record, e.g.
                 "7d", and each entry of an `fl.StateMap` that has not been set or changed for so long.
@@ -165,6 +169,14 @@ class DeclaredApp(TableMethods, JoinMethods):
         after the `yield` runs when the worker ends. A parameter `fl.Resource[T]` gets the resource
         whose result is annotated as T; among several, the one that has the parameter's name.
 
+            @app.resource
+            def prices() -> dict[str, int]:
+                return {"tea": 3}
+
+            @app.stream(orders)
+            def priced(order: Order, prices: fl.Resource[dict[str, int]]) -> int:
+                return order.amount * prices.get(order.item, 0)
+
         Raises:
             ConfigError: it has a parameter other than earlier resources.
             TopologyError: its result is not annotated, or its name is taken.
@@ -178,7 +190,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         expression: str,
         *,
         tz: str = "UTC",
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> CronDecorator:
@@ -187,6 +199,10 @@ class DeclaredApp(TableMethods, JoinMethods):
         It takes no value, and may be a generator or an `async def`. Its results are a stream; each
         has the cron's name as its key and the tick as its time, which is also `ctx.timestamp`. Of
         several ticks that were missed, only the latest runs.
+
+            @app.cron("0 * * * *", to="reminders")
+            def hourly() -> str:
+                return "check the stock"
 
         Args:
             expression: minute, hour, day, month and weekday; a sixth field in front is the second.

@@ -201,6 +201,8 @@ class AppCore:
     ) -> Topic[Any, Any]:
         """Declare a topic; it is created when a worker starts, unless it exists.
 
+            returns = app.topic("returns", value=Order, partitions=6)
+
         Args:
             key: the type of the keys; by default they are decoded as text when needed.
             value: the type of the values, which are JSON unless it is text, bytes or a number. Or a
@@ -275,6 +277,8 @@ class AppCore:
         that the app writes, and Kafka's own, are left out. Put `by=` or `.repartition()` before any
         state. The other arguments are as in `topic`.
 
+            all_returns = app.topics_matching(r"returns-.*", value=Order)
+
         Raises:
             ConfigError: an invalid pattern, or one that is declared twice; else as `topic`.
         """
@@ -337,6 +341,8 @@ class AppCore:
 
         The function takes the last committed position, None at first, and yields pairs of a value
         and the position after it. One worker runs the source. `app.test()` runs none.
+
+            imported = app.source("imported", fl.io.files("orders/*.csv", value=Order, key="customer"))
 
         Args:
             ts, partitions, config: as in `topic`.
@@ -402,6 +408,8 @@ class AppCore:
         source: StreamLike[K, Any],
         *,
         name: str,
+        on_error: OnError | None,
+        ttl: Duration | None,
         window: WindowKind | None,
         emit: EmitOption,
         late: str | Topic[Any, Any] | None,
@@ -416,6 +424,8 @@ class AppCore:
             late=late,
             idle_close=idle_close,
             name=name,
+            on_error=None if on_error is None else policies.checked(on_error),
+            ttl=ttl,
             backfill=backfill,
             drop_empty=drop_empty,
         )
@@ -525,8 +535,6 @@ class AppCore:
         """The topic that a step writes; a topic given only by name gets the step's types."""
         if isinstance(topic, Topic):
             return topic
-        if not isinstance(topic, str):
-            raise ConfigError(f"{topic!r} is not a topic", hint="app.topic(...), or its name")
         known = self._topics.get(topic)
         if isinstance(known, Topic):
             return known

@@ -14,7 +14,8 @@ from flowlog.streams.operators.rows import How
 from .app_core import AppCore
 from .joining import JoinDecorator, JoinOptions, TableJoinDecorator, Within, join_decorator
 from .row_joins import RowJoinDecorator, joins_rows
-from .stream import StreamLike, Topic
+from .selectors import Fields, Selector
+from .stream import Output, StreamLike, Topic
 from .table import GlobalTable, KeyedRows, Table
 
 J = TypeVar("J")
@@ -35,7 +36,7 @@ class JoinMethods(AppCore):
         right: Table[K, W],
         *,
         how: Literal["inner"] = "inner",
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
@@ -47,7 +48,7 @@ class JoinMethods(AppCore):
         right: Table[K, W],
         *,
         how: Literal["left"],
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
@@ -59,20 +60,20 @@ class JoinMethods(AppCore):
         right: Table[K, W],
         *,
         how: Literal["outer"],
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
     ) -> TableJoinDecorator[K, V | None, W | None]: ...
     @overload
-    def join(
+    def join(  # type: ignore[overload-overlap]
         self,
         left: Table[K, V],
         right: Table[K2, W],
         *,
-        fk: str | Callable[[V], K2 | None],
+        on: Fields | Callable[[V], K2 | None],
         how: Literal["inner"] = "inner",
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
@@ -83,9 +84,35 @@ class JoinMethods(AppCore):
         left: Table[K, V],
         right: Table[K2, W],
         *,
-        fk: str | Callable[[V], K2 | None],
+        fk: Fields | Callable[[V], K2 | None],
+        how: Literal["inner"] = "inner",
+        to: Output | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> TableJoinDecorator[K, V, W]: ...
+    @overload
+    def join(  # type: ignore[overload-overlap]
+        self,
+        left: Table[K, V],
+        right: Table[K2, W],
+        *,
+        on: Fields | Callable[[V], K2 | None],
         how: Literal["left"],
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+        backfill: bool = False,
+    ) -> TableJoinDecorator[K, V, W | None]: ...
+    @overload
+    def join(
+        self,
+        left: Table[K, V],
+        right: Table[K2, W],
+        *,
+        fk: Fields | Callable[[V], K2 | None],
+        how: Literal["left"],
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
@@ -97,7 +124,7 @@ class JoinMethods(AppCore):
         right: KeyedRows[J, K2, W],
         *,
         how: Literal["inner"] = "inner",
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
@@ -109,7 +136,7 @@ class JoinMethods(AppCore):
         right: KeyedRows[J, K2, W],
         *,
         how: Literal["left"],
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
@@ -121,7 +148,7 @@ class JoinMethods(AppCore):
         right: KeyedRows[J, K2, W],
         *,
         how: Literal["outer"],
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
@@ -133,7 +160,7 @@ class JoinMethods(AppCore):
         right: KeyedRows[J, K2, W],
         *,
         how: Literal["semi", "anti"],
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
@@ -149,7 +176,7 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W]: ...
@@ -164,7 +191,7 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W | None]: ...
@@ -174,10 +201,10 @@ class JoinMethods(AppCore):
         left: StreamLike[K, V],
         right: GlobalTable[K2, W],
         *,
-        on: Callable[[V], K2 | None],
+        on: Fields | Callable[[V], K2 | None],
         how: Literal["inner"] = "inner",
         history: Duration | None = None,
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W]: ...
@@ -187,10 +214,10 @@ class JoinMethods(AppCore):
         left: StreamLike[K, V],
         right: GlobalTable[K2, W],
         *,
-        on: Callable[[V], K2 | None],
+        on: Fields | Callable[[V], K2 | None],
         how: Literal["left"],
         history: Duration | None = None,
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W | None]: ...
@@ -201,7 +228,7 @@ class JoinMethods(AppCore):
         right: GlobalTable[K2, W],
         *,
         history: Duration,
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, Mapping[K2, W]]: ...
@@ -216,7 +243,7 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W]: ...
@@ -231,7 +258,7 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V, W | None]: ...
@@ -246,24 +273,104 @@ class JoinMethods(AppCore):
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> JoinDecorator[K, V | None, W | None]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: Table[K2, W],
+        *,
+        on: Fields | Callable[[V], K2 | None],
+        how: Literal["inner"] = "inner",
+        history: Duration | None = None,
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        to: Output | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K2, V, W]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: Table[K2, W],
+        *,
+        on: Fields | Callable[[V], K2 | None],
+        how: Literal["left"],
+        history: Duration | None = None,
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        to: Output | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K2, V, W | None]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: StreamLike[K2, W],
+        *,
+        on: Fields | Callable[[V], K2 | None],
+        within: Within,
+        how: Literal["inner"] = "inner",
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        to: Output | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K2, V, W]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: StreamLike[K2, W],
+        *,
+        on: Fields | Callable[[V], K2 | None],
+        within: Within,
+        how: Literal["left"],
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        to: Output | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K2, V, W | None]: ...
+    @overload
+    def join(
+        self,
+        left: StreamLike[K, V],
+        right: StreamLike[K2, W],
+        *,
+        on: Fields | Callable[[V], K2 | None],
+        within: Within,
+        how: Literal["outer"],
+        grace: Duration = 0,
+        late: str | Topic[Any, Any] | None = None,
+        idle_close: Duration | None = None,
+        to: Output | None = None,
+        name: str | None = None,
+        on_error: OnError | None = None,
+    ) -> JoinDecorator[K2, V | None, W | None]: ...
     def join(
         self,
         left: Any,
         right: Any,
         *,
-        on: Callable[[Any], Any] | None = None,
-        fk: str | Callable[[Any], Any] | None = None,
+        on: Selector | None = None,
+        fk: Selector | None = None,
         how: RowHow = "inner",
         within: Within | None = None,
         history: Duration | None = None,
         grace: Duration = 0,
         late: str | Topic[Any, Any] | None = None,
         idle_close: Duration | None = None,
-        to: str | Topic[Any, Any] | None = None,
+        to: Output | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
@@ -281,10 +388,14 @@ class JoinMethods(AppCore):
         - A stream and a global table: like a stream and a table, but by any key from the record.
           With `history` and no `on`, the second value is a mapping of all rows at the record's time.
 
+            @app.join(orders, cities, on="customer")
+            def parcels(order: Order, city: str) -> str:
+                return f"{order.item} to {city}"
+
         Args:
-            on: the key in a global table, from the record's value.
-            fk: join the rows of two tables by a key that is in the left one's values: the name of
-                the field, or a function of the value. The result has the left table's keys.
+            on: where a left value has the key of its partner: a field, several fields, or a function.
+                Results have that key. With a global table, or from two tables, they have the left key.
+            fk: for two tables, the same as `on`.
             within: "5m", or ("-5m", "10m"): the time range of the right record, relative to
                 the left one.
             history: keep a table's row versions for this long, e.g. "1d". Each record is then
@@ -294,7 +405,7 @@ class JoinMethods(AppCore):
             late: the topic for records past the grace; by default they are dropped with a warning.
             idle_close: emit unmatched records after this long without any record.
             backfill: if a join of two tables is added to an app that has run, it begins with their rows.
-            to: a topic for the results, or its name.
+            to: a topic for the results, its name, or a sink of `fl.io`.
 
         Raises:
             ConfigError: options that do not go together.

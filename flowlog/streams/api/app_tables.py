@@ -7,7 +7,7 @@ from typing import Any, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
-from flowlog.streams.aggregates import Aggregation
+from flowlog.streams.aggregates import Aggregation, Column, Result
 from flowlog.streams.durations import Duration
 from flowlog.streams.on_error import OnError
 from flowlog.streams.serdes.serde import Serde, plain_of, rewriter_of, rows_of
@@ -26,13 +26,12 @@ from .decorators import (
     add_aggregation,
 )
 from .event_sourcing import Aggregate
+from .selectors import Fields, Selected, Selector
 from .stream import StreamLike, Topic, checked_emit
 from .table import GlobalTable, Table, WindowedTable
 
 K = TypeVar("K")
-K2 = TypeVar("K2")
 V = TypeVar("V")
-R = TypeVar("R")
 S = TypeVar("S")
 
 
@@ -56,9 +55,9 @@ class TableMethods(AppCore):
         self,
         source: StreamLike[K, V],
         *,
-        by: Callable[[V], K2 | None],
+        by: Fields | Callable[[V], Selected | None],
         window: WindowKind,
-        key: type[K2] | None = None,
+        key: type[Selected] | None = None,
         init: Callable[[], Any] | None = None,
         emit: EmitOption = "update",
         late: str | Topic[Any, V] | None = None,
@@ -67,7 +66,7 @@ class TableMethods(AppCore):
         on_error: OnError | None = None,
         partitions: int | None = None,
         backfill: bool = False,
-    ) -> WindowedTableDecorator[K2, V]: ...
+    ) -> WindowedTableDecorator[Selected, V]: ...
     @overload
     def table(
         self,
@@ -87,8 +86,8 @@ class TableMethods(AppCore):
         self,
         source: StreamLike[K, V],
         *,
-        by: Callable[[V], K2 | None],
-        key: type[K2] | None = None,
+        by: Fields | Callable[[V], Selected | None],
+        key: type[Selected] | None = None,
         init: Callable[[], Any] | None = None,
         name: str | None = None,
         ttl: Duration | None = None,
@@ -97,7 +96,7 @@ class TableMethods(AppCore):
         partitions: int | None = None,
         backfill: bool = False,
         drop_empty: bool = False,
-    ) -> TableDecorator[K2, V]: ...
+    ) -> TableDecorator[Selected, V]: ...
     @overload
     def table(
         self,
@@ -116,24 +115,24 @@ class TableMethods(AppCore):
         self,
         source: StreamLike[K, V],
         *,
-        agg: Aggregation[R],
+        agg: Aggregation[Result] | Column,
         name: str,
-        by: Callable[[V], K2 | None],
+        by: Fields | Callable[[V], Selected | None],
         window: WindowKind,
-        key: type[K2] | None = None,
+        key: type[Selected] | None = None,
         emit: EmitOption = "update",
         late: str | Topic[Any, V] | None = None,
         idle_close: Duration | None = None,
         on_error: OnError | None = None,
         partitions: int | None = None,
         backfill: bool = False,
-    ) -> WindowedTable[K2, R]: ...
+    ) -> WindowedTable[Selected, Result]: ...
     @overload
     def table(
         self,
         source: StreamLike[K, V],
         *,
-        agg: Aggregation[R],
+        agg: Aggregation[Result] | Column,
         name: str,
         window: WindowKind,
         emit: EmitOption = "update",
@@ -141,45 +140,45 @@ class TableMethods(AppCore):
         idle_close: Duration | None = None,
         on_error: OnError | None = None,
         backfill: bool = False,
-    ) -> WindowedTable[K, R]: ...
+    ) -> WindowedTable[K, Result]: ...
     @overload
     def table(
         self,
         source: StreamLike[K, V],
         *,
-        agg: Aggregation[R],
+        agg: Aggregation[Result] | Column,
         name: str,
-        by: Callable[[V], K2 | None],
-        key: type[K2] | None = None,
+        by: Fields | Callable[[V], Selected | None],
+        key: type[Selected] | None = None,
         ttl: Duration | None = None,
         emit: EmitOption = "update",
         on_error: OnError | None = None,
         partitions: int | None = None,
         backfill: bool = False,
         drop_empty: bool = False,
-    ) -> Table[K2, R]: ...
+    ) -> Table[Selected, Result]: ...
     @overload
     def table(
         self,
         source: StreamLike[K, V],
         *,
-        agg: Aggregation[R],
+        agg: Aggregation[Result] | Column,
         name: str,
         ttl: Duration | None = None,
         emit: EmitOption = "update",
         on_error: OnError | None = None,
         backfill: bool = False,
         drop_empty: bool = False,
-    ) -> Table[K, R]: ...
+    ) -> Table[K, Result]: ...
     def table(
         self,
         source: str | StreamLike[Any, Any],
         *,
         key: Any = None,
         value: Any = None,
-        by: Callable[[Any], Any] | None = None,
+        by: Selector | None = None,
         window: WindowKind | None = None,
-        agg: Aggregation[Any] | None = None,
+        agg: Aggregation[Any] | Column | None = None,
         init: Callable[[], Any] | None = None,
         emit: EmitOption = "update",
         late: str | Topic[Any, Any] | None = None,
@@ -197,12 +196,18 @@ class TableMethods(AppCore):
         A fold takes the key's state and a value and returns the next state, which may be the same
         object changed. New keys start from `State()` or `init()`.
 
+            sold = app.table(orders, by="item", agg=fl.sum("amount"), name="sold")
+
+            @app.table(orders, by="customer", window=fl.tumbling("1h"))
+            def spent(total: int, order: Order) -> int:
+                return total + order.amount
+
         Args:
-            by: extracts the key from the value; defaults to the record's key. On a table it folds
+            by: a field, several fields, or a function of the value; the record's key unless given. On a table it folds
                 rows, as `table.by(...)` does: a fold then needs an `@fold.undo`.
             window: fold per key and window: `fl.tumbling("1m", grace="10s")`, `fl.hopping`,
                 `fl.sliding`, `fl.session`.
-            agg: aggregates in place of a function, as `fl.agg(n=fl.count(), mean=fl.mean("ms"))`;
+            agg: aggregates in place of a function, as `fl.agg(n=fl.count(), mean=fl.mean("ms"))` or `fl.sum("ms")`;
                 the table is returned directly and needs a name.
             emit: emit every changed window once per commit ("update"), each window once when it
                 closes ("close"), changed windows at a limited rate (`fl.every("1s")`), or every
@@ -302,6 +307,20 @@ class TableMethods(AppCore):
     ) -> Aggregate[Any, S]:
         """Declare an event-sourced aggregate, with the topics APP-NAME-commands, -events and -outcomes.
 
+            @dataclass
+            class Ordered:
+                amount: int
+
+            totals = app.aggregate("totals", state=int)
+
+            @totals.command
+            def place(total: int, order: Order) -> Ordered:
+                return Ordered(order.amount)
+
+            @totals.event
+            def ordered(total: int, event: Ordered) -> int:
+                return total + event.amount
+
         Args:
             state: the type of a key's state. A new key starts as `state()`, or as `init()`.
             erasable: encrypt the events with a secret for each key, which `forget` destroys.
@@ -335,6 +354,12 @@ class TableMethods(AppCore):
         """A topic as a table that every worker holds fully in memory: for small lookup tables.
 
         Any function can read it, as `rates["EUR"]`; see also `app.join(orders, rates, on=...)`.
+
+            prices = app.global_table("prices", value=int)
+
+            @app.stream(orders)
+            def priced(order: Order) -> int:
+                return order.amount * (prices.get(order.item) or 1)
         """
         topic = self._declared(source, key, value)
         node = self._global_tables.get(topic.name)

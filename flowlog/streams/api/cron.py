@@ -27,7 +27,7 @@ from flowlog.streams.topology.names import (
 )
 from flowlog.streams.topology.nodes.cron import CronNode
 
-from .stream import Stream, StreamFunction, Topic
+from .stream import Output, Stream, StreamFunction
 
 if TYPE_CHECKING:
     from .app import DeclaredApp
@@ -46,7 +46,7 @@ class CronDecorator:
         expression: str,
         *,
         tz: str,
-        to: str | Topic[Any, Any] | None,
+        to: Output | None,
         name: str | None,
         on_error: OnError | None,
     ) -> None:

@@ -21,7 +21,7 @@ from typing import (
 )
 
 from flowlog.errors import ConfigError
-from flowlog.streams.aggregates import Aggregation
+from flowlog.streams.aggregates import Aggregation, Column, aggregation_of
 from flowlog.streams.call_options import CallOptions
 from flowlog.streams.context import Batch, Ctx
 from flowlog.streams.deprecated import replace_with_key_node, warn_deprecated
@@ -75,7 +75,8 @@ from flowlog.streams.windows.kinds import (
 
 from .frame_steps import Frame, frame_step, takes_frame
 from .row_steps import regrouped
-from .stream import Stream, StreamFunction, StreamLike, Topic, add_sink
+from .selectors import Selector
+from .stream import Output, Stream, StreamFunction, StreamLike, Topic, written_to
 from .table import Table, TableFunction, WindowedTableFunction
 
 if TYPE_CHECKING:
@@ -97,7 +98,7 @@ class StreamDecorator(Generic[K, V]):
         self,
         app: AppCore,
         sources: Sequence[str | StreamLike[K, V]],
-        to: str | Topic[Any, Any] | None,
+        to: Output | None,
         name: str | None,
         on_error: OnError | None,
         options: CallOptions,
@@ -160,10 +161,8 @@ class StreamDecorator(Generic[K, V]):
         if self._ttl is not None:
             set_ttl(node, self._ttl)
         node.takes_deletes = read.takes_none(0)
-        if self._to is not None:
-            add_sink(node, self._app._sink_topic(self._to, node))
         parent.add(node)
-        return StreamFunction(self._app, node)
+        return written_to(StreamFunction(self._app, node), self._to)
 
     def _add_frame_step(
         self, read: Function, names: Mapping[str, Any]
@@ -182,10 +181,8 @@ class StreamDecorator(Generic[K, V]):
             to=self._to,
             on_error=self._on_error,
         )
-        if self._to is not None:
-            add_sink(node, self._app._sink_topic(self._to, node))
         parent.add(node)
-        return StreamFunction(self._app, node)
+        return written_to(StreamFunction(self._app, node), self._to)
 
     def _step(self, name: str, read: Function, parent: Node) -> MapNode | StatefulNode:
         is_rekeyed = read.key_type is not UNSET
@@ -318,7 +315,7 @@ def result_serde(read: Function) -> Serde[Any] | None:
 class TableOptions:
     """The arguments of `@app.table(...)` or `count(...)`."""
 
-    by: Callable[[Any], Any] | None = None
+    by: Selector | None = None
     window: WindowKind | None = None
     key_type: Any = None
     init: Callable[[], Any] | None = None
@@ -537,17 +534,13 @@ def add_count(app: AppCore, source: StreamLike[Any, Any], options: TableOptions)
 def add_aggregation(
     app: AppCore,
     source: StreamLike[Any, Any],
-    aggregation: Aggregation[Any],
+    columns: Aggregation[Any] | Column,
     options: TableOptions,
 ) -> FoldNode:
     """Add a table of aggregates."""
-    if not isinstance(aggregation, Aggregation):
-        raise ConfigError(
-            f"agg= takes the result of fl.agg(), not a {type(aggregation).__name__}",
-            hint='name each column in fl.agg(), as in agg=fl.agg(users=fl.count_distinct("user"))',
-        )
+    aggregation = aggregation_of(columns)
     if options.name is None:
-        raise ConfigError("a table made with fl.agg() needs a name", hint='name="..."')
+        raise ConfigError("a table with agg= needs a name", hint='name="..."')
     name = checked_name(options.name, "table")
     parent = source._as_node()
     given = given_serde(parent) or known_value_serde(parent)

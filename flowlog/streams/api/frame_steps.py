@@ -25,10 +25,11 @@ from flowlog.streams.serdes.serde import STR, Serde, plain_of
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.topology.checks import check_arguments, check_returns, fits
 from flowlog.streams.topology.nodes import FrameNode, Node
-from flowlog.streams.topology.topics import Topic
+from flowlog.streams.topology.topics import Topic as DeclaredTopic
 
 if TYPE_CHECKING:
     from .app_core import AppCore
+    from .stream import Output
 
 _LIBRARIES: Final = {("polars", "DataFrame"): "polars", ("pyarrow", "Table"): "pyarrow"}
 _OTHER_FRAMES: Final = {
@@ -79,7 +80,7 @@ def frame_step(
     *,
     name: str,
     sources: Sequence[Any],
-    to: str | Topic[Any, Any] | None,
+    to: Output | None,
     on_error: OnError | None,
 ) -> tuple[Node, FrameNode]:
     """The step before it, and the step. `names`: of the place where the function is defined.
@@ -94,6 +95,7 @@ def frame_step(
     given, returned = _notes_of(read, names)
     parent = app._input(sources, given.row_type)
     sink = app._topics.get(to) if isinstance(to, str) else to
+    sink = sink if isinstance(sink, DeclaredTopic) else None
     input_key = plain_of(parent.key_serde) or STR
     key_serde = (plain_of(sink.key_serde) if sink else None) or input_key
     value_serde = plain_of(sink.value_serde) if sink else serde_for(dict[str, Any])

@@ -50,6 +50,8 @@ class Indexable(Generic[K, V, R]):
     def index(self, *by: str | Callable[[V], object], name: str | None = None) -> Index[K, R]:
         """Declare an index, to find rows by their values. Workers build it from the stored rows.
 
+            by_item = orders.to_table(name="last").index("item")
+
         Args:
             by: fields such as "city" or "address.city", or functions that depend only on the row.
                 Without any, the value itself is indexed.
@@ -74,6 +76,8 @@ class Indexable(Generic[K, V, R]):
 
         Each tumbling, hopping or custom window has its own ranking. Sessions and sliding windows
         differ from key to key, so all of them are ranked together.
+
+            best_items = orders.by("item").count().top(3)
 
         Args:
             size: how many rows, at most 1,000.

@@ -11,10 +11,11 @@ from flowlog.errors import ConfigError
 from flowlog.streams.context import Ctx
 from flowlog.streams.durations import Duration, to_ms, to_text
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.functions import Form, Function, caller_locals, read_function
+from flowlog.streams.functions import Form, Function, annotations_of, caller_locals, read_function
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.foreign_key_join import ANSWER, SUBSCRIPTION
 from flowlog.streams.records import UNSET, Rec, Tombstone
+from flowlog.streams.serdes.probe import key_type_of
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 from flowlog.streams.serdes.typed_json import is_dict, type_name
@@ -40,8 +41,10 @@ from flowlog.streams.topology.nodes import (
 from flowlog.streams.topology.nodes.as_of import base_tables, holds_input
 from flowlog.streams.windows.kinds import SpanWindow, have_same_bounds
 
+from . import join_kinds
 from .decorators import known_value_serde, late_topic, result_serde
-from .stream import StreamFunction, StreamLike, Topic, add_sink
+from .selectors import Selector, check_field, function_of
+from .stream import Output, StreamFunction, StreamLike, Topic, written_to
 from .table import GlobalTable, Table, TableFunction
 
 if TYPE_CHECKING:
@@ -64,17 +67,29 @@ class JoinOptions:
     """The arguments of `@app.join(...)`."""
 
     how: How
-    to: str | Topic[Any, Any] | None
+    to: Output | None
     name: str | None
     on_error: OnError | None
     within: Within | None = None
     grace: Duration = 0
     late: str | Topic[Any, Any] | None = None
     idle_close: Duration | None = None
-    on: Callable[[Any], Any] | None = None
-    foreign_key: str | Callable[[Any], Any] | None = None
+    on: Selector | None = None
+    fk: Selector | None = None
     history: Duration | None = None
     backfill: bool = False
+
+    @property
+    def given(self) -> list[str]:
+        """Those that only some kinds of join take."""
+        optional = "fk", "on", "within", "history", "late", "idle_close"
+        names = [one for one in optional if getattr(self, one) is not None]
+        return names + [one for one in ("grace", "backfill") if getattr(self, one)]
+
+    @property
+    def left_key(self) -> Selector | None:
+        """Where a left value has the key of its partner; None if that is its own key."""
+        return self.fk if self.on is None else self.on
 
 
 def join_decorator(
@@ -83,73 +98,57 @@ def join_decorator(
     right: StreamLike[Any, Any] | GlobalTable[Any, Any],
     options: JoinOptions,
 ) -> JoinDecorator[Any, Any, Any] | TableJoinDecorator[Any, Any, Any]:
-    """Choose the kind of join.
-
-    Raises:
-        ConfigError: options that do not go together.
-    """
-    how, within, on, fk = options.how, options.within, options.on, options.foreign_key
-    if how not in ("inner", "left", "outer"):
-        raise ConfigError(f"how={how!r}", hint='"inner", "left" or "outer"')
-    if options.backfill and not (
-        isinstance(left, Table) and isinstance(right, Table) and within is None
-    ):
-        raise ConfigError(
-            "backfill= is for a join of two tables",
-            hint="to join earlier records, raise the app's version= and run flowlog app rebuild",
-        )
+    """Raises ConfigError for operands and options that do not go together."""
+    _check_windows(left._as_node(), right._as_node(), options.within)
+    kind = _kind_of(left, right, options)
+    kind.check(options.how, options.given)
+    if options.on is not None and options.fk is not None:
+        raise ConfigError("fk= is another name for on=", hint="leave out fk=")
     if options.history is not None:
         _check_history(left, right._as_node(), options)
-        return JoinDecorator(app, left, right, options)
-    if fk is not None and (within is not None or not isinstance(left, Table) or on is not None):
+    elif kind is join_kinds.GLOBAL:
+        _check_global(left, options)
+    else:
+        _check_window_rows(left._as_node(), right._as_node(), options)
+    if kind in (join_kinds.TABLES, join_kinds.FOREIGN_KEY):
+        assert isinstance(left, Table), left
+        assert isinstance(right, Table), right
+        return TableJoinDecorator(app, left, right, options)
+    if isinstance(left, Table) and options.on is not None:
         raise ConfigError(
-            "fk= joins two tables, without within= or on=",
-            hint="to join a stream by another key: stream.by(..., name=...)",
+            f"{left!r} is a table, and on= with within= is for a stream",
+            hint="for a stream of its changes, begin with @app.stream(table)",
         )
+    return JoinDecorator(app, left, right, options)
+
+
+def _kind_of(left: object, right: object, options: JoinOptions) -> join_kinds.JoinKind:
     if isinstance(right, GlobalTable):
-        if options.grace or options.late is not None or options.idle_close is not None:
-            raise ConfigError(
-                "a join with a global table never waits",
-                hint="leave out grace=, late= and idle_close=",
-            )
-        if on is None or within is not None or how == "outer":
-            raise ConfigError(
-                "a join with a global table looks a key up for every record",
-                hint='on=lambda order: order.currency, how="inner" or "left"',
-            )
-        if isinstance(left, Table):
-            raise ConfigError(
-                f"{left!r} is a table: a join with a global table would lose its deletes",
-                hint="use table.map(...) and call the global table's get in it, or join with fk=",
-            )
-        return JoinDecorator(app, left, right, options)
-    if on is not None:
-        raise ConfigError(
-            "on= is for global tables", hint="join by another key: left.by(..., name=...)"
-        )
-    _check_windows(left._as_node(), right._as_node(), within)
-    _check_window_rows(left._as_node(), right._as_node(), options)
-    if within is not None:
-        return JoinDecorator(app, left, right, options)
-    if options.grace or options.late is not None or options.idle_close is not None:
-        raise ConfigError(
-            "grace, late and idle_close are for joins of two streams, with within=, or with history="
-        )
+        return join_kinds.GLOBAL
+    if options.history is not None:
+        return join_kinds.AS_OF
+    if options.within is not None:
+        return join_kinds.STREAMS
     if not isinstance(right, Table):
         raise ConfigError(
             f"{right!r} is a stream: two streams are joined within some time of each other",
             hint='within="5m"',
         )
-    if isinstance(left, Table):
-        if fk is not None and how == "outer":
-            raise ConfigError("a join by fk= is inner or left", hint='how="left"')
-        return TableJoinDecorator(app, left, right, options)
-    if how == "outer":
+    if not isinstance(left, Table):
+        return join_kinds.LOOKUP
+    return join_kinds.TABLES if options.left_key is None else join_kinds.FOREIGN_KEY
+
+
+def _check_global(left: StreamLike[Any, Any], options: JoinOptions) -> None:
+    if options.on is None:
         raise ConfigError(
-            "a stream and a table have no outer join: only stream records produce results",
-            hint='how="left", or join two tables',
+            "a join with a global table looks a key up for every record", hint='on="currency"'
         )
-    return JoinDecorator(app, left, right, options)
+    if isinstance(left, Table):
+        raise ConfigError(
+            f"{left!r} is a table: a join with a global table would lose its deletes",
+            hint="use table.map(...) and call the global table's get in it, or join with app.table(...)",
+        )
 
 
 def _check_windows(left: Node, right: Node, within: Within | None) -> None:
@@ -175,7 +174,7 @@ def _check_windows(left: Node, right: Node, within: Within | None) -> None:
 def _check_window_rows(left: Node, right: Node, options: JoinOptions) -> None:
     """Rows that are windows expire without a delete, so their partners must expire with them."""
     one, other = left.window_of_rows, right.window_of_rows
-    is_by_key = options.within is None and options.foreign_key is None
+    is_by_key = options.within is None and options.left_key is None
     if (one or other) and not (one == other and is_by_key):
         raise ConfigError(
             f"the rows of {(left if one else right).name} are windows: they can only be joined by"
@@ -202,17 +201,6 @@ def _check_history(left: StreamLike[Any, Any], right: Node, options: JoinOptions
                 hint="join a topic's table, a fold of a stream, or a stream's to_table(), or a filter,"
                 " map or join by key of those",
             )
-    if is_global and (options.grace or options.late is not None or options.idle_close is not None):
-        raise ConfigError(
-            "a join with a global table never waits",
-            hint='let the records wait before it: stream.in_order(grace="10s", name="...")',
-        )
-    others = options.within, None if is_global else options.on, options.foreign_key
-    if options.how == "outer" or others != (None, None, None):
-        raise ConfigError(
-            "a join with history= is an inner or left join by key",
-            hint='leave out within=, on=, fk= and how="outer"',
-        )
     if to_ms(options.grace) > to_ms(options.history or 0):
         raise ConfigError(
             f"grace={options.grace!r} is longer than history={options.history!r}",
@@ -273,6 +261,7 @@ class JoinDecorator(Generic[K, A, B]):
         left, right = self._left._as_node(), self._right._as_node()
         is_global = isinstance(right, GlobalTableNode)
         if not is_global:
+            left = self._under_right_keys(name, right)
             _check_keys(left, right)
         is_lookup = is_global or (self._options.within is None and self._options.history is None)
         _check_function(read, left, right, self._options, has_context=is_lookup)
@@ -281,9 +270,24 @@ class JoinDecorator(Generic[K, A, B]):
             node = self._look_up(name, read, left, right)
         else:
             node = self._pair(name, read, left, right)
-        if self._options.to is not None:
-            add_sink(node, self._app._sink_topic(self._options.to, node))
-        return StreamFunction(self._app, node)
+        return written_to(StreamFunction(self._app, node), self._options.to)
+
+    def _under_right_keys(self, name: str, right: Node) -> Node:
+        """The left records, grouped by `on=` if there is one."""
+        left, options = self._left._as_node(), self._options
+        if options.on is None:
+            return left
+        key_of, serde = function_of(options.on, left.value_serde), left.value_serde
+        key_type = annotations_of(key_of).get("return", UNSET)
+        if key_type is UNSET and serde is not None:
+            key_type = key_type_of(key_of, serde.type)
+        if key_type in (UNSET, Any):
+            key_type = right.key_serde or STR
+        if options.how != "inner":
+            key_of = _refusing_none(key_of, name)
+        node = self._left.by(key_of, name=f"{name}-on", key=key_type)._as_node()
+        node.on_error = options.on_error
+        return node
 
     def _look_up(self, name: str, read: Function, left: Node, table: Node) -> MapNode:
         keys = left if isinstance(table, GlobalTableNode) else table
@@ -299,7 +303,9 @@ class JoinDecorator(Generic[K, A, B]):
         if isinstance(table, GlobalTableNode):
             node.global_table = table
             if self._options.on is not None:
-                node.global_key = _lookup_key(self._options.on, table)
+                node.global_key = _lookup_key(
+                    function_of(self._options.on, left.value_serde), table
+                )
             if self._options.history is not None:
                 node.is_as_of = True
                 table.history_ms = max(table.history_ms or 0, to_ms(self._options.history))
@@ -385,14 +391,12 @@ class TableJoinDecorator(Generic[K, A, B]):
                 hint="annotate its result: the table keeps it",
             )
         node: TableJoinNode | ForeignKeyJoinNode
-        if self._options.foreign_key is None:
+        if self._options.left_key is None:
             _check_keys(left, right)
             node = self._join(name, function, serde, left, right)
         else:
             node = self._join_by_foreign_key(name, function, serde, left, right)
-        if self._options.to is not None:
-            add_sink(node, self._app._sink_topic(self._options.to, node))
-        return TableFunction(self._app, node, function)
+        return written_to(TableFunction(self._app, node, function), self._options.to)
 
     def _join(
         self,
@@ -427,10 +431,12 @@ class TableJoinDecorator(Generic[K, A, B]):
         right: StoreNode,
     ) -> ForeignKeyJoinNode:
         """Send left rows to the right table's partitions, and route the responses back."""
-        fk = self._options.foreign_key
+        fk = self._options.left_key
         assert fk is not None
+        if isinstance(self._options.on, str):
+            check_field(self._options.on, left.result_serde)
         getter: Callable[[str], Any] = itemgetter if is_dict(left.result_serde.type) else attrgetter
-        key_of = fk if callable(fk) else getter(fk)
+        key_of = getter(fk) if isinstance(fk, str) else function_of(fk, left.result_serde)
         subscribe = SubscribeNode(
             name=f"{name}-subscription",
             key_serde=right.state_key_serde,
@@ -481,6 +487,20 @@ class TableJoinDecorator(Generic[K, A, B]):
         )
         answers.add(node)
         return node
+
+
+def _refusing_none(key_of: Callable[[Any], Any], join: str) -> Callable[[Any], Any]:
+    """`by` drops a record whose key is None, which a left join must not do in silence."""
+
+    def checked_key(value: Any) -> Any:
+        if (key := key_of(value)) is None:
+            raise ValueError(
+                f"on= of {join} gives None, and a record without a key cannot be sent to its"
+                ' partners. Let it give a key that no partner has, as in lambda x: x.customer or ""'
+            )
+        return key
+
+    return checked_key
 
 
 def _lookup_key(key_of: Callable[[Any], Any], table: Node) -> Callable[[Any], bytes | None]:
@@ -544,7 +564,7 @@ def _check_keys(left: Node, right: Node) -> None:
             f"{left.name} has keys of type {first}, {right.name} of type {second}:"
             " no record would match",
             code="TYPE_MISMATCH",
-            hint=f'give one of them the other\'s keys: .by(lambda value: ..., name="{left.name}-by-...")',
+            hint='give one of them the other\'s keys: .by("FIELD"), or on="FIELD"',
         )
 
 

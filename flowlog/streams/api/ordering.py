@@ -9,7 +9,7 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any
 
 from flowlog.errors import ConfigError
-from flowlog.streams.aggregates import Aggregation, Of, ReadyAggregation
+from flowlog.streams.aggregates import Aggregation, Column, Of, ReadyAggregation, aggregation_of
 from flowlog.streams.durations import Duration, to_ms, to_text
 from flowlog.streams.functions import read_function
 from flowlog.streams.on_error import OnError
@@ -19,7 +19,7 @@ from flowlog.streams.sequences import AllRows, FirstOfEachId, Lag, LastRows, Ran
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
-from flowlog.streams.serdes.typed_json import field_names, is_dict, type_name
+from flowlog.streams.serdes.typed_json import is_dict
 from flowlog.streams.topology.names import checked_name
 from flowlog.streams.topology.nodes import FoldNode, Node, StateMapNode
 from flowlog.streams.topology.nodes.ordering import (
@@ -31,6 +31,7 @@ from flowlog.streams.topology.nodes.ordering import (
 )
 
 from .decorators import add_latest, known_value_serde, late_topic
+from .selectors import Selector, check_field, function_of
 from .stream import StreamLike, Topic
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ class Ordered:
     grace: Duration | None
     late: str | Topic[Any, Any] | None
     idle_close: Duration | None
-    ties: Of | None
+    ties: Selector | None
     on_error: OnError | None
 
     def __post_init__(self) -> None:
@@ -58,8 +59,10 @@ class Ordered:
     def in_order(self) -> Node:
         return self._sorter(self.name, takes_deletes=True)
 
-    def distinct(self, id_of: Of | None, within: Duration | None) -> Node:
+    def distinct(self, id_of: Selector | None, within: Duration | None) -> Node:
         serde, within_ms = self._serde, None if within is None else to_ms(within)
+        if not (id_of is None or isinstance(id_of, str)):
+            id_of = function_of(id_of, serde)
         whole = dict if is_dict(serde.type) else serde.encode  # A dict's order must not count.
         logic = FirstOfEachId(whole if id_of is None else _reader(id_of, serde), within_ms)
         facts = [f"ids in {id_of}"] if isinstance(id_of, str) else []
@@ -72,7 +75,9 @@ class Ordered:
         logic = Lag(distance, with_round_trips(self._serde, "value", self.name, keeps_shapes=True))
         return self._step("lag", logic.step, serde, [f"lag({distance})"], [])
 
-    def rolling(self, agg: Aggregation[Any], over: Duration | None, rows: int | str | None) -> Node:
+    def rolling(
+        self, agg: Aggregation[Any] | Column, over: Duration | None, rows: int | str | None
+    ) -> Node:
         if over is not None and rows is not None:
             raise ConfigError(f"{self.name}: give over= or rows=, not both")
         ready, states = self._aggregation(agg)
@@ -94,7 +99,7 @@ class Ordered:
             "rolling", logic.step, serde, [f"rows={rows}", ready.state_serde.name], _inputs(agg)
         )
 
-    def count_windows(self, size: int, agg: Aggregation[Any], every: int | None) -> Node:
+    def count_windows(self, size: int, agg: Aggregation[Any] | Column, every: int | None) -> Node:
         _check_count("size", size)
         every = size if every is None else _check_count("every", every)
         ready, states = self._aggregation(agg)
@@ -108,14 +113,9 @@ class Ordered:
     def _serde(self) -> Serde[Any]:
         return known_value_serde(self.parent)
 
-    def _aggregation(self, agg: Aggregation[Any]) -> tuple[ReadyAggregation, Serde[Any]]:
+    def _aggregation(self, agg: Aggregation[Any] | Column) -> tuple[ReadyAggregation, Serde[Any]]:
         """Also the serde that stores its states."""
-        if not isinstance(agg, Aggregation):
-            raise ConfigError(
-                f"{self.name} takes the result of fl.agg(), not a {type(agg).__name__}",
-                hint='name each column, as in fl.agg(mean=fl.mean("price"))',
-            )
-        ready = agg.for_values(self._serde.type, row_type=self._serde.row_type)
+        ready = aggregation_of(agg).for_values(self._serde.type, row_type=self._serde.row_type)
         return ready, with_round_trips(ready.state_serde, "state", self.name)
 
     def _sorter(self, name: str, *, takes_deletes: bool = False) -> Node:
@@ -190,7 +190,7 @@ class Ordered:
 
 
 def add_latest_by_time(
-    app: AppCore, source: StreamLike[Any, Any], name: str, ties: Of | None
+    app: AppCore, source: StreamLike[Any, Any], name: str, ties: Selector | None
 ) -> FoldNode:
     """Add a table of each key's latest value by event time."""
     order = _ties(ties, known_value_serde(source._as_node()))
@@ -208,26 +208,21 @@ def _keeps_order(node: Node) -> bool:
     return _keeps_order(node.parents[0])
 
 
-def _inputs(agg: Aggregation[Any]) -> list[Of | None]:
-    return [column.of for column in agg.columns.values()]
+def _inputs(agg: Aggregation[Any] | Column) -> list[Of | None]:
+    return [column.of for column in aggregation_of(agg).columns.values()]
 
 
-def _ties(ties: Of | None, serde: Serde[Any]) -> Ties:
+def _ties(ties: Selector | None, serde: Serde[Any]) -> Ties:
     if ties is None:
         return "value"
     return "arrival" if ties == "arrival" else _reader(ties, serde)
 
 
-def _reader(of: Of, serde: Serde[Any]) -> Callable[[Any], Any]:
-    if callable(of):
-        return of
-    if isinstance(of, str) and is_dict(serde.type):
-        return itemgetter(of)
-    if isinstance(of, str) and (of in field_names(serde.type) or hasattr(serde.type, of)):
-        return attrgetter(of)
-    raise ConfigError(
-        f"{type_name(serde.type)} has no field {of!r}", hint="name a field, or pass a function"
-    )
+def _reader(of: Selector, serde: Serde[Any]) -> Callable[[Any], Any]:
+    if not isinstance(of, str):
+        return function_of(of, serde)
+    check_field(of, serde)
+    return itemgetter(of) if is_dict(serde.type) else attrgetter(of)
 
 
 def _check_count(option: str, count: object) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Annotated, Any, Generic, ParamSpec, TypeVar, get_args
+from typing import TYPE_CHECKING, Annotated, Any, Generic, ParamSpec, TypeVar
 
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import TopologyError
@@ -17,10 +17,10 @@ from flowlog.streams.topology.checks import check_arguments, check_returns, give
 from flowlog.streams.topology.names import checked_name, step_name
 from flowlog.streams.topology.nodes import Node, StoreNode, TableKeyNode
 
-from . import row_steps
+from . import join_kinds, row_steps
 from .decorators import result_serde
 from .joining import JoinOptions, _check_keys
-from .stream import StreamLike, add_sink
+from .stream import StreamLike, written_to
 from .table import Table, TableFunction
 
 if TYPE_CHECKING:
@@ -51,18 +51,10 @@ class RowJoinDecorator(Generic[K, P]):
         self, app: AppCore, left: Any, right: Any, how: RowHow, options: JoinOptions
     ) -> None:
         """Raises ConfigError for options that do not go with such a join."""
-        if how not in get_args(RowHow):
-            raise ConfigError(f"how={how!r}", hint='"inner", "left", "outer", "semi" or "anti"')
+        join_kinds.ROWS.check(how, options.given)
         if not (_has_rows(left) and _has_rows(right)):
             raise ConfigError(
                 f'how="{how}" joins two tables', hint='for a stream, use how="left" and filter'
-            )
-        if options != JoinOptions(
-            options.how, options.to, options.name, options.on_error, backfill=options.backfill
-        ):
-            raise ConfigError(
-                "a join of tables by any field has no fk=, on=, or options for time",
-                hint='name the fields with table.by(..., name="...") on either side',
             )
         self._app, self._how, self._options = app, how, options
         self._sides: tuple[Node, Node] = left._as_node(), right._as_node()
@@ -109,9 +101,7 @@ class RowJoinDecorator(Generic[K, P]):
         for step in left, right, results, keyed:
             step.on_error = options.on_error
         table = row_steps.rows_table(keyed, name=name)
-        if options.to is not None:
-            add_sink(table, self._app._sink_topic(options.to, table))
-        return TableFunction(self._app, table, function)
+        return written_to(TableFunction(self._app, table, function), options.to)
 
     def _checked_result(self, name: str, read: Function) -> Serde[Any]:
         if read.form is not Form.PLAIN or read.key_type is not UNSET:

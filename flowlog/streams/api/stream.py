@@ -7,6 +7,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import (
     TYPE_CHECKING,
     Annotated,
@@ -16,6 +17,7 @@ from typing import (
     Literal,
     ParamSpec,
     Self,
+    TypeAlias,
     TypeVar,
     overload,
 )
@@ -68,13 +70,14 @@ from flowlog.streams.windows.emit import Emit, EmitOption, When, emit_of
 from flowlog.streams.windows.kinds import WindowKind
 
 from .migrating import add_migration
+from .selectors import Fields, Selected, Selector, function_of, name_by
 
 if TYPE_CHECKING:
     from datetime import datetime
 
     import polars
 
-    from flowlog.streams.aggregates import Aggregation
+    from flowlog.streams.aggregates import Aggregation, Column, Result
     from flowlog.streams.connection.feeds import Feed
     from flowlog.streams.connection.records import Record, Sent
     from flowlog.streams.connectors.protocols import Sink
@@ -89,9 +92,11 @@ P = ParamSpec("P")
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
 K = TypeVar("K")
-K2 = TypeVar("K2")
 V = TypeVar("V")
 R = TypeVar("R")
+S = TypeVar("S", bound="StreamLike[Any, Any]")
+
+Output: TypeAlias = "str | Topic[Any, Any] | Sink"
 
 
 class StreamLike(Generic[K, V]):
@@ -116,6 +121,8 @@ class StreamLike(Generic[K, V]):
         """Write every record to a topic or to a sink of `fl.io`, and return this stream for chaining.
 
         A topic given only by name gets the types of the records.
+
+            orders.filter(lambda order: order.amount > 100).to("large-orders")
 
         Args:
             name: a sink's name, under which it keeps its offsets; like "totals-sql" unless given.
@@ -167,7 +174,12 @@ class StreamLike(Generic[K, V]):
         return frame
 
     def filter(self, predicate: Callable[[V], object], *, name: str | None = None) -> Stream[K, V]:
-        """Only the records for whose value the function is true."""
+        """Only the records for whose value the function is true.
+
+        For example:
+
+            large = orders.filter(lambda order: order.amount > 100)
+        """
         parent = self._as_node()
         node = FilterNode(
             name=name or default_name(predicate, parent, "filter"),
@@ -182,6 +194,8 @@ class StreamLike(Generic[K, V]):
         self, function: Callable[[V], R], *, name: str | None = None, value: type[R] | None = None
     ) -> Stream[K, R]:
         """Apply the function to every value; use `@app.stream` for anything larger.
+
+            amounts = orders.map(lambda order: order.amount)
 
         Args:
             value: the type of the results, where the function is not annotated and it matters.
@@ -203,6 +217,8 @@ class StreamLike(Generic[K, V]):
         """Send the records through an internal topic without changing their keys.
 
         For streams whose topics have different numbers of partitions and are to be joined.
+
+            spread = orders.repartition(name="spread", partitions=12)
         """
         parent = self._as_node()
         node = KeyNode(
@@ -217,40 +233,51 @@ class StreamLike(Generic[K, V]):
 
     def group_by(
         self,
-        key_of: Callable[[V], K2 | None],
+        key_of: Fields | Callable[[V], Selected | None],
         *,
-        name: str,
-        key: type[K2] | None = None,
+        name: str | None = None,
+        key: type[Selected] | None = None,
         partitions: int | None = None,
-    ) -> Stream[K2, V]:
+    ) -> Stream[Selected, V]:
         """Give every record a new key; records for which it is None are left out.
 
         If a stateful step follows, the records go through the topic `<app>-<name>-repartition`, so
         that one task sees all records of a key.
 
+            per_pair = orders.group_by(("customer", "item")).count()
+
         Args:
-            key: the key's type, if it cannot be inferred from the function.
+            key_of: a field's name, several names for a tuple, or a function of the value.
+            name: like "orders-by-customer" unless given. A lambda needs one.
+            key: the key's type, if it cannot be inferred.
             partitions: the repartition topic's partition count; defaults to the source's.
         """
         return Stream(self._app, add_key(self._as_node(), key_of, name, key, partitions))
 
     def by(
         self,
-        key_of: Callable[[V], K2 | None],
+        key_of: Fields | Callable[[V], Selected | None],
         *,
-        name: str,
-        key: type[K2] | None = None,
+        name: str | None = None,
+        key: type[Selected] | None = None,
         partitions: int | None = None,
-    ) -> Stream[K2, V]:
-        """The same as `group_by`."""
+    ) -> Stream[Selected, V]:
+        """The same as `group_by`.
+
+        For example:
+
+            per_item = orders.by("item").count()
+        """
         return self.group_by(key_of, name=name, key=key, partitions=partitions)
 
     @overload
     def count(
         self,
         *,
-        name: str,
+        name: str | None = None,
+        on_error: OnError | None = None,
         emit: EmitOption = "update",
+        ttl: Duration | None = None,
         backfill: bool = False,
         drop_empty: bool = False,
     ) -> Table[K, int]: ...
@@ -258,7 +285,8 @@ class StreamLike(Generic[K, V]):
     def count(
         self,
         *,
-        name: str,
+        name: str | None = None,
+        on_error: OnError | None = None,
         window: WindowKind,
         emit: EmitOption = "update",
         late: str | Topic[Any, V] | None = None,
@@ -268,24 +296,30 @@ class StreamLike(Generic[K, V]):
     def count(
         self,
         *,
-        name: str,
+        name: str | None = None,
+        on_error: OnError | None = None,
         window: WindowKind | None = None,
         emit: EmitOption = "update",
         late: str | Topic[Any, V] | None = None,
         idle_close: Duration | None = None,
+        ttl: Duration | None = None,
         backfill: bool = False,
         drop_empty: bool = False,
     ) -> Table[K, int] | WindowedTable[K, int]:
         """A table of how many records each key has had; with a window, in each window.
 
-        The other arguments are as in `app.table`.
+        Its name is like "orders-by-customer-count" unless given. The other arguments are as in `app.table`.
+
+            per_hour = orders.by("item").count(name="per-hour", window=fl.tumbling("1h"))
 
         Raises:
             ConfigError: options that do not go together.
         """
         return self._app._count(
             self,
-            name=name,
+            name=f"{self._as_node().name}-count" if name is None else name,
+            on_error=on_error,
+            ttl=ttl,
             window=window,
             emit=emit,
             late=late,
@@ -299,14 +333,21 @@ class Mergeable(StreamLike[K, V]):
     """A stream that can be merged with others; tables cannot, only their changes."""
 
     def merge(self, *others: str | StreamLike[K, V], name: str | None = None) -> Stream[K, V]:
-        """The records of this stream and of others, in the order in which they come."""
+        """The records of this stream and of others, in the order in which they come.
+
+        For example:
+
+            all_orders = orders.merge(app.topic("phone-orders", value=Order))
+        """
         streams = [self._app._stream(one, "stream.merge(other)") for one in (self, *others)]
         return Stream(self._app, add_merge([one._as_node() for one in streams], name))
 
     def to_table(
-        self, *, name: str, by_time: bool = False, ties: str | Callable[[V], Any] | None = None
+        self, *, name: str, by_time: bool = False, ties: Fields | Callable[[V], Any] | None = None
     ) -> Table[K, V]:
         """A table of each key's latest value; a delete removes the key.
+
+            last_order = orders.by("customer").to_table(name="last-order")
 
         Args:
             by_time: keep the value with the latest event time, and not the one that came last.
@@ -326,10 +367,12 @@ class Mergeable(StreamLike[K, V]):
         grace: Duration,
         late: str | Topic[Any, V] | None = None,
         idle_close: Duration | None = None,
-        ties: str | Callable[[V], Any] | None = None,
+        ties: Fields | Callable[[V], Any] | None = None,
         on_error: OnError | None = None,
     ) -> Stream[K, V]:
         """Each key's records in the order of event time, with their own times, headers and deletes.
+
+            by_time = orders.in_order(name="by-time", grace="10s")
 
         Args:
             grace: a record waits until stream time is more than this past it. After that it is late.
@@ -343,19 +386,21 @@ class Mergeable(StreamLike[K, V]):
 
     def distinct(
         self,
-        id: str | Callable[[V], Any] | None = None,
+        id: Fields | Callable[[V], Any] | None = None,
         *,
         within: Duration | None,
         name: str,
         grace: Duration | None = None,
         late: str | Topic[Any, V] | None = None,
         idle_close: Duration | None = None,
-        ties: str | Callable[[V], Any] | None = None,
+        ties: Fields | Callable[[V], Any] | None = None,
         on_error: OnError | None = None,
     ) -> Stream[K, V]:
         """For each key, only the first record of each id, by event time.
 
         It sorts its input unless that is sorted; the other arguments are as in `in_order`.
+
+            new_items = orders.by("customer").distinct("item", within="1d", name="new-items", grace="10s")
 
         Args:
             id: a field or a function; the whole value unless given. Records whose id is None pass.
@@ -372,19 +417,21 @@ class Mergeable(StreamLike[K, V]):
         grace: Duration | None = None,
         late: str | Topic[Any, V] | None = None,
         idle_close: Duration | None = None,
-        ties: str | Callable[[V], Any] | None = None,
+        ties: Fields | Callable[[V], Any] | None = None,
         on_error: OnError | None = None,
     ) -> Stream[K, tuple[V, V | None]]:
         """Each value with its key's value so many records earlier by event time, or with None.
 
         It sorts its input unless that is sorted; the other arguments are as in `in_order`.
+
+            with_previous = orders.by("customer").lag(name="with-previous", grace="10s")
         """
         ordered = self._app._ordered(self, name, grace, late, idle_close, ties, on_error)
         return Stream(self._app, ordered.lag(distance))
 
     def rolling(
         self,
-        agg: Aggregation[R],
+        agg: Aggregation[Result] | Column,
         *,
         over: Duration | None = None,
         rows: int | Literal["all"] | None = None,
@@ -392,13 +439,15 @@ class Mergeable(StreamLike[K, V]):
         grace: Duration | None = None,
         late: str | Topic[Any, V] | None = None,
         idle_close: Duration | None = None,
-        ties: str | Callable[[V], Any] | None = None,
+        ties: Fields | Callable[[V], Any] | None = None,
         on_error: OnError | None = None,
-    ) -> Stream[K, tuple[V, R]]:
+    ) -> Stream[K, tuple[V, Result]]:
         """Each value with the aggregates of its key's records up to it, by event time.
 
         Without `over` and `rows`, these are all records up to its time, including others of that time.
         It sorts its input unless that is sorted; the other arguments are as in `in_order`.
+
+            with_mean = orders.by("item").rolling(fl.mean("amount"), over="1h", name="with-mean", grace="10s")
 
         Args:
             over: only the records from this long before its time on, as in SQL's RANGE.
@@ -410,20 +459,22 @@ class Mergeable(StreamLike[K, V]):
     def count_windows(
         self,
         size: int,
-        agg: Aggregation[R],
+        agg: Aggregation[Result] | Column,
         *,
         every: int | None = None,
         name: str,
         grace: Duration | None = None,
         late: str | Topic[Any, V] | None = None,
         idle_close: Duration | None = None,
-        ties: str | Callable[[V], Any] | None = None,
+        ties: Fields | Callable[[V], Any] | None = None,
         on_error: OnError | None = None,
-    ) -> Stream[K, R]:
+    ) -> Stream[K, Result]:
         """The aggregates of each `size` records of a key, by event time, at the time of the last one.
 
         An incomplete window waits for more records. It is not emitted, even at the end of the input.
         It sorts its input unless that is sorted; the other arguments are as in `in_order`.
+
+            pairs = orders.by("item").count_windows(2, fl.sum("amount"), name="pairs", grace="10s")
 
         Args:
             every: a window begins after each so many records; `size` unless given.
@@ -476,6 +527,15 @@ class StreamFunction(Stream[K, V], Generic[P, T, K, V]):
 
         It may ask for `fl.Ctx`, the step's `fl.State`, and its `fl.StateMap`s by their names. Its
         results go where the step's go.
+
+            @app.stream(orders.by("customer"))
+            def silent(order: Order, last: fl.State[str], ctx: fl.Ctx) -> str | None:
+                last.value = order.item
+                ctx.timer("quiet", after="1h")
+
+            @silent.on_timer("quiet")
+            def quiet(last: fl.State[str]) -> str | None:
+                return f"no order since the {last.value}"
 
         Args:
             wall_clock: the timer uses the worker's clock instead of stream time, and so fires
@@ -554,6 +614,11 @@ class Topic(DeclaredTopic[K, V], Mergeable[K, V]):
         from flowlog.streams.connection import calls
 
         return calls.subscribe(self._app._connection(), self, start)
+
+
+def written_to(step: S, output: Output | None) -> S:
+    """Implement the `to=` of a decorator."""
+    return step if output is None else step.to(output)
 
 
 def read_mapper(
@@ -736,54 +801,42 @@ def _check_value(parent: Node, topic: DeclaredTopic[Any, Any]) -> None:
 
 
 def add_key(
-    parent: Node,
-    key_of: Callable[[Any], Any],
-    name: str,
-    key_type: Any,
-    partitions: int | None,
-) -> KeyNode:
-    """Add a step that sets keys.
-
-    Raises:
-        TopologyError: the key type cannot be inferred.
-    """
-    if not callable(key_of):
-        raise ConfigError(
-            f"{name}: {key_of!r} is not a function of the value",
-            hint="as in lambda click: click.page",
-        )
-    node = KeyNode(
-        name=checked_name(name, "step"),
-        key_serde=_key_serde(parent, key_of, name, key_type),
-        value_serde=parent.value_serde,
-        key_of=key_of,
-        partitions=partitions,
-    )
-    parent.add(node)
-    return node
+    parent: Node, selector: Selector, name: str | None, key_type: Any, partitions: int | None
+) -> Node:
+    """Add a step that sets keys. Raises TopologyError if their type cannot be inferred."""
+    make = partial(KeyNode, value_serde=parent.value_serde)
+    return _add_keying(make, parent, selector, name, key_type, partitions)
 
 
 def add_row_key(
-    table: StoreNode,
-    key_of: Callable[[Any], Any],
-    name: str,
+    table: StoreNode, selector: Selector, name: str | None, key_type: Any, partitions: int | None
+) -> Node:
+    """Add a step that groups the rows of a table by another key. Raises as `add_key`."""
+    rows = table.result_serde
+    make = partial(TableKeyNode, value_serde=change_serde(rows), row_serde=rows)
+    return _add_keying(make, table, selector, name, key_type, partitions)
+
+
+def _add_keying(
+    make: Callable[..., Node],
+    parent: Node,
+    selector: Selector,
+    name: str | None,
     key_type: Any,
     partitions: int | None,
-) -> TableKeyNode:
-    """Add a step that groups the rows of a table by another key.
-
-    Raises:
-        TopologyError: the key type cannot be inferred.
-    """
-    node = TableKeyNode(
-        name=checked_name(name, "step"),
-        key_serde=_key_serde(table, key_of, name, key_type),
-        value_serde=change_serde(table.result_serde),
-        key_of=key_of,
-        row_serde=table.result_serde,
-        partitions=partitions,
-    )
-    table.add(node)
+) -> Node:
+    """Without a name, the same grouping gives the same step, and so shares its repartition topic."""
+    key_of = function_of(selector, parent.value_serde)
+    own = checked_name(name_by(parent.name, selector) if name is None else name, "step")
+    key_serde = _key_serde(parent, key_of, own, key_type)
+    for one in parent.children if name is None else ():
+        if isinstance(one, KeyNode | TableKeyNode) and (
+            (one.name, one.key_of, one.key_serde, one.partitions)
+            == (own, key_of, key_serde, partitions)
+        ):
+            return one
+    node = make(name=own, key_serde=key_serde, key_of=key_of, partitions=partitions)
+    parent.add(node)
     return node
 
 
@@ -797,7 +850,7 @@ def _key_serde(parent: Node, key_of: Callable[[Any], Any], name: str, key_type: 
         raise TopologyError(
             f"cannot infer the type of the keys that {name} makes",
             code="TYPE_UNKNOWN",
-            hint="declare the type that the function returns, as in key=str or key=YourClass",
+            hint="declare it, as in key=str or key=YourClass",
         )
     return key_serde_for(key_type)
 

@@ -38,6 +38,7 @@ from flowlog.streams.topology.table_rows import check_may_read
 
 from .indexes import Indexable
 from .migrating import add_migration
+from .selectors import Fields, Selected
 from .stream import Stream, StreamLike, add_row_key, checked_predicate, default_name, read_mapper
 
 if TYPE_CHECKING:
@@ -134,6 +135,8 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
     ) -> Table[K, V]:
         """The table of the rows for which the function is true; a row that stops matching is deleted.
 
+            in_rome = cities.filter(lambda city: city == "Rome")
+
         Args:
             backfill: if it is added to an app that has run, it begins with this table's rows.
         """
@@ -155,6 +158,8 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
         backfill: bool = False,
     ) -> Table[K, R]:
         """A table with the function applied to each row. For its changes: `@app.stream(table)`.
+
+            shouted = cities.map(str.upper, name="shouted", value=str)
 
         Args:
             backfill: as for `filter`.
@@ -182,7 +187,7 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
         """Raises ConfigError: the result would be a stream of updates, and no longer a table."""
         raise ConfigError(
             f"{name}: table {self._as_node().name} cannot be repartitioned",
-            hint="repartition the stream that it is joined with, or join two tables with fk=; for"
+            hint="repartition the stream that it is joined with, or join two tables with on=; for"
             " a stream of its changes, begin with @app.stream(table)",
         )
 
@@ -207,28 +212,35 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
 
     def group_by(
         self,
-        key_of: Callable[[V], K2 | None],
+        key_of: Fields | Callable[[V], Selected | None],
         *,
-        name: str,
-        key: type[K2] | None = None,
+        name: str | None = None,
+        key: type[Selected] | None = None,
         partitions: int | None = None,
-    ) -> GroupedRows[K2, K, V]:
+    ) -> GroupedRows[Selected, K, V]:
         """Group the rows by another key, to be counted, folded or joined.
 
         A changed row is subtracted from its old group and added to its new one, so `count` counts
         rows. A fold subtracts with `@fold.undo`. For a stream of changes: `@app.stream(table)`.
+
+            customers_per_city = cities.group_by(lambda city: city, name="by-city").count()
         """
         return GroupedRows(self._app, add_row_key(self._as_node(), key_of, name, key, partitions))
 
     def by(
         self,
-        key_of: Callable[[V], K2 | None],
+        key_of: Fields | Callable[[V], Selected | None],
         *,
-        name: str,
-        key: type[K2] | None = None,
+        name: str | None = None,
+        key: type[Selected] | None = None,
         partitions: int | None = None,
-    ) -> GroupedRows[K2, K, V]:
-        """The same as `group_by`."""
+    ) -> GroupedRows[Selected, K, V]:
+        """The same as `group_by`.
+
+        For example:
+
+            last_items = orders.to_table(name="last").by("item").count()
+        """
         return self.group_by(key_of, name=name, key=key, partitions=partitions)
 
     @property
@@ -307,6 +319,9 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
         A row is forgotten after its window's retention, here and in the tables made by `filter`,
         `map` and joins. That is no delete: nothing is emitted, and no group subtracts the row.
 
+            hours = orders.by("item").count(window=fl.tumbling("1h")).to_table(name="hours")
+            busy = hours.filter(lambda count: count > 1)
+
         Args:
             row: makes the row from key and value, for steps that need the key; None: no row.
         """
@@ -316,12 +331,12 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
 
     def group_by(
         self,
-        key_of: Callable[[V], K2 | None],
+        key_of: Fields | Callable[[V], Selected | None],
         *,
-        name: str,
-        key: type[K2] | None = None,
+        name: str | None = None,
+        key: type[Selected] | None = None,
         partitions: int | None = None,
-    ) -> Stream[K2, V]:
+    ) -> Stream[Selected, V]:
         """Group the closed windows by another key.
 
         If the table emits windows before they are final, a step that would count each several times
@@ -446,6 +461,14 @@ class TableFunction(Table[K, V], Generic[P, T, K, V]):
     def undo(self, function: Callable[P, T]) -> Callable[P, T]:
         """Decorate the function that subtracts a row from the state, for folds of a table.
 
+            @app.table(orders.to_table(name="last"), by="item")
+            def amounts(total: int, order: Order) -> int:
+                return total + order.amount
+
+            @amounts.undo
+            def subtract(total: int, order: Order) -> int:
+                return total - order.amount
+
         Raises:
             ConfigError: the fold is over a stream, whose records are never retracted.
         """
@@ -471,6 +494,14 @@ class WindowedTableFunction(WindowedTable[K, V], Generic[P, T, K, V]):
         """Decorate the function that merges the states of an earlier and a later session.
 
         Session windows need it: a record that bridges two sessions merges them.
+
+            @app.table(orders, by="customer", window=fl.session("30m"))
+            def visits(total: int, order: Order) -> int:
+                return total + order.amount
+
+            @visits.merge
+            def add(earlier: int, later: int) -> int:
+                return earlier + later
         """
         check_returns(read_function(function), wants_result=True)
         self._fold_node.merge = function

@@ -59,7 +59,7 @@ def check_may_read(global_table: str) -> None:
         raise StateError(
             f"{step} reads global table {global_table}, which may change before the row is retracted",
             code="NOT_REPEATABLE",
-            hint="look the value up in a step before it, with table.map(...), or join with fk=",
+            hint="look the value up in a step before it, with table.map(...), or join with on=",
         )
 
 

@@ -539,7 +539,7 @@ def _copartition_hint(sub_topology: SubTopology, topics: Sequence[str]) -> str:
             return (
                 f'send one through a topic of the app: {_variable(topic)}.repartition(name="...")'
             )
-    return "join the tables with fk=, or copy one to a topic with as many partitions as the other"
+    return "join the tables with on=, or copy one to a topic with as many partitions as the other"
 
 
 def _variable(topic: str) -> str:
