@@ -379,4 +379,4 @@ assert_type(clicks.to_table(name="latest", by_time=True), fl.Table[int, Click])
 
 assert_type(clicks.by("page"), fl.Stream[Any, Click])
 assert_type(app.table(clicks, by="page", agg=fl.sum("user"), name="sums"), fl.Table[Any, Any])
-rows: fl.Table[Any, Stats] = app.view("rows", "select count(*) as n from clicks", value=Stats)
+counted: fl.Table[Any, Stats] = app.view("counted", "select count(*) as n from clicks", value=Stats)
