@@ -10,6 +10,8 @@ from typing import Final
 from .markdown import code, fenced, prose
 
 _SECTION: Final = re.compile(r"(Args|Attributes|Raises|Returns|Yields):\n")
+_AROUND_DEFINITIONS: Final = re.compile(r"\n .*\n\n(?=\S)|\n\n(?=@|def |class )")
+"""A docstring has one blank line there, and the formatter wants two in a page."""
 
 
 def blocks(docstring: str) -> Iterator[str]:
@@ -22,7 +24,7 @@ def blocks(docstring: str) -> Iterator[str]:
             yield f"**{'Arguments' if section[1] == 'Args' else section[1]}**"
             yield "\n".join(f"- {code(name)}: {text}" for name, text in _items(body).items())
         elif paragraph.startswith((" ", ">>>")):
-            yield fenced("python", textwrap.dedent(paragraph))
+            yield fenced("python", _AROUND_DEFINITIONS.sub(r"\g<0>\n", textwrap.dedent(paragraph)))
         elif paragraph.startswith("- "):
             yield "\n".join(f"- {prose(item)}" for item in re.split(r"(?m)^- ", paragraph)[1:])
         else:
