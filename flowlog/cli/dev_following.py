@@ -65,7 +65,7 @@ def watching_after_failure(
     """If the block fails, a save of one of the sources' files may mend that too."""
     try:
         yield
-    except Exception:
+    except Exception:  # It is raised again.
         sources = [
             x.source for x in (topology.connectors if topology else ()) if x.kind == "source"
         ]

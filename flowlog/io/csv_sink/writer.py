@@ -35,7 +35,7 @@ class Edit:
         self._is_refused = found.is_touched
         self._lines: dict[bytes, bytes] | None = None
         """A table's, by sort key, once they are needed."""
-        self._added = SpooledTemporaryFile(_MEMORY_BYTES, dir=str(file.folder))  # noqa: SIM115
+        self._added = SpooledTemporaryFile(_MEMORY_BYTES, dir=str(file.folder))  # noqa: SIM115  # It outlives this call.
         self._needs_rewrite = False
 
     def close(self) -> None:
