@@ -254,9 +254,10 @@ def test_the_plan_of_a_repartitioning_says_where_order_depends_on_producers():
 
 
 @pytest.mark.thorough
-def test_a_column_without_fl_agg_is_refused():
+def test_agg_takes_one_column_or_several_and_refuses_a_plain_function():
     app = fl.App("shop")
     trips, column = app.topic("in", key=str, value=Trips), fl.count_distinct("trips")
-    with pytest.raises(ConfigError, match=r"agg= takes the result of fl\.agg"):
-        app.table(trips, agg=column, name="n")
+    with pytest.raises(ConfigError, match=r"agg= takes"):
+        app.table(trips, agg=len, name="n")
     app.table(trips, agg=fl.agg(n=column), name="n")
+    app.table(trips, agg=column, name="m")
