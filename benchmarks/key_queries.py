@@ -26,7 +26,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.sql.catalog import Decoding
 from flowlog.sql.session import Session
-from flowlog.streams.operators.command_records import VERSION
+from flowlog.streams.operators.event_sourcing.command_records import VERSION
 from flowlog.testing.broker_process import BrokerProcess
 
 KEY_EVENTS: Final = 10

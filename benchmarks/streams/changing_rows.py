@@ -19,13 +19,13 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 import flowlog as fl
+from flowlog.streams.operators.changing_rows.group_table import GroupTable
+from flowlog.streams.operators.changing_rows.row_join import JoinRules, RowHow, RowJoin
+from flowlog.streams.operators.changing_rows.sorted_rows import SortedRows
+from flowlog.streams.operators.changing_rows.top_rows import TopRows, TopRules
 from flowlog.streams.operators.fold import Fold, Result
-from flowlog.streams.operators.group_table import GroupTable
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.operators.row_join import JoinRules, RowHow, RowJoin
 from flowlog.streams.operators.rows import LEFT, RIGHT, Row
-from flowlog.streams.operators.sorted_rows import SortedRows
-from flowlog.streams.operators.top_rows import TopRows, TopRules
 from flowlog.streams.state.index_values import encode_value
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import Store, StorePosition

@@ -21,10 +21,10 @@ from typing import Final, NamedTuple
 
 import flowlog as fl
 from flowlog.streams.operators.fold import Fold, Result
+from flowlog.streams.operators.joins.stream_join import StreamJoin
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import LEFT, RIGHT, Row
-from flowlog.streams.operators.stream_join import StreamJoin
-from flowlog.streams.operators.window_choice import make_window_table
+from flowlog.streams.operators.windows.window_choice import make_window_table
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import Store, StorePosition

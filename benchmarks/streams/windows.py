@@ -14,7 +14,7 @@ from typing import Any, Final
 import flowlog as fl
 from flowlog.streams.operators.fold import Fold, Result, count
 from flowlog.streams.operators.rows import Row
-from flowlog.streams.operators.window_choice import make_window_table
+from flowlog.streams.operators.windows.window_choice import make_window_table
 from flowlog.streams.serdes.serde import INT, Serde
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition

@@ -59,8 +59,8 @@ from .aggregate_parts import (
     timed_part,
 )
 from .column_functions import column_function
+from .operators.changing_rows.group_table import SortedColumn
 from .operators.group_fold import GroupFold, GroupInput
-from .operators.group_table import SortedColumn
 from .records import UNSET
 from .row_sums import add_row
 from .serdes.exact import atoms_of, proof_for

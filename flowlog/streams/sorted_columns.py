@@ -1,6 +1,6 @@
 """The aggregates of a table's rows that no state of a fixed size can subtract from.
 
-Each keeps its values in a sorted list beside the state; see `operators/group_table.py`.
+Each keeps its values in a sorted list beside the state; see `operators/changing_rows/group_table.py`.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from .operators.group_table import SortedColumn
-from .operators.sorted_rows import Counted
+from .operators.changing_rows.group_table import SortedColumn
+from .operators.changing_rows.sorted_rows import Counted
 from .serdes.packed import packer, unpacker
 from .serdes.serde import Serde
 from .serdes.typed_json import may_hold_datetimes

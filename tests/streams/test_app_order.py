@@ -14,7 +14,7 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.operators.state_maps import StateMaps
+from flowlog.streams.operators.steps.state_maps import StateMaps
 from flowlog.streams.runtime.jobs import due_results
 
 START_MS = 1_767_225_600_000

@@ -13,11 +13,11 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.io.columns import layout_of
 from flowlog.streams.api import row_steps
 from flowlog.streams.api.stream import Stream
+from flowlog.streams.operators.changing_rows.row_join import WAITING, JoinRules, RowJoin
+from flowlog.streams.operators.changing_rows.row_table import RowTable
+from flowlog.streams.operators.changing_rows.sorted_rows import SortedRows, list_of
+from flowlog.streams.operators.changing_rows.top_rows import TopRows, TopRules
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.operators.row_join import WAITING, JoinRules, RowJoin
-from flowlog.streams.operators.row_table import RowTable
-from flowlog.streams.operators.sorted_rows import SortedRows, list_of
-from flowlog.streams.operators.top_rows import TopRows, TopRules
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.state.index_values import encode_value
 from flowlog.streams.state.memory import MemoryStore

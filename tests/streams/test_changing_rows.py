@@ -13,8 +13,8 @@ import pytest
 import flowlog as fl
 from flowlog.streams.api import row_steps
 from flowlog.streams.api.stream import Stream
+from flowlog.streams.operators.changing_rows.top_rows import TopRules
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.operators.top_rows import TopRules
 from flowlog.streams.runtime.jobs import due_results, scheduler
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.state import budget

@@ -10,8 +10,8 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.control.planning.rebuild_plan import refuse
 from flowlog.streams.control.resources.inventory import Inventory
-from flowlog.streams.cron_schedule import CronSchedule
 from flowlog.streams.errors import StateError, TopologyError
+from flowlog.streams.operators.steps.cron_schedule import CronSchedule
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.testing import START_MS
 from flowlog.streams.transports.memory.admin import MemoryAdmin

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import flowlog as fl
-from flowlog.streams.operators.row_join import RowJoin
+from flowlog.streams.operators.changing_rows.row_join import RowJoin
 from flowlog.streams.runtime.jobs import due_results
 from tests.streams.accepted_apps import accepted_app
 from tests.streams.random_apps import RandomApp, Table, key_of, mix, same

@@ -5,7 +5,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.commands.forget.forget_plan import plan_forget
-from flowlog.streams.operators.row_join import JoinRules, RowJoin
+from flowlog.streams.operators.changing_rows.row_join import JoinRules, RowJoin
 from flowlog.streams.queries.texts import key_from_text
 from flowlog.streams.state.memory import MemoryStore
 from tests.streams.test_app_row_steps import commit

@@ -8,7 +8,7 @@ from typing import Any, Literal, TypeVar, cast, overload
 from flowlog.streams import on_error as policies
 from flowlog.streams.durations import Duration
 from flowlog.streams.on_error import OnError
-from flowlog.streams.operators.row_join import RowHow
+from flowlog.streams.operators.changing_rows.row_join import RowHow
 from flowlog.streams.operators.rows import How
 
 from .app_core import AppCore

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
-from flowlog.streams.cron_schedule import CronSchedule
 from flowlog.streams.functions import Function, annotations_of, caller_locals, read_function
 from flowlog.streams.on_error import OnError
+from flowlog.streams.operators.steps.cron_schedule import CronSchedule
 from flowlog.streams.records import Rec
 from flowlog.streams.serdes.serde import BYTES, INT, STR
 from flowlog.streams.topology.checks import check_returns

@@ -29,7 +29,7 @@ from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions import Form, Function, caller_locals, read_function
 from flowlog.streams.on_error import STOP, OnError
-from flowlog.streams.operators.state_maps import ENTRY_KEYS
+from flowlog.streams.operators.steps.state_maps import ENTRY_KEYS
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import BYTES, INT, STR, Converted, Serde

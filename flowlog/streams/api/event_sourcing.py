@@ -14,8 +14,11 @@ from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
 from flowlog.streams.functions import Form, Function, caller_locals, read_function
 from flowlog.streams.on_error import STOP
-from flowlog.streams.operators.command_records import AggregateTopics, command_headers
-from flowlog.streams.operators.decider import Model
+from flowlog.streams.operators.event_sourcing.command_records import (
+    AggregateTopics,
+    command_headers,
+)
+from flowlog.streams.operators.event_sourcing.decider import Model
 from flowlog.streams.queries.texts import Time
 from flowlog.streams.records import UNSET, Headers
 from flowlog.streams.serdes.resolve import key_serde_for

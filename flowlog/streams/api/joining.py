@@ -13,7 +13,7 @@ from flowlog.streams.durations import Duration, to_ms, to_text
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions import Form, Function, annotations_of, caller_locals, read_function
 from flowlog.streams.on_error import OnError
-from flowlog.streams.operators.foreign_key_join import ANSWER, SUBSCRIPTION
+from flowlog.streams.operators.joins.foreign_key_join import ANSWER, SUBSCRIPTION
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.probe import key_type_of
 from flowlog.streams.serdes.resolve import key_serde_for

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from flowlog.errors import ConfigError
-from flowlog.streams.operators.row_changes import ranked_identity
-from flowlog.streams.operators.top_rows import TopRules
+from flowlog.streams.operators.changing_rows.row_changes import ranked_identity
+from flowlog.streams.operators.changing_rows.top_rows import TopRules
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.index_values import END, NAN, descending, encode_value, encode_values

@@ -35,9 +35,9 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.operators.row_changes import numbered_serde, pair_serde
-from flowlog.streams.operators.row_join import JoinRules, RowHow
-from flowlog.streams.operators.top_rows import TopRules
+from flowlog.streams.operators.changing_rows.row_changes import numbered_serde, pair_serde
+from flowlog.streams.operators.changing_rows.row_join import JoinRules, RowHow
+from flowlog.streams.operators.changing_rows.top_rows import TopRules
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.topology.names import checked_name
 from flowlog.streams.topology.nodes import Node, StoreNode, TableKeyNode

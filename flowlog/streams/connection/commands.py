@@ -22,8 +22,8 @@ from flowlog.streams.errors import (
     StateError,
     VersionConflict,
 )
-from flowlog.streams.operators import command_records as records
-from flowlog.streams.operators import sealed_events as sealed
+from flowlog.streams.operators.event_sourcing import command_records as records
+from flowlog.streams.operators.event_sourcing import sealed_events as sealed
 from flowlog.streams.queries.event_history import EventHistory, HistoryEntry
 from flowlog.streams.queries.local import QueryService
 from flowlog.streams.queries.texts import Time, time_span

@@ -21,8 +21,8 @@ from flowlog.client.picking import RecordPicker
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.control.logs.event_secrets import READ_WAIT_S, EventSecrets
 from flowlog.streams.errors import OutcomeUnknown, StateError
-from flowlog.streams.operators import command_records as records
-from flowlog.streams.operators import sealed_events as sealed
+from flowlog.streams.operators.event_sourcing import command_records as records
+from flowlog.streams.operators.event_sourcing import sealed_events as sealed
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.nodes import DeciderNode

@@ -21,8 +21,8 @@ from typing import Any, Final, NamedTuple, Self
 
 import msgspec
 
-from flowlog.streams.operators.command_records import VERSION
-from flowlog.streams.operators.sealed_events import ERA
+from flowlog.streams.operators.event_sourcing.command_records import VERSION
+from flowlog.streams.operators.event_sourcing.sealed_events import ERA
 from flowlog.streams.state.store import Change, Store, StorePosition, StoreReader, prefix_end
 
 PAGE_EVENTS: Final = 2_000

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
-from flowlog.streams.operators import command_records
-from flowlog.streams.operators.timers import source_message
+from flowlog.streams.operators.event_sourcing import command_records
+from flowlog.streams.operators.steps.timers import source_message
 from flowlog.streams.topology import key_lineage as lineage
 from flowlog.streams.topology.connectors import DeclaredSink
 from flowlog.streams.topology.nodes import Node, StoreNode

@@ -14,8 +14,8 @@ from hashlib import blake2b
 from typing import Any, Final
 
 from flowlog.streams.dead_letters import PREFIX, Letter
-from flowlog.streams.operators.command_records import VERSION
-from flowlog.streams.operators.timers import source_message
+from flowlog.streams.operators.event_sourcing.command_records import VERSION
+from flowlog.streams.operators.steps.timers import source_message
 from flowlog.streams.records import Headers
 
 DESTINATION: Final = PREFIX + "destination"

@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from flowlog.streams.operators.foreign_key_join import result_key
+from flowlog.streams.operators.joins.foreign_key_join import result_key
 from flowlog.streams.windows.keys import SPAN_BYTES, START_BYTES, SUFFIX_BYTES, WINDOWS_END
 
 from .changelog import INPUTS_KEY

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, get_origin
 
-from flowlog.streams.operators.row_changes import (
+from flowlog.streams.operators.changing_rows.row_changes import (
     CHANGES,
     NO_KEY,
     RowChange,

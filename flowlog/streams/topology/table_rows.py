@@ -6,7 +6,7 @@ either of which may be null:
 
     msgpack: [value before, value now]
 
-The steps that need to know which row it is add its identity; see `operators/row_changes.py`.
+The steps that need to know which row it is add its identity; see `operators/changing_rows/row_changes.py`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators.foreign_key_join import (
+from flowlog.streams.operators.joins.foreign_key_join import (
     NO_FOREIGN_KEY,
     Subscription,
     Version,

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
-from flowlog.streams.operators.command_records import AggregateTopics
+from flowlog.streams.operators.event_sourcing.command_records import AggregateTopics
 from flowlog.streams.partitioner import KeyPartitioner, partition_by_crc32, partition_of
 from flowlog.streams.progress.horizon import TimeRules
 

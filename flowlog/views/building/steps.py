@@ -8,7 +8,7 @@ from functools import singledispatch
 from typing import Any
 
 from flowlog.streams.api import row_steps
-from flowlog.streams.operators.top_rows import TopRules
+from flowlog.streams.operators.changing_rows.top_rows import TopRules
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.topology.nodes import MergeNode
 from flowlog.streams.topology.nodes.changes import ChangesNode

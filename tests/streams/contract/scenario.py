@@ -8,8 +8,8 @@ from unittest.mock import patch
 
 import flowlog as fl
 from flowlog.records.native import codec
+from flowlog.streams.operators.changing_rows.row_changes import NO_KEY
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.operators.row_changes import NO_KEY
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.runtime.jobs import due_results, scheduler
 from flowlog.streams.runtime.restoring.standbys import POLL_INTERVAL_S, Standbys

@@ -12,8 +12,8 @@ from typing import get_args
 import pytest
 
 from flowlog.errors import FlowlogError
+from flowlog.streams.operators.joins.table_history import TableHistory
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.operators.table_history import TableHistory
 from flowlog.streams.topology.nodes import StoreNode
 from flowlog.streams.windows.emit import When
 from flowlog.streams.windows.kinds import WindowKind

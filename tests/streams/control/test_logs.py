@@ -43,7 +43,7 @@ from flowlog.streams.control.logs.resync import (
 )
 from flowlog.streams.control.logs.type_log import TypeEntry, TypeLog, publish_types
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators.sealed_events import secret_name
+from flowlog.streams.operators.event_sourcing.sealed_events import secret_name
 from flowlog.streams.ports import ClusterShape
 from flowlog.streams.stored.erasures import Erasure, ErasureCut
 from flowlog.streams.stored.positions import ResyncProgress, ResyncStep

@@ -12,7 +12,7 @@ from flowlog.streams.control.commands.repartition.repartition import prepare_rep
 from flowlog.streams.control.commands.repartition.repartition_plan import order_warnings
 from flowlog.streams.control.commands.reset import plan_reset, survey_reset
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators.sealed_events import ERA
+from flowlog.streams.operators.event_sourcing.sealed_events import ERA
 from flowlog.streams.partitioner import PARTITIONERS, partition_of
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill

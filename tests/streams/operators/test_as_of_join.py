@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from flowlog.streams.operators.as_of_join import AsOfJoin
+from flowlog.streams.operators.joins.as_of_join import AsOfJoin
 from flowlog.streams.operators.rows import LEFT, RIGHT
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.state.memory import MemoryStore

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from flowlog.streams.operators.expiring_table import ExpiringTable, read_at
 from flowlog.streams.operators.fold import count
+from flowlog.streams.operators.tables.expiring_table import ExpiringTable, read_at
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.state.memory import MemoryStore

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.streams.operators.foreign_key_join import (
+from flowlog.streams.operators.joins.foreign_key_join import (
     ANSWER,
     SUBSCRIPTION,
     Answer,

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from flowlog.streams.operators.fold import Fold
-from flowlog.streams.operators.keyed_table import CountTable, KeyedTable
 from flowlog.streams.operators.rows import Row
+from flowlog.streams.operators.tables.keyed_table import CountTable, KeyedTable
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import INT, STR

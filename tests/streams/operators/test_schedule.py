@@ -7,8 +7,8 @@ import random
 import pytest
 
 from flowlog.streams.operators import schedule as module
-from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.schedule import Schedule
+from flowlog.streams.operators.tables.rate_limit import RateLimit
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.state.entry import Flushed

@@ -7,9 +7,9 @@ from itertools import islice
 import pytest
 
 import flowlog as fl
-from flowlog.streams.operators import merging_sliding_table
 from flowlog.streams.operators.fold import Fold, Result
-from flowlog.streams.operators.window_choice import make_window_table
+from flowlog.streams.operators.windows import merging_sliding_table
+from flowlog.streams.operators.windows.window_choice import make_window_table
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
 from flowlog.streams.windows.emit import ON_CLOSE, ON_UPDATE

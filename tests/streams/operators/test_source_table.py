@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from flowlog.streams.operators.source_table import SourceTable
+from flowlog.streams.operators.tables.source_table import SourceTable
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.state.memory import MemoryStore

@@ -11,14 +11,14 @@ import msgspec
 import pytest
 from msgspec.structs import astuple
 
-from flowlog.streams.operators.as_of_join import AsOfJoin
 from flowlog.streams.operators.fold import Fold
-from flowlog.streams.operators.parked_records import ParkedMessage
+from flowlog.streams.operators.joins.as_of_join import AsOfJoin
+from flowlog.streams.operators.joins.stream_join import StreamJoin
 from flowlog.streams.operators.rows import LEFT, RIGHT
 from flowlog.streams.operators.schedule import Schedule
-from flowlog.streams.operators.stream_join import StreamJoin
-from flowlog.streams.operators.timers import TimerCause
-from flowlog.streams.operators.window_choice import make_window_table
+from flowlog.streams.operators.steps.parked_records import ParkedMessage
+from flowlog.streams.operators.steps.timers import TimerCause
+from flowlog.streams.operators.windows.window_choice import make_window_table
 from flowlog.streams.serdes.serde import INT
 from flowlog.streams.state.budget import USUAL_ROW_BYTES
 from flowlog.streams.state.indexing import attach_indexes

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.streams.operators import join_buffer
+from flowlog.streams.operators.joins import join_buffer
+from flowlog.streams.operators.joins.stream_join import StreamJoin
 from flowlog.streams.operators.rows import LEFT, RIGHT, How, Joined, Row
-from flowlog.streams.operators.stream_join import StreamJoin
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import INT, STR
 from flowlog.streams.state.memory import MemoryStore

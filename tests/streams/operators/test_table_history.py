@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flowlog.streams.operators.table_history import TableHistory
+from flowlog.streams.operators.joins.table_history import TableHistory
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.state.memory import MemoryStore
 from tests.streams.operators.commits import commit, size

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flowlog.streams.operators.joins.table_join import TableJoin
 from flowlog.streams.operators.rows import How, Row
-from flowlog.streams.operators.source_table import SourceTable
-from flowlog.streams.operators.table_join import TableJoin
+from flowlog.streams.operators.tables.source_table import SourceTable
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import STR

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from flowlog.streams.operators.fold import Fold, Result, count
-from flowlog.streams.operators.window_choice import make_window_table
+from flowlog.streams.operators.windows.window_choice import make_window_table
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.state.memory import MemoryStore

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from flowlog.streams.operators.fold import Fold
 from flowlog.streams.operators.rows import OnFailure, Row
-from flowlog.streams.operators.window_choice import make_window_table
+from flowlog.streams.operators.windows.window_choice import make_window_table
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.state.entry import Update, pack_value

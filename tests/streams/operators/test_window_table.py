@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from flowlog.streams.operators.fold import Fold
 from flowlog.streams.operators.rows import Row
-from flowlog.streams.operators.window_table import WindowTable
+from flowlog.streams.operators.windows.window_table import WindowTable
 from flowlog.streams.serdes.serde import INT
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition

@@ -19,7 +19,7 @@ import sys
 from contextlib import closing
 from pathlib import Path
 from flowlog.streams.operators.fold import Fold
-from flowlog.streams.operators.keyed_table import KeyedTable
+from flowlog.streams.operators.tables.keyed_table import KeyedTable
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.state.budget import StateMemory, row_bytes
 from flowlog.streams.state.rocks import RocksStore

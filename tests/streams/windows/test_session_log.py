@@ -6,7 +6,7 @@ from operator import add
 import pytest
 
 from flowlog.streams.operators.fold import Fold
-from flowlog.streams.operators.window_choice import make_window_table
+from flowlog.streams.operators.windows.window_choice import make_window_table
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import INT
 from flowlog.streams.state.entry import pack_value

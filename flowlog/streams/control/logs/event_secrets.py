@@ -11,7 +11,7 @@ from typing import Final
 from flowlog.client.bounded import BoundedReader, skip_deleted
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators.sealed_events import DESTROYED, secret_name
+from flowlog.streams.operators.event_sourcing.sealed_events import DESTROYED, secret_name
 from flowlog.streams.ports import Admin
 
 READ_WAIT_S: Final = 70.0

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from flowlog.client.bounded import NO_END
 from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators import command_records
-from flowlog.streams.operators.decider import SNAPSHOTS, Decider, EventMessage
+from flowlog.streams.operators.event_sourcing import command_records
+from flowlog.streams.operators.event_sourcing.decider import SNAPSHOTS, Decider, EventMessage
 from flowlog.streams.refusals import cannot_backfill, sink_was_removed
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.tasks.shares import Share

@@ -18,7 +18,7 @@ from flowlog.base.logs import RARELY
 from flowlog.client.bounded import BoundedReader
 from flowlog.streams.control.logs.resync import ResyncLog, unfinished_partitions
 from flowlog.streams.control.resources.changelog_reading import logged_rows
-from flowlog.streams.operators.foreign_key_join import result_of
+from flowlog.streams.operators.joins.foreign_key_join import result_of
 from flowlog.streams.records import Tombstone
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task

@@ -18,7 +18,7 @@ from typing import Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.client.offsets import Partition
 from flowlog.streams.losses import note_loss
-from flowlog.streams.operators.as_of_join import MISSED_VERSION
+from flowlog.streams.operators.joins.as_of_join import MISSED_VERSION
 from flowlog.streams.ports import Admin
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.nodes import GlobalTableNode

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Any, Final
 
-from flowlog.streams.operators.timers import source_message
+from flowlog.streams.operators.steps.timers import source_message
 from flowlog.streams.topology.nodes import OperatorNode
 
 from .counters import Tally

@@ -26,7 +26,7 @@ from flowlog.streams.activity.report import ErrorReport
 from flowlog.streams.dead_letters import BACKFILL_ROLE, INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
-from flowlog.streams.operators.timers import source_message
+from flowlog.streams.operators.steps.timers import source_message
 from flowlog.streams.ports import OutRow
 from flowlog.streams.records import Tombstone, Windowed
 from flowlog.streams.serdes.round_trip import NotStorableError

@@ -9,8 +9,8 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from flowlog.streams.dead_letters import LetterMessage, StepInput
-from flowlog.streams.operators.command_records import is_event, is_replayed
-from flowlog.streams.operators.row_changes import row_json
+from flowlog.streams.operators.changing_rows.row_changes import row_json
+from flowlog.streams.operators.event_sourcing.command_records import is_event, is_replayed
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde

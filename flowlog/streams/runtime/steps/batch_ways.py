@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flowlog.records.native import codec
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.operators.column_batch import ColumnBatch
-from flowlog.streams.operators.frame_step import FrameStep
+from flowlog.streams.operators.steps.frame_step import FrameStep
 from flowlog.streams.progress.mark_writer import SentTime
 from flowlog.streams.progress.marks import AHEAD_HEADER, EVERYTHING, time_in, with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, Headers

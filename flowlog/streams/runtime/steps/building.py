@@ -8,9 +8,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from flowlog.streams.on_error import STOP
-from flowlog.streams.operators.order_watch import OrderWatch
+from flowlog.streams.operators.ordering.order_watch import OrderWatch
 from flowlog.streams.operators.rows import Row
-from flowlog.streams.operators.timers import source_message
+from flowlog.streams.operators.steps.timers import source_message
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import whole_value

@@ -10,8 +10,8 @@ from typing import Any, Final
 from msgspec import structs
 
 from flowlog.streams.context import Ctx
-from flowlog.streams.operators.cron_clock import CronClock
-from flowlog.streams.operators.frame_step import FrameStep
+from flowlog.streams.operators.steps.cron_clock import CronClock
+from flowlog.streams.operators.steps.frame_step import FrameStep
 from flowlog.streams.progress.waits import Lateness
 from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.results.counters import Tally, TaskCounts

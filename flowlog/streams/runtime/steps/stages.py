@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from flowlog.streams.operators.column_batch import ColumnBatch
 from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.operators.order_watch import OrderWatch
+from flowlog.streams.operators.ordering.order_watch import OrderWatch
 from flowlog.streams.operators.rows import OnFailure, Row
 from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.drops import Drops

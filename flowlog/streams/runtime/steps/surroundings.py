@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
-from flowlog.streams.operators.sealed_events import Keyring
+from flowlog.streams.operators.event_sourcing.sealed_events import Keyring
 from flowlog.streams.progress.timing import Timing
 from flowlog.streams.progress.writer_commits import WriterCommits
 from flowlog.streams.runtime.calls.call_pool import CallPool

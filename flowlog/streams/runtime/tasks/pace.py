@@ -9,7 +9,7 @@ from __future__ import annotations
 from math import exp
 from typing import Final
 
-from flowlog.streams.operators.frame_step import FRAME_ROWS_MAX
+from flowlog.streams.operators.steps.frame_step import FRAME_ROWS_MAX
 from flowlog.streams.topology.topology import TaskId
 
 FIRST: Final = 1

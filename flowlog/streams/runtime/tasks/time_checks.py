@@ -15,7 +15,7 @@ from flowlog.base.logs import RARELY
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TimeAheadError
 from flowlog.streams.on_error import Dlq
-from flowlog.streams.operators.timers import source_message
+from flowlog.streams.operators.steps.timers import source_message
 from flowlog.streams.progress.horizon import DAY_MS, Horizon, TimeRules
 from flowlog.streams.records import TIMESTAMP_MAX_MS, Tombstone, refuse_timestamp
 from flowlog.streams.serdes.serde import Serde

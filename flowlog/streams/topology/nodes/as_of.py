@@ -9,12 +9,12 @@ from typing import Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.losses import note_loss
-from flowlog.streams.operators.as_of_join import AS_OF_LAYOUT, AsOfJoin, RowReader, log
-from flowlog.streams.operators.latest_table import LatestTable
+from flowlog.streams.operators.joins.as_of_join import AS_OF_LAYOUT, AsOfJoin, RowReader, log
+from flowlog.streams.operators.joins.table_join import joined_row
 from flowlog.streams.operators.operator import Operator, Table
+from flowlog.streams.operators.ordering.latest_table import LatestTable
+from flowlog.streams.operators.ordering.sorter import Rank
 from flowlog.streams.operators.rows import Row
-from flowlog.streams.operators.sorter import Rank
-from flowlog.streams.operators.table_join import joined_row
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.layout import StoreLayout
 

@@ -18,9 +18,9 @@ from flowlog.streams.functions import Form, Function
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator, Results, Table
-from flowlog.streams.operators.parked_records import PARKED
 from flowlog.streams.operators.schedule import Schedule
-from flowlog.streams.operators.timers import key_of_timer
+from flowlog.streams.operators.steps.parked_records import PARKED
+from flowlog.streams.operators.steps.timers import key_of_timer
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES, Serde

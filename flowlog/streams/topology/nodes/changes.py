@@ -10,7 +10,7 @@ from decimal import Decimal
 from typing import Any
 
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.operators.row_changes import CHANGES, NO_KEY, RowChange, pack
+from flowlog.streams.operators.changing_rows.row_changes import CHANGES, NO_KEY, RowChange, pack
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.table_rows import moved_rows, repeatable

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from flowlog.streams.cron_schedule import CronSchedule
-from flowlog.streams.operators.cron_clock import CronClock
 from flowlog.streams.operators.operator import Operator
+from flowlog.streams.operators.steps.cron_clock import CronClock
+from flowlog.streams.operators.steps.cron_schedule import CronSchedule
 from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
 
 from .base import Node, StoreNode

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from flowlog.schema.model import DataField, DataType
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.operators.decider import SNAPSHOTS, Decider, Model, Outlet
-from flowlog.streams.operators.state_maps import StateMaps
+from flowlog.streams.operators.event_sourcing.decider import SNAPSHOTS, Decider, Model, Outlet
+from flowlog.streams.operators.steps.state_maps import StateMaps
 from flowlog.streams.records import Headers
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.shapes import without_shape

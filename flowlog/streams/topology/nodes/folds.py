@@ -18,16 +18,16 @@ from flowlog.streams.column_functions import fields_read
 from flowlog.streams.context import Ctx
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.operators.expiring_table import ExpiringTable
 from flowlog.streams.operators.fold import Bind, Fold, Result, count
 from flowlog.streams.operators.group_fold import COUNT_GROUPS, GroupFold
-from flowlog.streams.operators.keyed_table import CountTable, KeyedTable
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, LateWarning
 from flowlog.streams.operators.operator import Operator, Results, Table
-from flowlog.streams.operators.rate_limit import RateLimit
 from flowlog.streams.operators.schedule import Schedule
-from flowlog.streams.operators.window_choice import make_window_table
-from flowlog.streams.operators.window_rows import ExpiredRows
+from flowlog.streams.operators.tables.expiring_table import ExpiringTable
+from flowlog.streams.operators.tables.keyed_table import CountTable, KeyedTable
+from flowlog.streams.operators.tables.rate_limit import RateLimit
+from flowlog.streams.operators.windows.window_choice import make_window_table
+from flowlog.streams.operators.windows.window_rows import ExpiredRows
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import INT, Serde
 from flowlog.streams.serdes.shapes import without_shape

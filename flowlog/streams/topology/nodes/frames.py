@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from flowlog.streams.operators.frame_step import FrameStep
+from flowlog.streams.operators.steps.frame_step import FrameStep
 from flowlog.streams.serdes.serde import Serde
 
 from .base import FunctionNode, OperatorNode

@@ -9,20 +9,20 @@ from typing import Any, Final, Literal
 
 from flowlog.streams.column_functions import fields_read
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators.expiring_table import ExpiringTable, read_at
-from flowlog.streams.operators.foreign_key_join import (
+from flowlog.streams.operators.joins.foreign_key_join import (
     RESULTS_LAYOUT,
     UNANSWERED,
     ForeignKeyResults,
     Subscriptions,
     result_of,
 )
-from flowlog.streams.operators.join_buffer import JOIN_LAYOUT
+from flowlog.streams.operators.joins.join_buffer import JOIN_LAYOUT
+from flowlog.streams.operators.joins.stream_join import StreamJoin
+from flowlog.streams.operators.joins.table_history import TableHistory
+from flowlog.streams.operators.joins.table_join import TableJoin
 from flowlog.streams.operators.operator import Operator, Table
 from flowlog.streams.operators.rows import How
-from flowlog.streams.operators.stream_join import StreamJoin
-from flowlog.streams.operators.table_history import TableHistory
-from flowlog.streams.operators.table_join import TableJoin
+from flowlog.streams.operators.tables.expiring_table import ExpiringTable, read_at
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import partial_decoder
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, leading_key

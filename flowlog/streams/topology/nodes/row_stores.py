@@ -7,15 +7,20 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from flowlog.streams.operators.group_table import GroupTable, SortedColumn
+from flowlog.streams.operators.changing_rows.group_table import GroupTable, SortedColumn
+from flowlog.streams.operators.changing_rows.row_changes import CHANGES, pair_serde
+from flowlog.streams.operators.changing_rows.row_copies import RowCopies
+from flowlog.streams.operators.changing_rows.row_join import (
+    ROW_JOIN_LAYOUT,
+    JoinRules,
+    RowHow,
+    RowJoin,
+)
+from flowlog.streams.operators.changing_rows.row_table import RowTable
+from flowlog.streams.operators.changing_rows.sorted_rows import SortedRows
+from flowlog.streams.operators.changing_rows.top_rows import TopRows, TopRules
 from flowlog.streams.operators.operator import Table
-from flowlog.streams.operators.row_changes import CHANGES, pair_serde
-from flowlog.streams.operators.row_copies import RowCopies
-from flowlog.streams.operators.row_join import ROW_JOIN_LAYOUT, JoinRules, RowHow, RowJoin
-from flowlog.streams.operators.row_table import RowTable
-from flowlog.streams.operators.sorted_rows import SortedRows
-from flowlog.streams.operators.top_rows import TopRows, TopRules
-from flowlog.streams.operators.window_rows import ExpiredRows
+from flowlog.streams.operators.windows.window_rows import ExpiredRows
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.entry import leading_key

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators.source_table import EachRowTable, SourceTable
+from flowlog.streams.operators.tables.source_table import EachRowTable, SourceTable
 from flowlog.streams.state.layout import Expiry, StoreLayout, row_per_key
 from flowlog.streams.topology.topics import Topic
 

@@ -11,14 +11,14 @@ from flowlog.errors import ConfigError
 from flowlog.streams.context import Ctx, State, StateMap
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.functions import Form, Function, Parameter
-from flowlog.streams.operators.expiring_step import ExpiringMaps, ExpiringStep
 from flowlog.streams.operators.fold import Bind
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, AFTER_TIMER, LateWarning
-from flowlog.streams.operators.parked_records import ParkedRecords
 from flowlog.streams.operators.schedule import Schedule
-from flowlog.streams.operators.state_maps import StateMaps
-from flowlog.streams.operators.stateful_step import StatefulStep
-from flowlog.streams.operators.timers import StreamTimers, Timers, WallClockTimers
+from flowlog.streams.operators.steps.expiring_step import ExpiringMaps, ExpiringStep
+from flowlog.streams.operators.steps.parked_records import ParkedRecords
+from flowlog.streams.operators.steps.state_maps import StateMaps
+from flowlog.streams.operators.steps.stateful_step import StatefulStep
+from flowlog.streams.operators.steps.timers import StreamTimers, Timers, WallClockTimers
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.round_trip import with_round_trips

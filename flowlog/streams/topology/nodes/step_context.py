@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from flowlog.streams.context import Ctx, Send
 from flowlog.streams.functions import Parameter
+from flowlog.streams.operators.event_sourcing.sealed_events import Keyring
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import OnFailure
-from flowlog.streams.operators.sealed_events import Keyring
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.store import Store
 

@@ -1,6 +1,6 @@
 """Makes a few rows enough for many steps of a job."""
 
-from flowlog.streams.operators import foreign_key_join
+from flowlog.streams.operators.joins import foreign_key_join
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.jobs import backfill, due_results, scans, scheduler
 from flowlog.streams.runtime.pacing import LivePacing

@@ -9,7 +9,7 @@ import flowlog as fl
 from flowlog.client.bounded import NO_END
 from flowlog.streams.control.logs.connector_log import note_history_end
 from flowlog.streams.errors import StateError
-from flowlog.streams.operators.command_records import VERSION
+from flowlog.streams.operators.event_sourcing.command_records import VERSION
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.runtime.jobs import backfill
 from flowlog.streams.runtime.jobs.backfill import BackfillJob

@@ -9,7 +9,7 @@ from typing import Final
 
 from flowlog.client.bounded import BoundedReader, skip_deleted, stable_ranges
 from flowlog.streams.durations import to_text
-from flowlog.streams.operators.sealed_events import ERA
+from flowlog.streams.operators.event_sourcing.sealed_events import ERA
 from flowlog.streams.ports import Admin
 from flowlog.streams.state.layout import Retention
 from flowlog.streams.stored.erasures import Erasure

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from flowlog.client.offsets import Partition
-from flowlog.streams.operators.command_records import AggregateTopics
+from flowlog.streams.operators.event_sourcing.command_records import AggregateTopics
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.stored.versions import Step, Versions

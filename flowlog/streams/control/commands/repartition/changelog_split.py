@@ -15,7 +15,7 @@ from typing import Any
 
 from flowlog.client.offsets import Partition
 from flowlog.streams.control.resources.changelog_reading import row_batches
-from flowlog.streams.operators.decider import moved_snapshot
+from flowlog.streams.operators.event_sourcing.decider import moved_snapshot
 from flowlog.streams.partitioner import KeyPartitioner, partitions_by
 from flowlog.streams.ports import Admin, AdminTransaction, OutRow
 from flowlog.streams.records import Headers

@@ -1,0 +1,1 @@
+"""Steps whose rows are added and retracted: joins by any field, groups and ranked tables."""

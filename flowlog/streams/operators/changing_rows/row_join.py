@@ -1,0 +1,291 @@
+"""Joins changing rows that have the same key, many to many.
+
+A key has a list in `sorted_rows` for each side, whose entries are named by their identities. With a
+condition, an entry's note is how many rows it matches. Without one it matches the whole other list, so
+a row of a semi or anti join reads that list only if it is the first or the last on its own side.
+
+Changes are netted until the commit, and then applied one after the other. If they meet too many rows,
+the rest is `due`, and waits in the store with the place where it goes on:
+
+    0xFFFFFFFF | length of the key, uint32 | key … | number, uint64  ->  a `_Work`
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
+from itertools import product
+from typing import Final, Literal
+
+import msgspec
+
+from flowlog.streams.operators.rows import LEFT, OnFailure, Row
+from flowlog.streams.state.entry import Flushed, Update, leading_key
+from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout
+from flowlog.streams.state.store import Store
+
+from .row_changes import NO_KEY, NO_ROW, Copies, NetChanges, pack, report_unknown_row
+from .sorted_rows import SPARE_ENTRIES, Counted, SortedRows, list_of, read_entry
+
+RowHow = Literal["inner", "left", "outer", "semi", "anti"]
+
+WAITING: Final = b"\xff" * 4
+"""No key has this length."""
+PAGE_ROWS: Final = 1_000
+_SIDES: Final = b"l", b"r"
+_WORK_BYTES: Final = 500
+
+ROW_JOIN_LAYOUT: Final = StoreLayout(
+    RowKind("joined row", leading_key, Expiry.NEVER, end=WAITING),
+    others=(
+        RowKind(
+            "change to join", lambda at: leading_key(at[len(WAITING) :]), Expiry.WHEN_DUE, WAITING
+        ),
+    ),
+)
+
+
+class _Work(msgspec.Struct, array_like=True, gc=False):
+    """The net change of one identity. Its entry is written once it has met the other side's rows.
+
+    row: None if it was only retracted.
+    next_name, match_count: the first of those rows that it has not met, and its matches until then.
+    """
+
+    key: bytes
+    side: int
+    identity: bytes
+    weight: int = 0
+    row: bytes | None = None
+    time_ms: int = 0
+    next_name: bytes = b""
+    match_count: int = 0
+    number: int = -1
+
+
+@dataclass(frozen=True, slots=True)
+class JoinRules:
+    """`condition` takes the encoded left and right row.
+
+    record_sides: those whose rows are the records of streams. Only an erasure retracts them.
+    only_grows: later steps take no retractions, so an erasure emits none.
+    """
+
+    how: RowHow
+    condition: Callable[[bytes, bytes], object] | None = None
+    record_sides: tuple[int, ...] = ()
+    only_grows: bool = False
+
+    @property
+    def has_pairs(self) -> bool:
+        return self.how not in ("semi", "anti")
+
+    def shows_alone(self, side: int) -> bool:
+        """Whether a row of that side may be a result by itself."""
+        return self.how == "outer" or (side == LEFT and self.how != "inner")
+
+
+class RowJoin(SortedRows):
+    """One partition of such a join."""
+
+    def __init__(
+        self,
+        name: str,
+        store: Store,
+        rules: JoinRules,
+        *,
+        on_failure: OnFailure,
+        cache_entries: int,
+    ) -> None:
+        super().__init__(store, cache_entries)
+        self._name, self._rules, self._on_failure = name, rules, on_failure
+        self._has_pairs, self._alone = rules.has_pairs, tuple(map(rules.shows_alone, (0, 1)))
+        self._fresh: dict[tuple[bytes, int, bytes], _Work] = {}
+        self._results = NetChanges()
+        stored = (read_entry(value).row for _, value in store.scan(WAITING, None))
+        waiting = [msgspec.msgpack.decode(one, type=_Work) for one in stored]
+        self._queue = deque(sorted(waiting, key=lambda work: work.number))
+        self._next_number = self._queue[-1].number + 1 if waiting else 0
+        self.due = iter(()) if waiting else None
+
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
+        needs_row = self._has_pairs or side == LEFT or self._rules.condition is not None
+        for key, (old, new, identity, count), time_ms, _, _ in rows:
+            if key is None:
+                self.dropped_count += 1
+                continue
+            if (work := self._fresh.get((key, side, identity))) is None:
+                work = self._fresh[key, side, identity] = _Work(key, side, identity)
+            work.weight += count * ((new is not None) - (old is not None))
+            work.time_ms = max(work.time_ms, time_ms)
+            if new is not None:
+                work.row = new if needs_row else b""
+
+    def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
+        """Retract the records of these rows' keys, also those that wait. A table's rows follow their table."""
+        keys = {leading_key(at.removeprefix(WAITING)) for at in row_keys}
+        for key, side in product(sorted(keys), self._rules.record_sides):
+            prefix = list_of(key, _SIDES[side])
+            stored = (at for at in row_keys if at.startswith(prefix))
+            entries = ((name := at[len(prefix) :], self.get(prefix, name)) for at in stored)
+            counts = Counter({name: entry.count for name, entry in entries if entry})
+            for work in (x for x in self._queue if (x.key, x.side) == (key, side)):
+                counts[work.identity] += work.weight
+            for name, count in (+counts).items():
+                self._fresh[key, side, name] = _Work(key, side, name, -count, time_ms=time_ms)
+        return True
+
+    def dirty_count(self) -> int:
+        return super().dirty_count() + len(self._fresh)
+
+    def pinned_bytes(self) -> int:
+        return _WORK_BYTES * len(self._queue)
+
+    def flush(self) -> Flushed:
+        fresh, self._fresh = list(self._fresh.values()), {}
+        self._queue += fresh
+        updates = self.take_due(self.step_rows + 2 * len(fresh)) if self.due is None else []
+        if self._queue:
+            left_over = fresh[max(0, len(fresh) - len(self._queue)) :]
+            for work in self._queue[0], *left_over:
+                self._store_work(work)
+        flushed = super().flush()
+        flushed.updates = updates
+        return flushed
+
+    def take_due(self, limit: int) -> list[Update]:
+        """`limit` counts the rows that it reads, because they may give no results."""
+        queue = self._queue
+        while queue and limit > 0:
+            read_count, is_done = self._apply(queue[0], min(limit, PAGE_ROWS))
+            limit -= 1 + read_count
+            if is_done and (work := queue.popleft()).number >= 0:
+                self._store_work(work, count=0)
+        self.due = iter(()) if queue else None
+        return self._results.take()
+
+    def _store_work(self, work: _Work, count: int = 1) -> None:
+        if is_new := work.number < 0:
+            work.number, self._next_number = self._next_number, self._next_number + 1
+        entry = Counted(count, pack(work), None, work.time_ms)
+        self.put(WAITING + list_of(work.key), work.number.to_bytes(8), entry, is_new=is_new)
+
+    def _apply(self, work: _Work, limit: int) -> tuple[int, bool]:
+        """Let a change meet some rows. Returns how many, and whether those were the last."""
+        own, other = list_of(work.key, _SIDES[work.side]), list_of(work.key, _SIDES[1 - work.side])
+        before = self.get(own, work.identity)
+        old: Copies = NO_ROW if before is None else (before.row, before.count)
+        if (count := old[1] + work.weight) < 0:
+            report_unknown_row(self._name)
+        new: Copies = (old[0] if work.row is None else work.row, count) if count > 0 else NO_ROW
+        if old == new:
+            return 0, True
+        read_count, has_key = 0, not work.key.startswith(NO_KEY)
+        is_only = has_key and self._is_only(work, own, old, new)
+        if has_key and (self._has_pairs or is_only or self._rules.condition is not None):
+            if work.next_name:
+                rows = self.page(other, work.next_name, limit)
+            else:
+                rows = self.first(other, limit := min(limit, SPARE_ENTRIES))
+            for name, entry in rows:
+                self._meet(work, old, new, other, name, entry, is_only=is_only)
+            if (read_count := len(rows)) == limit:
+                work.next_name = rows[-1][0] + b"\0"
+                return read_count, False
+        note = None
+        if self._alone[work.side]:
+            if self._rules.condition is None:
+                had_match = has_match = has_key and bool(self.first(other, 1))
+            else:
+                note = work.match_count
+                had_match, has_match = before is not None and before.note > 0, note > 0
+            was, now = (
+                self._if_alone(work.side, old, had_match),
+                self._if_alone(work.side, new, has_match),
+            )
+            self._note(work, work.identity, None, was, now, work.time_ms)
+        entry = Counted(new[1], new[0] or b"", note, work.time_ms)
+        self.put(own, work.identity, entry, is_new=before is None)
+        return read_count, True
+
+    def _is_only(self, work: _Work, own: bytes, old: Copies, new: Copies) -> bool:
+        """Whether the other side's rows, which all have the same matches, get their first or lose their last."""
+        if self._rules.condition is not None or not self._alone[1 - work.side]:
+            return False
+        comes_or_goes = not (old[1] and new[1])
+        return comes_or_goes and all(name == work.identity for name, _ in self.first(own, 2))
+
+    def _meet(
+        self,
+        work: _Work,
+        old: Copies,
+        new: Copies,
+        prefix: bytes,
+        name: bytes,
+        entry: Counted,
+        *,
+        is_only: bool,
+    ) -> None:
+        """Emit what a change means for one entry of the other side."""
+        side, time_ms = work.side, max(work.time_ms, entry.time_ms)
+        matched = self._matches(work, old[0], name, entry.row, is_new=False)
+        matches = self._matches(work, new[0], name, entry.row, is_new=True)
+        work.match_count += matches
+        if self._has_pairs and (matched or matches):
+            was = (_pair(side, old[0], entry.row), old[1] * entry.count) if matched else NO_ROW
+            now = (_pair(side, new[0], entry.row), new[1] * entry.count) if matches else NO_ROW
+            self._note(work, work.identity, name, was, now, time_ms)
+        if matched == matches or not self._alone[1 - side]:
+            return
+        if self._rules.condition is not None:
+            match_count = entry.note + matches - matched
+            is_only = not (match_count and entry.note)
+            counted = Counted(entry.count, entry.row, match_count, entry.time_ms)
+            self.put(prefix, name, counted, is_new=False)
+        if is_only:
+            copies = entry.row, entry.count
+            was, now = (self._if_alone(1 - side, copies, one) for one in (matched, matches))
+            self._note(work, None, name, was, now, time_ms)
+
+    def _matches(
+        self, work: _Work, own: bytes | None, name: bytes, other: bytes, *, is_new: bool
+    ) -> bool:
+        """A pair for which the condition raises is no match, and is reported when it is new."""
+        if own is None or (condition := self._rules.condition) is None:
+            return own is not None
+        try:
+            return bool(condition(own, other) if work.side == LEFT else condition(other, own))
+        except Exception as error:
+            if is_new:
+                change = None, _pair(work.side, own, other), _identity(work, work.identity, name), 1
+                self._on_failure(error, (work.key, change, work.time_ms, None, work.time_ms))
+            return False
+
+    def _if_alone(self, side: int, copies: Copies, has_match: bool) -> Copies:
+        """The result that a row is by itself."""
+        row, count = copies
+        if not count or has_match != (self._rules.how == "semi"):
+            return NO_ROW
+        return (_pair(side, row, None), count) if self._has_pairs else copies
+
+    def _note(
+        self,
+        work: _Work,
+        own: bytes | None,
+        other: bytes | None,
+        old: Copies,
+        new: Copies,
+        time_ms: int,
+    ) -> None:
+        """Emit the change of the result that has these two identities."""
+        if old != new and not (self._rules.only_grows and new[1] < old[1]):
+            self._results.note(work.key, _identity(work, own, other), old, new, time_ms)
+
+
+def _identity(work: _Work, own: bytes | None, other: bytes | None) -> bytes:
+    return pack((work.key, own, other) if work.side == LEFT else (work.key, other, own))
+
+
+def _pair(side: int, own: bytes | None, other: bytes | None) -> bytes:
+    return pack((own, other) if side == LEFT else (other, own))

@@ -1,0 +1,1 @@
+"""The operator behind `app.aggregate`, and the records of its topics."""

@@ -1,0 +1,70 @@
+"""The records that wait in an as-of join. A spilled record has a copy of its source message with it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.streams.operators.steps.parked_records import ParkedMessage
+from flowlog.streams.operators.steps.timers import TimerCause
+from flowlog.streams.state.spilled_times import Timed
+from flowlog.streams.state.store import Store
+from flowlog.streams.state.time_queue import TimeQueue
+
+_SEQUENCE_BYTES: Final = 8
+
+Waiting = tuple[int, int, bytes, bytes, Any]
+"""Timestamp in ms, sequence, key, encoded value, and the message (None after a restart)."""
+
+
+class _Message(ParkedMessage, array_like=True):
+    header_pairs: list[tuple[str, Any]]
+    """A cluster in memory passes on headers of any type."""
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(tuple[bytes, _Message | None, TimerCause | None]).decode
+
+
+class WaitingRecords(TimeQueue[Waiting]):
+    def __init__(self, store: Store, may_split_causes: Callable[[], bool]) -> None:
+        super().__init__(store, b"r")
+        self._may_split_causes = may_split_causes
+
+    def _entry_of(self, item: Waiting) -> Timed:
+        return item[0], item[1].to_bytes(_SEQUENCE_BYTES) + item[2]
+
+    def _spill(self, items: list[Waiting]) -> Iterator[tuple[Timed, bytes]]:
+        shared = set() if self._may_split_causes() else _shared_causes([*self.heap, *items])
+        for item in items:
+            _, _, _, encoded, cause = item
+            if id(cause) in shared or hasattr(cause, "letter"):  # A replay needs its dead letter.
+                self.heap.append(item)
+            elif cause is None or type(cause) is TimerCause:
+                yield self._entry_of(item), _encode((encoded, None, cause))
+            else:
+                message = ParkedMessage.of(cause, getattr(cause, "era", 0))
+                yield self._entry_of(item), _encode((encoded, message, None))
+
+    def _load(self, entry: Timed, value: bytes) -> Waiting:
+        timestamp_ms, rest = entry
+        sequence, key = int.from_bytes(rest[:_SEQUENCE_BYTES]), rest[_SEQUENCE_BYTES:]
+        encoded, message, timer = _decode(value)
+        return timestamp_ms, sequence, key, encoded, message or timer
+
+
+def _shared_causes(items: list[Waiting]) -> set[int]:
+    """By identity, the causes whose copies would make `ctx.id` repeat itself.
+
+    It counts the results of a message within a commit, and those of a timer by identity.
+    """
+    first: dict[int, Waiting] = {}
+    return {
+        id(cause)
+        for item in items
+        if (cause := item[4]) is not None
+        and (other := first.setdefault(id(cause), item)) is not item
+        and (other[0] != item[0] or type(cause) is TimerCause)
+    }

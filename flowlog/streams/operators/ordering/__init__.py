@@ -1,0 +1,1 @@
+"""Steps that go by the order of event time."""

@@ -1,0 +1,112 @@
+"""Stores the records that wait while a step fires many timers, so that the task can commit in between.
+
+Their offsets are committed already. The rows lie behind the timers, in the step's schedule:
+
+    0xFF | number, uint32  ->  the record, in MessagePack
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from operator import is_
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.streams.operators.rows import Record
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.stand_ins import whole_value
+from flowlog.streams.state.entry import PendingWrites, unpack_value
+from flowlog.streams.state.store import Store
+from flowlog.streams.state.stored_message import StoredMessage
+
+from .timers import TimerCause, source_message
+
+PARKED: Final = b"\xff"
+"""No timer's name begins with it, because it is no UTF-8."""
+RECORD_MAX_BYTES: Final = 500_000
+
+
+class ParkedMessage(StoredMessage, array_like=True):
+    era: int
+    """See `EraMessage`."""
+
+
+class _Parked(msgspec.Struct, array_like=True):
+    """is_later: it came after the time that made the timers due."""
+
+    is_later: bool
+    key: bytes | None
+    value: bytes | None
+    timestamp_ms: int
+    stream_time_ms: int
+    headers: list[tuple[str, bytes | None]] | None
+    message: ParkedMessage | None
+    timer: TimerCause | None
+
+
+class ParkedRecords:
+    """For one partition of a step with timers."""
+
+    def __init__(
+        self,
+        store: Store,
+        writes: PendingWrites,
+        serde: Serde[Any] | None,
+        may_park: Callable[[], bool],
+    ) -> None:
+        """`writes`: the schedule's. `serde`: of the step's input; None if its type is not known."""
+        self._store, self._writes, self._serde, self._may_park = store, writes, serde, may_park
+        self._records: Sequence[Record] = ()
+        """Those that are stored."""
+
+    def load(self) -> tuple[list[Record], list[Record]]:
+        """What `replace` was last given."""
+        found: tuple[list[Record], list[Record]] = [], []
+        for _, stored in self._store.scan(PARKED, None):
+            one = msgspec.msgpack.decode(unpack_value(stored)[1], type=_Parked)
+            assert self._serde is not None, "only records with a type are parked"
+            value = None if one.value is None else self._serde.decode(one.value)
+            cause = one.message or one.timer
+            record = one.key, value, one.timestamp_ms, cause, one.stream_time_ms, one.headers
+            found[one.is_later].append(record)
+        self._records = [*found[0], *found[1]]
+        return found
+
+    def replace(self, first: Sequence[Record], later: Sequence[Record]) -> bool:
+        """Have the next commit store exactly these. Returns False, and changes nothing, if it cannot."""
+        records = [*first, *later]
+        if len(records) == len(self._records) and all(map(is_, records, self._records)):
+            return True
+        if records and not self._may_park():
+            return False
+        try:
+            rows = [self._encode(one, at >= len(first)) for at, one in enumerate(records)]
+        except Exception:  # A serde may raise anything.
+            return False
+        for at, row in enumerate(rows):
+            self._writes.put(_key(at), row, 0, is_new=at >= len(self._records))
+        for at in range(len(rows), len(self._records)):
+            self._writes.delete(_key(at), 0)
+        self._records = records
+        return True
+
+    def _encode(self, record: Record, is_later: bool) -> bytes:
+        key, value, timestamp_ms, cause, stream_time_ms, headers = record
+        if self._serde is None or hasattr(cause, "letter"):  # A replay needs its dead letter.
+            raise TypeError("the record could not be read again")
+        has_message, era = source_message(cause) is not None, getattr(cause, "era", 0)
+        message = ParkedMessage.of(cause, era) if has_message else None
+        encoded = None if value is None else self._serde.encode(whole_value(value))
+        timer = None if message else cause
+        parked = _Parked(
+            is_later, key, encoded, timestamp_ms, stream_time_ms, headers, message, timer
+        )
+        if len(row := msgspec.msgpack.encode(parked)) > RECORD_MAX_BYTES:
+            raise ValueError("the changelog may not take the record")
+        msgspec.msgpack.decode(row, type=_Parked)  # Users may give headers of any type.
+        return row
+
+
+def _key(number: int) -> bytes:
+    return PARKED + number.to_bytes(4)

@@ -1,0 +1,160 @@
+"""A function per record that may read and change the state of the record's key."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, islice
+from typing import Any, Protocol
+
+from flowlog.streams.operators.fold import Bind, Fold
+from flowlog.streams.operators.rows import LEFT, OnFailure, Record
+from flowlog.streams.operators.tables.keyed_table import KeyedStates
+from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.entry import CACHE_ENTRIES, Entry, Flushed
+from flowlog.streams.state.store import Store
+
+from .parked_records import ParkedRecords
+from .timers import StreamTimers, WallClockTimers
+
+
+class StateCell(Protocol):
+    """Where the function finds the state of the current key, and leaves the new one."""
+
+    value: Any
+
+
+class StatefulStep(KeyedStates):
+    """One partition of a stateful step; its states are stored like a table's."""
+
+    def __init__(
+        self,
+        name: str,
+        store: Store,
+        serde: Serde[Any],
+        call: Callable[[Any], Sequence[Any]],
+        state: StateCell,
+        *,
+        bind: Bind | None,
+        needs_guard: bool,
+        on_failure: OnFailure,
+        timers: StreamTimers | None = None,
+        parked: ParkedRecords | None = None,
+        wall_timers: WallClockTimers | None = None,
+        cache_entries: int = CACHE_ENTRIES,
+    ) -> None:
+        """`call` returns the results for a value; the function that it wraps uses `state`."""
+        fold = Fold(name, lambda state, _: state, lambda: None, needs_guard=needs_guard, bind=bind)
+        super().__init__(store, serde, fold, on_failure=on_failure, cache_entries=cache_entries)
+        self._call = call
+        self._state = state
+        self._timers = timers
+        self._wall_timers = wall_timers
+        self._parked = parked
+        first, self._waiting = parked.load() if parked else ([], [])
+        self._among_timers = deque(first)
+        """The records of the last `advance` that still wait for earlier timers."""
+
+    def process(self, rows: Iterable[Any], side: int = LEFT) -> list[Record] | None:
+        """With timers, records wait for `advance`: its time says which timers fire among them."""
+        if self._timers is None:
+            return self._run(rows)
+        self._waiting += rows
+        return None
+
+    def advance(self, stream_time_ms: int) -> list[Record] | None:
+        if self._timers is None:
+            return None
+        self._among_timers += self._waiting
+        self._waiting = []
+        self.due = self._timers.among(self._among_timers, stream_time_ms)
+        try:
+            return self.take_due(self.step_rows)
+        except BaseException:  # A test may go on behind the record that has failed.
+            self.due, self._among_timers = None, deque()
+            raise
+
+    def take_due(self, limit: int) -> list[Record]:
+        """`limit` counts the calls of the step, whatever they return."""
+        assert self.due is not None, "something is due"
+        return self._run(islice(chain(self.due, self._end_due()), limit))
+
+    def _end_due(self) -> Iterator[Record]:
+        self.due = None
+        yield from ()
+
+    def resume_due(self, stream_time_ms: int, count: int) -> None:
+        """The timers that have fired are gone from the schedule."""
+        if self._timers is not None:
+            self.due = self._timers.among(self._among_timers, stream_time_ms)
+
+    def closing_ms(self) -> int | None:
+        return None if self._timers is None else self._timers.schedule.last_due_ms()
+
+    @property
+    def closing_count(self) -> int:
+        """A timer may set one of another name. One that repeats would never let the input end."""
+        return 0 if self._timers is None else len(self._timers.names)
+
+    def fire_wall_timers(self, until_ms: int, stream_time_ms: int) -> Iterator[list[Record]]:
+        if self._wall_timers is not None:
+            for record in self._wall_timers.until(until_ms, stream_time_ms):
+                yield self._run((record,))
+
+    def _run(self, records: Iterable[Record]) -> list[Record]:
+        """The results; a record whose function raises gives none and changes no state."""
+        results: list[Record] = []
+        entries, state, call = self._young, self._state, self._call
+        guard, bind = self._fold.needs_guard, self._fold.bind
+        for key, value, timestamp_ms, message, stream_time_ms, headers in records:
+            if key is None:
+                self.dropped_count += 1
+                continue
+            entry = entries.get(key) or self._load(key)
+            before = None if entry.value is UNSET else entry.value
+            saved = self._serde.encode(before) if guard and before is not None else None
+            state.value = before
+            try:
+                if bind is not None:
+                    bind(message, key, timestamp_ms)
+                given = call(value)
+            except Exception as error:
+                if saved is not None:
+                    entry.value = self._serde.decode(saved)
+                self._on_failure(
+                    error, (key, value, timestamp_ms, message, stream_time_ms, headers)
+                )
+                continue
+            results += [
+                (key, result, timestamp_ms, message, stream_time_ms, headers) for result in given
+            ]
+            self._remember(entry, before, state.value, timestamp_ms)
+        return results
+
+    def flush(self) -> Flushed:
+        """What the commit writes; states are never emitted."""
+        results: list[Any] = []
+        if self._parked is not None and not self._parked.replace(self._among_timers, self._waiting):
+            results = self._finish_timers()
+            self._parked.replace((), ())
+        flushed = super().flush()
+        flushed.updates[:] = results
+        return flushed
+
+    def _finish_timers(self) -> list[Record]:
+        """Records that cannot be stored must be processed before the commit, and so must their timers."""
+        assert self._timers is not None, "only timers make records wait"
+        assert self.due is not None, "otherwise `advance` has taken the records"
+        records, self._waiting, due, self.due = deque(self._waiting), [], self.due, None
+        later_ms = max((record[4] for record in records), default=-1)
+        return self._run(chain(due, self._timers.among(records, later_ms)))
+
+    def _remember(self, entry: Entry, before: Any, after: Any, timestamp_ms: int) -> None:
+        if after is before and (after is None or self._serde.is_immutable):
+            return
+        entry.value = UNSET if after is None else after
+        entry.timestamp_ms = max(entry.timestamp_ms, timestamp_ms)
+        if not entry.is_dirty:
+            entry.is_dirty = True
+            self._dirty.append(entry)

@@ -1,0 +1,218 @@
+"""Folds records into one state per key: the cache, the dirty keys, what a commit writes.
+
+States are live Python objects; a fold may change the one it is given. They are encoded once per
+commit. After a commit everything is clean, and only then are the least recently used forgotten.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from operator import itemgetter
+from typing import Any, Final
+
+from flowlog.streams.operators.column_batch import Group
+from flowlog.streams.operators.fold import Fold, inlined
+from flowlog.streams.operators.group_fold import GroupUpdate, fold_groups
+from flowlog.streams.operators.operator import Table
+from flowlog.streams.operators.rows import LEFT, OnFailure, Row
+from flowlog.streams.records import UNSET, Tombstone
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.entry import (
+    CACHE_ENTRIES,
+    Entry,
+    Flushed,
+    pack_timestamp,
+    unpack_value,
+)
+from flowlog.streams.state.store import Store
+
+READ_AHEAD_MIN: Final = 16
+"""For so many rows, one read of the store is faster than one for each key."""
+
+
+class KeyedStates(Table):
+    """One partition of a state per key; subclasses change the states."""
+
+    def __init__(
+        self,
+        store: Store,
+        serde: Serde[Any],
+        fold: Fold,
+        *,
+        on_failure: OnFailure,
+        cache_entries: int = CACHE_ENTRIES,
+        keeps_old: bool = False,
+    ) -> None:
+        """`keeps_old`: updates carry the value that was emitted before."""
+        super().__init__(cache_entries)
+        self._keeps_old = keeps_old
+        self._store = store
+        self._serde = serde
+        self._fold = fold
+        self._on_failure = on_failure
+        self._young: dict[bytes, Entry] = {}
+        self._old: dict[bytes, Entry] = {}
+        self._dirty: list[Entry] = []
+        self._ahead: dict[bytes, bytes | None] = {}
+        """What the store has for keys that the current batch will load."""
+        # If true, the cache holds every key, so a miss needs no store lookup.
+        self._is_complete = next(iter(store.scan(b"", None)), None) is None
+
+    def value_of(self, key: bytes) -> tuple[Any, int]:
+        """The latest state and its timestamp, committed or not; see `Lookup`.
+
+        The reader gets a copy if it could change the state.
+        """
+        entry = self._young.get(key) or self._load(key)
+        value = entry.value
+        if value is UNSET:
+            value = None
+        elif not self._serde.is_immutable:
+            value = self._serde.decode(self._serde.encode(value))
+            if (result := self._fold.result) is not None:
+                if result.key_field:
+                    setattr(value, result.key_field, key)
+                value = result.of(value)
+        return value, entry.timestamp_ms
+
+    def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
+        self._read_ahead(groups)
+        cached, load = self._young.get, self._load
+        entries = [cached(group[0]) or load(group[0]) for group in groups]
+        return fold_groups(groups, entries, update, self._fold.init, self._dirty)
+
+    def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
+        for key in row_keys:
+            entry = self._young.get(key) or self._load(key)
+            entry.value, entry.is_dirty = UNSET, True
+            self._dirty.append(entry)
+        return True
+
+    def dirty_count(self) -> int:
+        return len(self._dirty)
+
+    def flush(self) -> Flushed:
+        """Encode what changed since the last flush."""
+        flushed = Flushed()
+        changes, changelog, updates = flushed.changes, flushed.changelog, flushed.updates
+        encode, result = self._serde.encode, self._fold.result
+        key_field = "" if result is None else result.key_field
+        for entry in self._dirty:
+            entry.is_dirty = False
+            key, value, timestamp_ms = entry.key, entry.value, entry.timestamp_ms
+            if value is UNSET:
+                changes.append((key, None))
+                changelog.append((key, None, timestamp_ms))
+                updates.append((key, Tombstone, timestamp_ms, None, entry.last_sent))
+                entry.last_sent = None
+                continue
+            if key_field:
+                setattr(value, key_field, key)
+            encoded = encode(value)
+            changes.append((key, pack_timestamp(timestamp_ms) + encoded))
+            changelog.append((key, encoded, timestamp_ms))
+            if result is not None:
+                value = result.of(value)
+                encoded = result.encode(value)
+            updates.append((key, value, timestamp_ms, encoded, entry.last_sent))
+            if self._keeps_old:
+                entry.last_sent = encoded
+        self._dirty.clear()
+        return flushed
+
+    def written(self, stream_time_ms: int) -> None:
+        """Called once the flushed changes are stored: evict the least recently used."""
+        if len(self._young) > self.cache_entries // 2:
+            self._is_complete = self._is_complete and not self._old
+            self._old, self._young = self._young, {}
+        if self.cached_count() > self.cache_entries and self._old and not self._dirty:
+            self._is_complete, self._old = False, {}
+
+    def cached_count(self) -> int:
+        return len(self._young) + len(self._old)
+
+    def _read_ahead(self, rows: Iterable[Any]) -> None:
+        """Read the keys of these rows from the store at once, unless they are cached."""
+        if not self._is_complete and isinstance(rows, list) and len(rows) >= READ_AHEAD_MIN:
+            keys = list(
+                set(map(itemgetter(0), rows)).difference(self._young).difference(self._old) - {None}
+            )
+            self._ahead = dict(zip(keys, self._store.get_many(keys), strict=True))
+
+    def _load(self, key: bytes) -> Entry:
+        entry = self._old.pop(key, None)
+        if entry is None:
+            if key in self._ahead:
+                stored = self._ahead.pop(key)
+            else:
+                stored = None if self._is_complete else self._store.get(key)
+            entry = Entry(key)
+            if stored is not None:
+                entry.timestamp_ms, encoded = unpack_value(stored)
+                entry.value = self._serde.decode(encoded)
+                if self._keeps_old:
+                    result = self._fold.result
+                    entry.last_sent = result.encode(result.of(entry.value)) if result else encoded
+        self._young[key] = entry
+        return entry
+
+
+class KeyedTable(KeyedStates):
+    """A table without windows."""
+
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
+        """Fold the rows in; one whose function raises goes to `on_failure` and changes nothing."""
+        self._read_ahead(rows)
+        entries, dirty, init = self._young, self._dirty, self._fold.init
+        fold, pulse = inlined(self._fold.function)
+        guard, bind = self._fold.needs_guard, self._fold.bind
+        for row in rows:
+            key, value, timestamp_ms, message, _ = row
+            if key is None:
+                self.dropped_count += 1
+                continue
+            entry = entries.get(key)
+            if entry is None:
+                entry = self._load(key)
+            state = entry.value
+            before = self._serde.encode(state) if guard and state is not UNSET else None
+            try:
+                if bind is not None:
+                    bind(message, key, timestamp_ms)
+                if pulse.is_due:
+                    pulse.beat()
+                state = fold(init() if state is UNSET else state, value)
+                if state is None:
+                    self._fold.refuse_none()
+            except Exception as error:
+                if before is not None:
+                    entry.value = self._serde.decode(before)
+                self._on_failure(error, row)
+                continue
+            entry.value = UNSET if state is Tombstone else state
+            if timestamp_ms > entry.timestamp_ms:
+                entry.timestamp_ms = timestamp_ms
+            if not entry.is_dirty:
+                entry.is_dirty = True
+                dirty.append(entry)
+
+
+class CountTable(KeyedStates):
+    """A `KeyedTable` specialized for counting, without a function call per record."""
+
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
+        self._read_ahead(rows)
+        entries, dirty = self._young, self._dirty
+        for key, _, timestamp_ms, _, _ in rows:
+            if key is None:
+                self.dropped_count += 1
+                continue
+            entry = entries.get(key)
+            if entry is None:
+                entry = self._load(key)
+            entry.value = 1 if entry.value is UNSET else entry.value + 1
+            if timestamp_ms > entry.timestamp_ms:
+                entry.timestamp_ms = timestamp_ms
+            if not entry.is_dirty:
+                entry.is_dirty = True
+                dirty.append(entry)

@@ -1,0 +1,152 @@
+"""A table backed by a topic: the last value of each key, stored as raw bytes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Any
+
+from flowlog.streams.operators.operator import Table
+from flowlog.streams.operators.rows import LEFT, Row
+from flowlog.streams.records import Tombstone
+from flowlog.streams.serdes.serde import BYTES, Serde
+from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, Update, pack_value, unpack_value
+from flowlog.streams.state.store import Store
+
+
+class SourceTable(Table):
+    """One partition of a source table.
+
+    It has a changelog like any other table. Its topic cannot serve as one: compaction removes a row
+    there as soon as a newer one exists, even if the app has not read that yet.
+    """
+
+    def __init__(
+        self,
+        store: Store | None = None,
+        serde: Serde[Any] = BYTES,
+        *,
+        cache_entries: int = CACHE_ENTRIES,
+        keeps_old: bool = False,
+    ) -> None:
+        """Store and serde are for `value_of`; a table that nobody reads needs neither.
+
+        `keeps_old`: updates carry the value that was emitted before.
+        """
+        super().__init__(cache_entries)
+        self._keeps_old = keeps_old
+        self._store = store
+        self._serde = serde
+        self._latest: dict[bytes, tuple[bytes | None, int]] = {}
+        # The deletes of `erase`, in a table that emits each row at once.
+        self._erased: list[Update] = []
+        # Flushed, and perhaps not in the store yet.
+        self._flushed: dict[bytes, tuple[bytes | None, int]] = {}
+        # Cached lookups, as of the last flush.
+        self._looked_up: dict[bytes, tuple[bytes | None, int]] = {}
+        # Decoded lookups, cached only for immutable values.
+        self._decoded: dict[bytes, tuple[Any, int]] = {}
+
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Update] | None:
+        """Remember the last value of each key; a null value deletes."""
+        latest, decoded = self._latest, self._decoded
+        for key, value, timestamp_ms, _, _ in rows:
+            if key is None:
+                self.dropped_count += 1
+            else:
+                latest[key] = (value, timestamp_ms)
+                decoded.pop(key, None)
+        return None
+
+    def row_of(self, key: bytes | None) -> tuple[Any, int]:
+        """In one call if the value is cached: joins ask for every record."""
+        return (None, -1) if key is None else self._decoded.get(key) or self.value_of(key)
+
+    def value_of(self, key: bytes) -> tuple[Any, int]:
+        """The latest value and its timestamp, committed or not; see `Lookup`.
+
+        A mutable value is decoded again for each reader.
+        """
+        found = self._decoded.get(key)
+        if found is None:
+            encoded, timestamp_ms = (
+                self._latest.get(key) or self._looked_up.get(key) or self._look_up(key)
+            )
+            found = None if encoded is None else self._serde.decode(encoded), timestamp_ms
+            if self._serde.is_immutable:
+                if len(self._decoded) >= self.cache_entries:
+                    self._decoded.clear()
+                self._decoded[key] = found
+        return found
+
+    def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
+        rows = [(key, None, max(time_ms, self._look_up(key)[1]), None, time_ms) for key in row_keys]
+        self._erased = self.process(rows) or []
+        return True
+
+    def dirty_count(self) -> int:
+        return len(self._latest)
+
+    def flush(self) -> Flushed:
+        flushed = Flushed(updates=self._updates())
+        for key, (value, timestamp_ms) in self._latest.items():
+            stored = None if value is None else pack_value(timestamp_ms, value)
+            flushed.changes.append((key, stored))
+            flushed.changelog.append((key, value, timestamp_ms))
+        if self._looked_up:
+            for key in self._latest:
+                self._looked_up.pop(key, None)
+        self._flushed, self._latest = self._latest, {}
+        return flushed
+
+    def _updates(self) -> list[Update]:
+        """The updates to emit at a commit: one for each changed key."""
+        return [self._update(key, *row) for key, row in self._latest.items()]
+
+    def written(self, stream_time_ms: int) -> None:
+        self._flushed = {}
+        if self.cached_count() > self.cache_entries:
+            self._decoded.clear()
+            self._looked_up.clear()
+
+    def cached_count(self) -> int:
+        return max(len(self._decoded), len(self._looked_up))
+
+    def _update(self, key: bytes, value: bytes | None, timestamp_ms: int) -> Update:
+        before = self._emitted(key) if self._keeps_old else None
+        return key, Tombstone if value is None else value, timestamp_ms, value, before
+
+    def _emitted(self, key: bytes) -> bytes | None:
+        return (self._looked_up.get(key) or self._look_up(key))[0]
+
+    def _look_up(self, key: bytes) -> tuple[bytes | None, int]:
+        found = self._flushed.get(key)
+        if found is None:
+            stored = None if self._store is None else self._store.get(key)
+            if stored is None:
+                found = None, -1
+            else:
+                timestamp_ms, encoded = unpack_value(stored)
+                found = encoded, timestamp_ms
+        if len(self._looked_up) >= self.cache_entries:
+            self._looked_up.clear()
+        self._looked_up[key] = found
+        return found
+
+
+class EachRowTable(SourceTable):
+    """A source table that has an update for each row, not one for each key and commit."""
+
+    def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Update]:
+        updates = []
+        for row in rows:
+            if row[0] is not None:
+                updates.append(self._update(row[0], row[1], row[2]))
+            super().process((row,))
+        return updates
+
+    def _updates(self) -> list[Update]:
+        updates, self._erased = self._erased, []
+        return updates
+
+    def _emitted(self, key: bytes) -> bytes | None:
+        return self._latest[key][0] if key in self._latest else super()._emitted(key)
