@@ -100,21 +100,21 @@ if TYPE_CHECKING:
     from flowlog.running.app import App as App
     from flowlog.running.client import Client as Client
     from flowlog.running.summary import RunSummary as RunSummary
-    from flowlog.streams.aggregates import agg as agg
-    from flowlog.streams.aggregates import collect as collect
-    from flowlog.streams.aggregates import count as count
-    from flowlog.streams.aggregates import count_distinct as count_distinct
-    from flowlog.streams.aggregates import distinct as distinct
-    from flowlog.streams.aggregates import earliest as earliest
-    from flowlog.streams.aggregates import first as first
-    from flowlog.streams.aggregates import last as last
-    from flowlog.streams.aggregates import latest as latest
-    from flowlog.streams.aggregates import max as max
-    from flowlog.streams.aggregates import mean as mean
-    from flowlog.streams.aggregates import min as min
-    from flowlog.streams.aggregates import quantile as quantile
-    from flowlog.streams.aggregates import sum as sum
-    from flowlog.streams.aggregates import top as top
+    from flowlog.streams.aggregates.aggregation import agg as agg
+    from flowlog.streams.aggregates.aggregation import collect as collect
+    from flowlog.streams.aggregates.aggregation import count as count
+    from flowlog.streams.aggregates.aggregation import count_distinct as count_distinct
+    from flowlog.streams.aggregates.aggregation import distinct as distinct
+    from flowlog.streams.aggregates.aggregation import earliest as earliest
+    from flowlog.streams.aggregates.aggregation import first as first
+    from flowlog.streams.aggregates.aggregation import last as last
+    from flowlog.streams.aggregates.aggregation import latest as latest
+    from flowlog.streams.aggregates.aggregation import max as max
+    from flowlog.streams.aggregates.aggregation import mean as mean
+    from flowlog.streams.aggregates.aggregation import min as min
+    from flowlog.streams.aggregates.aggregation import quantile as quantile
+    from flowlog.streams.aggregates.aggregation import sum as sum
+    from flowlog.streams.aggregates.aggregation import top as top
     from flowlog.streams.api.event_sourcing import Aggregate as Aggregate
     from flowlog.streams.api.indexes import Index as Index
     from flowlog.streams.api.indexes import Ranking as Ranking
@@ -123,15 +123,9 @@ if TYPE_CHECKING:
     from flowlog.streams.api.table import GlobalTable as GlobalTable
     from flowlog.streams.api.table import Table as Table
     from flowlog.streams.api.table import WindowedTable as WindowedTable
-    from flowlog.streams.call_options import retry as retry
     from flowlog.streams.connection.commands import Outcome as Outcome
     from flowlog.streams.connection.feeds import Feed as Feed
     from flowlog.streams.connection.records import Record as Record
-    from flowlog.streams.context import Batch as Batch
-    from flowlog.streams.context import Ctx as Ctx
-    from flowlog.streams.context import Resource as Resource
-    from flowlog.streams.context import State as State
-    from flowlog.streams.context import StateMap as StateMap
     from flowlog.streams.errors import CommandError as CommandError
     from flowlog.streams.errors import NotHereError as NotHereError
     from flowlog.streams.errors import OutcomeUnknown as OutcomeUnknown
@@ -140,10 +134,16 @@ if TYPE_CHECKING:
     from flowlog.streams.errors import StateError as StateError
     from flowlog.streams.errors import TopologyError as TopologyError
     from flowlog.streams.errors import VersionConflict as VersionConflict
+    from flowlog.streams.functions.call_options import retry as retry
+    from flowlog.streams.functions.context import Batch as Batch
+    from flowlog.streams.functions.context import Ctx as Ctx
+    from flowlog.streams.functions.context import Resource as Resource
+    from flowlog.streams.functions.context import State as State
+    from flowlog.streams.functions.context import StateMap as StateMap
     from flowlog.streams.on_error import dlq as dlq
     from flowlog.streams.queries.event_history import HistoryEntry as HistoryEntry
-    from flowlog.streams.reading import Answer as Answer
-    from flowlog.streams.reading import Window as Window
+    from flowlog.streams.queries.reading import Answer as Answer
+    from flowlog.streams.queries.reading import Window as Window
     from flowlog.streams.records import Rec as Rec
     from flowlog.streams.records import Tombstone as Tombstone
     from flowlog.streams.records import Windowed as Windowed
@@ -170,15 +170,15 @@ if TYPE_CHECKING:
 
 _HOMES = {
     "Aggregate": "streams.api.event_sourcing",
-    "Answer": "streams.reading",
+    "Answer": "streams.queries.reading",
     "App": "running.app",
-    "Batch": "streams.context",
+    "Batch": "streams.functions.context",
     "Broker": "broker.embedded",
     "Client": "running.client",
     "ClientError": "client.errors",
     "CommandError": "streams.errors",
     "ConfigError": "errors",
-    "Ctx": "streams.context",
+    "Ctx": "streams.functions.context",
     "Feed": "streams.connection.feeds",
     "FlowlogError": "errors",
     "GlobalTable": "streams.api.table",
@@ -193,56 +193,56 @@ _HOMES = {
     "Record": "streams.connection.records",
     "Registry": "registry.client",
     "Reject": "streams.errors",
-    "Resource": "streams.context",
+    "Resource": "streams.functions.context",
     "RunSummary": "running.summary",
     "Serde": "streams.serdes.serde",
-    "State": "streams.context",
+    "State": "streams.functions.context",
     "StateError": "streams.errors",
-    "StateMap": "streams.context",
+    "StateMap": "streams.functions.context",
     "Stream": "streams.api.stream",
     "Table": "streams.api.table",
     "Tombstone": "streams.records",
     "Topic": "streams.api.stream",
     "TopologyError": "streams.errors",
     "VersionConflict": "streams.errors",
-    "Window": "streams.reading",
+    "Window": "streams.queries.reading",
     "Windowed": "streams.records",
     "WindowedTable": "streams.api.table",
-    "agg": "streams.aggregates",
+    "agg": "streams.aggregates.aggregation",
     "avro": "streams.serdes.formats.public",
     "calendar": "streams.windows.calendar",
     "changes": "streams.windows.emit",
-    "collect": "streams.aggregates",
-    "count": "streams.aggregates",
-    "count_distinct": "streams.aggregates",
+    "collect": "streams.aggregates.aggregation",
+    "count": "streams.aggregates.aggregation",
+    "count_distinct": "streams.aggregates.aggregation",
     "custom_windows": "streams.windows.kinds",
     "debezium": "streams.serdes.formats.public",
     "debezium_key": "streams.serdes.formats.public",
-    "distinct": "streams.aggregates",
+    "distinct": "streams.aggregates.aggregation",
     "dlq": "streams.on_error",
-    "earliest": "streams.aggregates",
+    "earliest": "streams.aggregates.aggregation",
     "every": "streams.windows.emit",
-    "first": "streams.aggregates",
+    "first": "streams.aggregates.aggregation",
     "float64": "streams.serdes.serde",
     "hopping": "streams.windows.kinds",
     "int32": "streams.serdes.serde",
     "int64": "streams.serdes.serde",
     "json_schema": "streams.serdes.formats.public",
-    "last": "streams.aggregates",
-    "latest": "streams.aggregates",
-    "max": "streams.aggregates",
-    "mean": "streams.aggregates",
-    "min": "streams.aggregates",
+    "last": "streams.aggregates.aggregation",
+    "latest": "streams.aggregates.aggregation",
+    "max": "streams.aggregates.aggregation",
+    "mean": "streams.aggregates.aggregation",
+    "min": "streams.aggregates.aggregation",
     "msgpack": "streams.serdes.formats.public",
     "protobuf": "streams.serdes.formats.public",
-    "quantile": "streams.aggregates",
+    "quantile": "streams.aggregates.aggregation",
     "rec": "streams.records",
-    "retry": "streams.call_options",
+    "retry": "streams.functions.call_options",
     "serde": "streams.serdes.formats.public",
     "session": "streams.windows.kinds",
     "sliding": "streams.windows.kinds",
-    "sum": "streams.aggregates",
-    "top": "streams.aggregates",
+    "sum": "streams.aggregates.aggregation",
+    "top": "streams.aggregates.aggregation",
     "tumbling": "streams.windows.kinds",
 }
 

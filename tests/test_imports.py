@@ -24,7 +24,7 @@ NOT_FOR_DECLARING = {
     *("prometheus_client", "cryptography", "ssl"),
     *("flowlog.broker", "flowlog.client", "flowlog.web", "flowlog.testing"),
     "flowlog.streams.connection.connection",
-    "flowlog.streams.dead_letters",
+    "flowlog.streams.stored.dead_letters",
     "flowlog.streams.progress.task_progress",
     "flowlog.streams.runtime.tasks.task",
 }

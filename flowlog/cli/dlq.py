@@ -19,7 +19,7 @@ from flowlog.client.errors import NOT_ALLOWED
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.rights import grant_dlq_command
 from flowlog.streams.control.resources.letters import AppLetters
-from flowlog.streams.dead_letters import Letter, select
+from flowlog.streams.stored.dead_letters import Letter, select
 from flowlog.streams.transports.direct.transport import admin_of
 
 from . import options

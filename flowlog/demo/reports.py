@@ -1,6 +1,6 @@
 """Deprecated: import `report` from `flowlog.demo.flight_data`."""
 
-from flowlog.streams.deprecated import warn_deprecated
+from flowlog.streams.api.deprecated import warn_deprecated
 
 from .flight_data import report as report
 

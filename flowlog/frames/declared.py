@@ -30,8 +30,8 @@ from flowlog.streams.frames.columns import (
     times_of,
 )
 from flowlog.streams.queries.local import QueryService, ReadOptions
+from flowlog.streams.queries.reading import Reader, warn_if_incomplete
 from flowlog.streams.queries.texts import Time, time_span
-from flowlog.streams.reading import Reader, warn_if_incomplete
 from flowlog.streams.serdes.serde import Serde, plain_of
 from flowlog.streams.topology.nodes import StoreNode, TableSourceNode
 from flowlog.streams.topology.topics import Topic

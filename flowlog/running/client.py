@@ -27,9 +27,9 @@ from flowlog.streams.control.commands.forget.forget_plan import ForgetStep
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.queries.event_history import HistoryEntry
 from flowlog.streams.queries.local import QueryService
+from flowlog.streams.queries.reading import WAIT, Reader, Scan, read_options
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.queries.texts import Time
-from flowlog.streams.reading import WAIT, Reader, Scan, read_options
 from flowlog.streams.records import Headers, Tombstone, Windowed
 from flowlog.streams.runnable import check_part
 

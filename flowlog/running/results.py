@@ -36,8 +36,8 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.queries.paging import Rows
 from flowlog.streams.queries.query import Query, Row, read_page
+from flowlog.streams.queries.reading import Window
 from flowlog.streams.queries.retention import complete_since_ms
-from flowlog.streams.reading import Window
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.worker import DEFAULT_STATE_DIR, Worker
 from flowlog.streams.serdes.serde import STR, Serde, plain_of

@@ -20,7 +20,7 @@ import cloudpickle
 import msgspec
 
 from flowlog.errors import ConfigError
-from flowlog.streams.functions import defined_annotations
+from flowlog.streams.functions.signatures import defined_annotations
 from flowlog.streams.runnable import RunnableApp
 
 _CODECS: Final[Mapping[type, tuple[str, ...]]] = {

@@ -25,14 +25,11 @@ from flowlog.streams.connection.records import Record as Record
 from flowlog.streams.control.commands.forget.forget_plan import ForgetStep
 from flowlog.streams.control.logs.connector_log import note_history_end
 from flowlog.streams.control.resources.letters import AppLetters
-from flowlog.streams.dead_letters import Letter
-from flowlog.streams.deprecated import warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.ports import BY_KEY, OutRow
 from flowlog.streams.queries.event_history import HistoryEntry
 from flowlog.streams.queries.local import ReadOptions
 from flowlog.streams.queries.texts import Time
-from flowlog.streams.reading import LocalView, Window
 from flowlog.streams.records import Headers, Tombstone, timestamp_ms_of
 from flowlog.streams.runnable import check_part
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
@@ -48,6 +45,10 @@ from flowlog.streams.topology.patterns import pattern_of
 from flowlog.streams.topology.resources import Fakes
 from flowlog.streams.topology.sink_rows import SupersededRowError, sink_decoder
 from flowlog.streams.topology.topics import Topic
+
+from .api.deprecated import warn_deprecated
+from .queries.reading import LocalView, Window
+from .stored.dead_letters import Letter
 
 if TYPE_CHECKING:
     from flowlog.streams.api.app import DeclaredApp

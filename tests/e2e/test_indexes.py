@@ -7,9 +7,8 @@ from http.client import HTTPConnection
 import pytest
 
 from flowlog.cli.main import main
-from flowlog.streams import reading
 from flowlog.streams.errors import StateError
-from flowlog.streams.queries import query
+from flowlog.streams.queries import query, reading
 from tests.e2e.running_worker import RunningWorker
 from tests.examples.test_small_examples import load
 from tests.own_broker import flowlog_broker as flowlog_broker

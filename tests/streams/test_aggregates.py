@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.aggregate_parts import ACCURACY
-from flowlog.streams.aggregates import ReadyAggregation
+from flowlog.streams.aggregates.aggregation import ReadyAggregation
+from flowlog.streams.aggregates.parts import ACCURACY
 from flowlog.streams.errors import StateError
 
 

@@ -15,10 +15,9 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams import reading
 from flowlog.streams.connection import ranking_feed
 from flowlog.streams.errors import NotHereError, StateError
-from flowlog.streams.queries import query
+from flowlog.streams.queries import query, reading
 from flowlog.streams.queries.index_arguments import argument_from_text
 from flowlog.streams.state import indexing
 from flowlog.streams.testing import START_MS

@@ -13,7 +13,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.streams.sketches import register_of
+from flowlog.streams.aggregates.sketches import register_of
 
 
 @dataclass

@@ -11,7 +11,7 @@ import pytest
 import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.control.resources.letters import AppLetters
-from flowlog.streams.dead_letters import INPUT_HEADER, PREFIX
+from flowlog.streams.stored.dead_letters import INPUT_HEADER, PREFIX
 from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.testing.workers import WorkerSimulation
 

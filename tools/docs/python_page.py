@@ -54,7 +54,7 @@ REACHED: Final = {
     "streams.api.stream": ("StreamFunction",),
     "streams.api.table": ("TableFunction", "WindowedTableFunction"),
     "streams.connection.ranking_feed": ("RankingFeed",),
-    "streams.reading": ("Scan", "LocalView", "LocalWindows"),
+    "streams.queries.reading": ("Scan", "LocalView", "LocalWindows"),
     "streams.testing": ("TopologyTestDriver", "Record"),
     "testing.connectors.checks": ("ConnectorReport",),
     "testing.broker_process": ("BrokerProcess",),

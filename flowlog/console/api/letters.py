@@ -16,7 +16,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.activity.report import Graph
 from flowlog.streams.activity.rights import grant_dlq_command
 from flowlog.streams.control.resources.letters import AppLetters
-from flowlog.streams.dead_letters import Letter, select
+from flowlog.streams.stored.dead_letters import Letter, select
 from flowlog.streams.topology.names import dlq_topic, replay_topic
 from flowlog.streams.transports.direct.transport import admin_of
 

@@ -7,9 +7,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from flowlog.streams import on_error as policies
-from flowlog.streams.call_options import Retry, checked_options
 from flowlog.streams.durations import Duration
-from flowlog.streams.functions import caller_locals
+from flowlog.streams.functions.call_options import Retry, checked_options
+from flowlog.streams.functions.signatures import caller_locals
 from flowlog.streams.on_error import OnError
 from flowlog.streams.topology.resources import read_resource
 

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
 from flowlog.streams.connection.attached import connection_of, find_connection
-from flowlog.streams.deprecated import regroup_changes, warn_deprecated
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
 from flowlog.streams.on_error import OnError
@@ -49,6 +48,7 @@ from .decorators import (
     add_latest,
     add_window_rows,
 )
+from .deprecated import regroup_changes, warn_deprecated
 from .ordering import Ordered, add_latest_by_time
 from .ranked_tables import add_ranked_table
 from .stream import Stream, StreamLike, Topic, add_merge, checked_emit

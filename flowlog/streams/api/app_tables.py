@@ -7,7 +7,7 @@ from typing import Any, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
-from flowlog.streams.aggregates import Aggregation, Column, Result
+from flowlog.streams.aggregates.aggregation import Aggregation, Column, Result
 from flowlog.streams.durations import Duration
 from flowlog.streams.on_error import OnError
 from flowlog.streams.serdes.serde import Serde, plain_of, rewriter_of, rows_of

@@ -13,7 +13,7 @@ from flowlog.streams import on_error as policies
 from flowlog.streams.connectors.function_source import FunctionSource
 from flowlog.streams.connectors.protocols import Sink, Source
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.functions import caller_locals
+from flowlog.streams.functions.signatures import caller_locals
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import Rec
 from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource, sink_topic

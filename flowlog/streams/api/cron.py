@@ -12,7 +12,12 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
-from flowlog.streams.functions import Function, annotations_of, caller_locals, read_function
+from flowlog.streams.functions.signatures import (
+    Function,
+    annotations_of,
+    caller_locals,
+    read_function,
+)
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.steps.cron_schedule import CronSchedule
 from flowlog.streams.records import Rec

@@ -21,13 +21,12 @@ from typing import (
 )
 
 from flowlog.errors import ConfigError
-from flowlog.streams.aggregates import Aggregation, Column, aggregation_of
-from flowlog.streams.call_options import CallOptions
-from flowlog.streams.context import Batch, Ctx
-from flowlog.streams.deprecated import replace_with_key_node, warn_deprecated
+from flowlog.streams.aggregates.aggregation import Aggregation, Column, aggregation_of
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.functions import Form, Function, caller_locals, read_function
+from flowlog.streams.functions.call_options import CallOptions
+from flowlog.streams.functions.context import Batch, Ctx
+from flowlog.streams.functions.signatures import Form, Function, caller_locals, read_function
 from flowlog.streams.on_error import STOP, OnError
 from flowlog.streams.operators.steps.state_maps import ENTRY_KEYS
 from flowlog.streams.records import UNSET, Rec, Tombstone
@@ -73,6 +72,7 @@ from flowlog.streams.windows.kinds import (
     window_text,
 )
 
+from .deprecated import replace_with_key_node, warn_deprecated
 from .frame_steps import Frame, frame_step, takes_frame
 from .row_steps import regrouped
 from .selectors import Selector

@@ -12,7 +12,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.connection.attached import find_connection
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
-from flowlog.streams.functions import Form, Function, caller_locals, read_function
+from flowlog.streams.functions.signatures import Form, Function, caller_locals, read_function
 from flowlog.streams.on_error import STOP
 from flowlog.streams.operators.event_sourcing.command_records import (
     AggregateTopics,

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from flowlog.base.extras import require
 from flowlog.errors import ConfigError
-from flowlog.streams.context import ResourceParameter
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.functions import Form, Function, annotations_of, parameters_of
+from flowlog.streams.functions.context import ResourceParameter
+from flowlog.streams.functions.signatures import Form, Function, annotations_of, parameters_of
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import UNSET, Rec
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for

@@ -18,8 +18,8 @@ from flowlog.streams.queries.index_queries import find_rows, index_query, ranked
 from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.paging import Cursor
 from flowlog.streams.queries.query import PAGE_ROWS, Row
+from flowlog.streams.queries.reading import WAIT, Reader, Scan, Window, in_thread, read_options
 from flowlog.streams.queries.texts import Time, time_span
-from flowlog.streams.reading import WAIT, Reader, Scan, Window, in_thread, read_options
 from flowlog.streams.topology.indexes import IndexedBy, TableIndex, declared_type, index_part
 from flowlog.streams.topology.names import checked_name
 from flowlog.streams.topology.nodes import StoreNode

@@ -8,10 +8,16 @@ from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from flowlog.errors import ConfigError
-from flowlog.streams.context import Ctx
 from flowlog.streams.durations import Duration, to_ms, to_text
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.functions import Form, Function, annotations_of, caller_locals, read_function
+from flowlog.streams.functions.context import Ctx
+from flowlog.streams.functions.signatures import (
+    Form,
+    Function,
+    annotations_of,
+    caller_locals,
+    read_function,
+)
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.joins.foreign_key_join import ANSWER, SUBSCRIPTION
 from flowlog.streams.records import UNSET, Rec, Tombstone

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flowlog.errors import ConfigError
-from flowlog.streams.functions import Form, Function
+from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.topology.checks import check_arguments, check_returns

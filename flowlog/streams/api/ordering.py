@@ -9,13 +9,19 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any
 
 from flowlog.errors import ConfigError
-from flowlog.streams.aggregates import Aggregation, Column, Of, ReadyAggregation, aggregation_of
+from flowlog.streams.aggregates.aggregation import (
+    Aggregation,
+    Column,
+    Of,
+    ReadyAggregation,
+    aggregation_of,
+)
+from flowlog.streams.aggregates.sequences import AllRows, FirstOfEachId, Lag, LastRows, Range
 from flowlog.streams.durations import Duration, to_ms, to_text
-from flowlog.streams.functions import read_function
+from flowlog.streams.functions.signatures import read_function
 from flowlog.streams.on_error import OnError
 from flowlog.streams.on_error import checked as checked_policy
 from flowlog.streams.operators.steps.state_maps import ENTRY_KEYS
-from flowlog.streams.sequences import AllRows, FirstOfEachId, Lag, LastRows, Range
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES, STR, Serde

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Generic, ParamSpec, TypeVar
 
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.functions import Form, Function, caller_locals, read_function
+from flowlog.streams.functions.signatures import Form, Function, caller_locals, read_function
 from flowlog.streams.operators.changing_rows.row_changes import joined_identities
 from flowlog.streams.operators.changing_rows.row_join import JoinRules, RowHow
 from flowlog.streams.records import UNSET, Tombstone

@@ -25,7 +25,7 @@ from typing import (
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.functions import (
+from flowlog.streams.functions.signatures import (
     Form,
     Function,
     annotations_of,
@@ -77,7 +77,7 @@ if TYPE_CHECKING:
 
     import polars
 
-    from flowlog.streams.aggregates import Aggregation, Column, Result
+    from flowlog.streams.aggregates.aggregation import Aggregation, Column, Result
     from flowlog.streams.connection.feeds import Feed
     from flowlog.streams.connection.records import Record, Sent
     from flowlog.streams.connectors.protocols import Sink

@@ -6,13 +6,11 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, TypeVar, overload
 
 from flowlog.errors import ConfigError
-from flowlog.streams.deprecated import open_windows_error, warn_deprecated
 from flowlog.streams.durations import Duration
 from flowlog.streams.errors import NotHereError, TopologyError
-from flowlog.streams.functions import caller_locals, read_function
+from flowlog.streams.functions.signatures import caller_locals, read_function
 from flowlog.streams.key_warnings import MissedKeys
-from flowlog.streams.queries.texts import Time
-from flowlog.streams.reading import (
+from flowlog.streams.queries.reading import (
     WAIT,
     Answer,
     LocalView,
@@ -23,6 +21,7 @@ from flowlog.streams.reading import (
     read_options,
     warn_if_incomplete,
 )
+from flowlog.streams.queries.texts import Time
 from flowlog.streams.records import UNSET, Windowed
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.checks import check_returns
@@ -36,6 +35,7 @@ from flowlog.streams.topology.nodes import (
 )
 from flowlog.streams.topology.table_rows import check_may_read
 
+from .deprecated import open_windows_error, warn_deprecated
 from .indexes import Indexable
 from .migrating import add_migration
 from .selectors import Fields, Selected

@@ -26,8 +26,8 @@ from flowlog.streams.operators.event_sourcing import command_records as records
 from flowlog.streams.operators.event_sourcing import sealed_events as sealed
 from flowlog.streams.queries.event_history import EventHistory, HistoryEntry
 from flowlog.streams.queries.local import QueryService
+from flowlog.streams.queries.reading import WAIT, Reader, encode_key, read_options
 from flowlog.streams.queries.texts import Time, time_span
-from flowlog.streams.reading import WAIT, Reader, encode_key, read_options
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS
 from flowlog.streams.topology.nodes import DeciderNode
 

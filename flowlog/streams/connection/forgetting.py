@@ -12,7 +12,7 @@ from flowlog.streams.control.commands.driver import run_command
 from flowlog.streams.control.commands.forget.forget import prepare_forget
 from flowlog.streams.control.commands.forget.forget_plan import ForgetStep, plan_forget
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.reading import encode_key
+from flowlog.streams.queries.reading import encode_key
 
 from .calls import catching_up
 from .catching_up import CatchUp

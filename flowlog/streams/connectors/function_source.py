@@ -12,7 +12,7 @@ from typing import Any, Final, get_args, get_origin
 import msgspec
 
 from flowlog.errors import ConfigError
-from flowlog.streams.functions import annotations_of, signature_of
+from flowlog.streams.functions.signatures import annotations_of, signature_of
 from flowlog.streams.records import Rec
 
 from .protocols import Chunk, SourceInfo, SourceRun

@@ -32,7 +32,6 @@ from flowlog.streams.control.commands.rebuild.previous_version import (
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.planning.rebuild_plan import reads_what_it_writes, wall_clock_steps
 from flowlog.streams.control.watches.app_topics import AppTopics
-from flowlog.streams.dead_letters import PREFIX
 from flowlog.streams.ports import (
     BY_KEY,
     Admin,
@@ -48,6 +47,7 @@ from flowlog.streams.progress.input_progress import InputProgress
 from flowlog.streams.refusals import unfinished_reset
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import ChangelogRow
+from flowlog.streams.stored.dead_letters import PREFIX
 from flowlog.streams.stored.failures import DESTINATION, defer
 from flowlog.streams.stored.kept_results import KeptResults
 from flowlog.streams.stored.positions import TaskPosition, decode_position

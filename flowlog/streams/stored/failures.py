@@ -13,10 +13,11 @@ from collections.abc import Container, Sequence
 from hashlib import blake2b
 from typing import Any, Final
 
-from flowlog.streams.dead_letters import PREFIX, Letter
 from flowlog.streams.operators.event_sourcing.command_records import VERSION
 from flowlog.streams.operators.steps.timers import source_message
 from flowlog.streams.records import Headers
+
+from .dead_letters import PREFIX, Letter
 
 DESTINATION: Final = PREFIX + "destination"
 

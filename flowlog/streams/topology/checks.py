@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
-from flowlog.streams.context import Ctx, ResourceParameter, State, StateMap
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.functions import Function, Parameter
+from flowlog.streams.functions.context import Ctx, ResourceParameter, State, StateMap
+from flowlog.streams.functions.signatures import Function, Parameter
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import type_name

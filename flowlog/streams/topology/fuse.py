@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.functions import Form
+from flowlog.streams.functions.signatures import Form
 from flowlog.streams.operators.event_sourcing.command_records import is_replayed
 from flowlog.streams.progress.marks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
-from flowlog.streams.functions import Parameter, annotations_of, parameters_of
+from flowlog.streams.functions.signatures import Parameter, annotations_of, parameters_of
 from flowlog.streams.records import UNSET
 
 from .checks import class_of, shown

@@ -13,7 +13,7 @@ from contextlib import suppress
 from types import FunctionType
 from typing import Any
 
-from flowlog.streams.functions import signature_of
+from flowlog.streams.functions.signatures import signature_of
 
 from .topics import Topic
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from flowlog.streams.aggregates import NO_COLUMNS
+from flowlog.streams.aggregates.aggregation import NO_COLUMNS
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_names
 from flowlog.streams.windows.kinds import window_text

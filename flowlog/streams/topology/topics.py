@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Any, Final, Generic, TypeVar
 
 from flowlog.errors import ConfigError
-from flowlog.streams.functions import signature_of
+from flowlog.streams.functions.signatures import signature_of
 from flowlog.streams.records import event_time_ms_of, utc_time_ms_of
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.serdes.typed_json import is_dict, type_name

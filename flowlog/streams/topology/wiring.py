@@ -13,7 +13,7 @@ from types import CodeType, FunctionType
 from typing import Final
 from zlib import crc32
 
-from flowlog.streams.functions import Function
+from flowlog.streams.functions.signatures import Function
 
 from .nodes import (
     Node,

@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from flowlog.base.logs import shortened
-from flowlog.streams.dead_letters import PREFIX
 from flowlog.streams.operators.event_sourcing.command_records import COMMAND_OFFSET
 from flowlog.streams.queries.query import Query
 from flowlog.streams.records import Windowed
 from flowlog.streams.serdes.serde import STR, Serde
+from flowlog.streams.stored.dead_letters import PREFIX
 from flowlog.streams.topology.nodes import (
     FoldNode,
     Node,

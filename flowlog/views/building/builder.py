@@ -11,8 +11,8 @@ import msgspec
 
 from flowlog.streams.api import row_steps
 from flowlog.streams.api.app_core import AppCore
-from flowlog.streams.context import Ctx
-from flowlog.streams.functions import Form, Function
+from flowlog.streams.functions.context import Ctx
+from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.nodes import MapNode, Node, StoreNode

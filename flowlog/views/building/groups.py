@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from flowlog.streams.aggregates import GROUP_KEY, Aggregation, ReadyAggregation
+from flowlog.streams.aggregates.aggregation import GROUP_KEY, Aggregation, ReadyAggregation
 from flowlog.streams.api import row_steps
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.topology.nodes import (

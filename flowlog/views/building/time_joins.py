@@ -9,7 +9,7 @@ from typing import Any
 from flowlog.streams.api.decorators import known_value_serde, late_topic
 from flowlog.streams.api.ordering import add_latest_by_time
 from flowlog.streams.api.stream import Stream
-from flowlog.streams.functions import Form, Function
+from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.records import UNSET, rec
 from flowlog.streams.serdes.serde import BYTES, STR
 from flowlog.streams.topology.nodes import (

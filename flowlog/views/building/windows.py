@@ -9,8 +9,8 @@ from typing import Any
 
 from flowlog.streams.api.decorators import TableOptions, add_aggregation, add_window_rows
 from flowlog.streams.api.stream import Stream
-from flowlog.streams.context import Ctx
-from flowlog.streams.functions import Form, Function
+from flowlog.streams.functions.context import Ctx
+from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.records import UNSET, Rec, Windowed
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.nodes import FoldNode, MapNode, Node

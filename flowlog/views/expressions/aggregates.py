@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from flowlog.schema.model import DECIMAL_PRECISION
-from flowlog.streams import aggregates as fl
+from flowlog.streams.aggregates import aggregation as fl
 from flowlog.streams.state.index_values import encode_value
 from flowlog.streams.topology.nodes.changes import one_spelling
 

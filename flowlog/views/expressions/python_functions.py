@@ -13,7 +13,7 @@ from uuid import UUID
 import msgspec
 
 from flowlog.schema.annotations import describe
-from flowlog.streams.functions import signature_of
+from flowlog.streams.functions.signatures import signature_of
 
 from .casts import implicit, is_text_literal, widens
 from .declared import DeclaredColumn, copy_of, python_type, whole_value

@@ -9,8 +9,8 @@ from flowlog.client.records import ReceivedRecord
 from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.control.logs.app_logs import record_definition
 from flowlog.streams.control.resources.inventory import take_inventory
-from flowlog.streams.dead_letters import Letter, StepInput
 from flowlog.streams.ports import Committed
+from flowlog.streams.stored.dead_letters import Letter, StepInput
 from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.definition import define
 from flowlog.streams.transports.memory.admin import MemoryAdmin

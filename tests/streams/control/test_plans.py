@@ -38,9 +38,9 @@ from flowlog.streams.control.planning.rebuild_plan import (
 )
 from flowlog.streams.control.resources.app_acls import app_acls, covering_prefix, letter_acls
 from flowlog.streams.control.resources.letters import AppLetters, drop_erased_letters
-from flowlog.streams.dead_letters import SinkRecord
 from flowlog.streams.errors import StateError
 from flowlog.streams.queries.texts import key_from_text
+from flowlog.streams.stored.dead_letters import SinkRecord
 from flowlog.streams.stored.erasures import Erasure, ErasureCut, ErasureProgress
 from flowlog.streams.stored.positions import NOTHING_READ, Backfill, DueResults, RowWalk
 from flowlog.streams.stored.versions import PreviousVersion, Versions

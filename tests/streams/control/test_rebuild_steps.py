@@ -36,9 +36,9 @@ from flowlog.streams.control.planning.rebuild_plan import (
     unfit_stores,
 )
 from flowlog.streams.control.resources.letters import READ_AGAIN, AppLetters, read_again
-from flowlog.streams.dead_letters import Letter, SinkRecord
 from flowlog.streams.errors import StateError
 from flowlog.streams.stored.changelog import INPUTS_KEY
+from flowlog.streams.stored.dead_letters import Letter, SinkRecord
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.positions import Backfill, RowWalk, TaskPosition
 from flowlog.streams.stored.versions import HeldCut, MissedRange, PreviousVersion, Versions

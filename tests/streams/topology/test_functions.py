@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from flowlog.streams.functions import Form, read_function
+from flowlog.streams.functions.signatures import Form, read_function
 
 
 def plain(line: str) -> str:

@@ -37,10 +37,10 @@ from flowlog.streams.control.resources.letters import (
     read_again,
     refuse_unsent_commands,
 )
-from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.state.rocks_folders import delete_stores
+from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.positions import NOTHING_READ
 from flowlog.streams.topology.definition import Definition
 from flowlog.streams.topology.names import (

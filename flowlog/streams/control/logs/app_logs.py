@@ -7,9 +7,9 @@ from collections.abc import Sequence
 import msgspec
 
 from flowlog.client.bounded import read_records
-from flowlog.streams.dead_letters import Entry, ReplayLog
 from flowlog.streams.formats import EXTENDED_FORMAT
 from flowlog.streams.ports import Admin
+from flowlog.streams.stored.dead_letters import Entry, ReplayLog
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.definition import Definition, Staleness
 from flowlog.streams.topology.names import definition_topic, replay_topic

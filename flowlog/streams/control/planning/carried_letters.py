@@ -12,8 +12,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from flowlog.client.offsets import Partition
-from flowlog.streams.dead_letters import BACKFILL_ROLE, Letter, StepInput
 from flowlog.streams.refusals import switch_blocked
+from flowlog.streams.stored.dead_letters import BACKFILL_ROLE, Letter, StepInput
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange

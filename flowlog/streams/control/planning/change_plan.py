@@ -18,9 +18,9 @@ from flowlog.streams.control.checks.start_checks import findings
 from flowlog.streams.control.checks.state_changes import unreadable_history
 from flowlog.streams.control.resources.findings import ChangeFinding
 from flowlog.streams.control.resources.inventory import Inventory, kind_of
-from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
 from flowlog.streams.refusals import RESET, UNDO, rebuild_command, rebuild_hint
+from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.versions import Versions
 from flowlog.streams.topology.definition import compare, define
 from flowlog.streams.topology.names import name_and_version

@@ -12,9 +12,9 @@ from flowlog.errors import ConfigError
 from flowlog.streams.control.checks.state_changes import event_problems
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.control.resources.letters import refuse_unsent_commands
-from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
 from flowlog.streams.refusals import RESET, unfinished_reset
+from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange, Versions, role_of
 from flowlog.streams.topology.build_scope import kept_stores, steps_off
 from flowlog.streams.topology.compile import all_steps

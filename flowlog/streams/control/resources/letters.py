@@ -15,10 +15,17 @@ from flowlog.client.offsets import (
     Partition,
 )
 from flowlog.streams.control.logs.app_logs import LetterLog
-from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, State, StepInput, letters_of
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators.event_sourcing.command_records import VERSION
 from flowlog.streams.ports import Admin
+from flowlog.streams.stored.dead_letters import (
+    Entry,
+    Letter,
+    LetterMessage,
+    State,
+    StepInput,
+    letters_of,
+)
 from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.compile import all_steps

@@ -18,7 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.streams.aggregates import NO_COLUMNS
+from flowlog.streams.aggregates.aggregation import NO_COLUMNS
 from flowlog.streams.ports import Admin
 from flowlog.streams.records import Tombstone
 from flowlog.streams.stored.changelog import INPUTS_KEY, decode_inputs

@@ -12,10 +12,10 @@ from functools import partial
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
-from flowlog.streams.context import Batch, Ctx
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TableMovingError
-from flowlog.streams.functions import Form
+from flowlog.streams.functions.context import Batch, Ctx
+from flowlog.streams.functions.signatures import Form
 from flowlog.streams.records import Headers
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.serdes.copying import copy_value

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from flowlog.errors import first_cause
 from flowlog.streams.errors import ResourceError
-from flowlog.streams.functions import Function, Parameter
+from flowlog.streams.functions.signatures import Function, Parameter
 from flowlog.streams.records import UNSET
 from flowlog.streams.topology.resources import DeclaredResource, find_resource
 

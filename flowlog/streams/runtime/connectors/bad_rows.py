@@ -9,12 +9,12 @@ from flowlog.base.logs import shortened
 from flowlog.client.errors import ClientError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.connectors.protocols import BadRow, ConnectorError
-from flowlog.streams.dead_letters import SinkRecord, StepInput
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.on_error import STOP, Dlq
 from flowlog.streams.ports import Output
 from flowlog.streams.runtime.results.failures import dead_letter
 from flowlog.streams.runtime.results.small_letters import smaller_letter
+from flowlog.streams.stored.dead_letters import SinkRecord, StepInput
 from flowlog.streams.topology.connectors import DeclaredConnector
 from flowlog.streams.topology.names import dlq_topic
 

@@ -29,9 +29,9 @@ from flowlog.streams.control.logs.connector_log import (
 )
 from flowlog.streams.control.logs.erased_results import ErasedResults
 from flowlog.streams.control.resources.letters import ERASED, AppLetters
-from flowlog.streams.dead_letters import Entry, Letter, LetterMessage, SinkRecord, State
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import Work
+from flowlog.streams.stored.dead_letters import Entry, Letter, LetterMessage, SinkRecord, State
 from flowlog.streams.stored.sink_positions import SinkCommit, checksum_of, position_of
 from flowlog.streams.topology.connectors import DeclaredSink
 

@@ -15,7 +15,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from flowlog.client.bounded import NO_END
-from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators.event_sourcing import command_records
 from flowlog.streams.operators.event_sourcing.decider import SNAPSHOTS, Decider, EventMessage
@@ -24,6 +23,7 @@ from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import unpack_value
+from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
 from flowlog.streams.topology.backfill import (
     backfills,

@@ -16,11 +16,11 @@ from flowlog.base.logs import RARELY
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.logs.app_logs import LetterLog
 from flowlog.streams.control.logs.control_log import LOOK_S
-from flowlog.streams.dead_letters import Letter
 from flowlog.streams.ports import Work
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.positions import TaskPosition
 

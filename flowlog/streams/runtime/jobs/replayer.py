@@ -10,7 +10,11 @@ import msgspec
 from msgspec import UNSET
 
 from flowlog.client.records import Headers
-from flowlog.streams.dead_letters import (
+from flowlog.streams.progress.marks import HEADER as TIME_HEADER
+from flowlog.streams.runtime.results.step_inputs import NOT_A_RECORD, NOT_KEPT, kept_serde
+from flowlog.streams.runtime.steps.pipeline import Pipeline, TimeArguments
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.stored.dead_letters import (
     BACKFILL_ROLE,
     Entry,
     Letter,
@@ -18,10 +22,6 @@ from flowlog.streams.dead_letters import (
     State,
     StepInput,
 )
-from flowlog.streams.progress.marks import HEADER as TIME_HEADER
-from flowlog.streams.runtime.results.step_inputs import NOT_A_RECORD, NOT_KEPT, kept_serde
-from flowlog.streams.runtime.steps.pipeline import Pipeline, TimeArguments
-from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.backfill import steps_left_out
 from flowlog.streams.topology.delays import reaches
 from flowlog.streams.topology.deletes import DELETE_HEADER

@@ -23,7 +23,6 @@ import msgspec
 from flowlog.base.logs import shortened
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.activity.report import ErrorReport
-from flowlog.streams.dead_letters import BACKFILL_ROLE, INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.on_error import SKIP, STOP, Dlq, OnError
 from flowlog.streams.operators.steps.timers import source_message
@@ -31,6 +30,7 @@ from flowlog.streams.ports import OutRow
 from flowlog.streams.records import Tombstone, Windowed
 from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.stored.dead_letters import BACKFILL_ROLE, INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.stored.failures import DeferredError, skip_note
 from flowlog.streams.topology.failed_rows import readable_row
 from flowlog.streams.topology.names import dlq_topic, failure_topic

@@ -18,12 +18,12 @@ from types import FunctionType
 from typing import Any
 from uuid import UUID
 
-from flowlog.streams.context import Ctx, NumberedCtx, Send
-from flowlog.streams.dead_letters import LetterMessage
-from flowlog.streams.functions import read_function
+from flowlog.streams.functions.context import Ctx, NumberedCtx, Send
+from flowlog.streams.functions.signatures import read_function
 from flowlog.streams.operators.event_sourcing.command_records import is_event
 from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.stored.dead_letters import LetterMessage
 from flowlog.streams.topology.names import name_and_version
 from flowlog.streams.topology.nodes import Node
 

@@ -8,9 +8,9 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from flowlog.streams.dead_letters import INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.ports import OutRow, Refused
+from flowlog.streams.stored.dead_letters import INPUT_HEADER, PREFIX, StepInput
 
 _OMITTED: Final = PREFIX + "omitted"
 _VALUE, _DETAILS = b"value", b"details"

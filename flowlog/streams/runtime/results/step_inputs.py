@@ -8,13 +8,13 @@ from typing import Any, Final
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from flowlog.streams.dead_letters import LetterMessage, StepInput
 from flowlog.streams.operators.changing_rows.row_changes import row_json
 from flowlog.streams.operators.event_sourcing.command_records import is_event, is_replayed
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import whole_value
+from flowlog.streams.stored.dead_letters import LetterMessage, StepInput
 from flowlog.streams.topology.failed_rows import packed_topics, row_keys
 from flowlog.streams.topology.nodes import Node
 from flowlog.streams.topology.rekeying import skips_old_events

@@ -9,7 +9,7 @@ from inspect import CO_COROUTINE
 from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.streams.errors import TableMovingError
-from flowlog.streams.functions import Form
+from flowlog.streams.functions.signatures import Form
 from flowlog.streams.operators.rows import OnFailure
 from flowlog.streams.runtime.calls.attempts import Attempts, Item, PrepareSend
 from flowlog.streams.runtime.calls.batching import Batcher

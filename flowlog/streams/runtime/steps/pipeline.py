@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from msgspec import structs
 
-from flowlog.streams.context import Ctx
+from flowlog.streams.functions.context import Ctx
 from flowlog.streams.operators.steps.cron_clock import CronClock
 from flowlog.streams.operators.steps.frame_step import FrameStep
 from flowlog.streams.progress.waits import Lateness

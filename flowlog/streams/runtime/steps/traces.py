@@ -19,7 +19,7 @@ from opentelemetry import context, trace
 from opentelemetry.context import Context
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode, Tracer
 
-from flowlog.streams.functions import Form
+from flowlog.streams.functions.signatures import Form
 from flowlog.streams.progress.marks import HEADER
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.topology.nodes import Node

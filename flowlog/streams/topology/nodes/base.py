@@ -14,7 +14,7 @@ from hashlib import sha256
 from typing import Any, Final
 
 from flowlog.streams.errors import StateError, TopologyError
-from flowlog.streams.functions import Form, Function
+from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator, Results, Table

@@ -13,11 +13,11 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from flowlog.base.logs import RARELY
-from flowlog.streams.aggregates import NO_COLUMNS, ReadyAggregation
+from flowlog.streams.aggregates.aggregation import NO_COLUMNS, ReadyAggregation
 from flowlog.streams.column_functions import fields_read
-from flowlog.streams.context import Ctx
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.functions.context import Ctx
 from flowlog.streams.operators.fold import Bind, Fold, Result, count
 from flowlog.streams.operators.group_fold import COUNT_GROUPS, GroupFold
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, LateWarning

@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
+from flowlog.streams.aggregates.sequences import with_peers
 from flowlog.streams.operators.operator import Table
 from flowlog.streams.operators.ordering.latest_table import LatestTable
 from flowlog.streams.operators.ordering.sorter import SORTER_LAYOUT, Rank, Sorter, rank_by
 from flowlog.streams.operators.steps.stateful_step import StatefulStep
 from flowlog.streams.operators.tables.source_table import SourceTable
-from flowlog.streams.sequences import with_peers
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.layout import Expiry, StoreLayout, row_per_key
 

@@ -8,9 +8,9 @@ from functools import partial
 from typing import Any
 
 from flowlog.errors import ConfigError
-from flowlog.streams.context import Ctx, State, StateMap
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.functions import Form, Function, Parameter
+from flowlog.streams.functions.context import Ctx, State, StateMap
+from flowlog.streams.functions.signatures import Form, Function, Parameter
 from flowlog.streams.operators.fold import Bind
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, AFTER_TIMER, LateWarning
 from flowlog.streams.operators.schedule import Schedule

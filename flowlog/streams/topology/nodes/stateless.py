@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from flowlog.streams.call_options import CallOptions
 from flowlog.streams.column_functions import fields_read
-from flowlog.streams.functions import Form, Function
+from flowlog.streams.functions.call_options import CallOptions
+from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.topics import Topic

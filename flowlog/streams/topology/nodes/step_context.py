@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from flowlog.streams.context import Ctx, Send
-from flowlog.streams.functions import Parameter
+from flowlog.streams.functions.context import Ctx, Send
+from flowlog.streams.functions.signatures import Parameter
 from flowlog.streams.operators.event_sourcing.sealed_events import Keyring
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import OnFailure

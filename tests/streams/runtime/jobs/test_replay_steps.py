@@ -9,10 +9,10 @@ from msgspec.structs import replace as changed
 
 import flowlog as fl
 from flowlog.streams.control.resources.letters import AppLetters
-from flowlog.streams.dead_letters import INPUT_HEADER, SinkRecord
 from flowlog.streams.runtime.jobs.job import Need
 from flowlog.streams.runtime.jobs.replay import READ_S, ReplayJob, ReplayShare
 from flowlog.streams.runtime.jobs.replayer import place_of
+from flowlog.streams.stored.dead_letters import INPUT_HEADER, SinkRecord
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.versions import DeferredRecord, Versions

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from flowlog.streams.dead_letters import PREFIX
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import OutRow, Refused
 from flowlog.streams.runtime.results.counters import Tally
 from flowlog.streams.runtime.results.failures import Failures
 from flowlog.streams.runtime.results.outputs import Outputs
+from flowlog.streams.stored.dead_letters import PREFIX
 from flowlog.streams.transports.memory.log import Message
 from tests.streams.runtime.results.test_failures import inputs
 

@@ -20,10 +20,10 @@ from flowlog.streams.control.planning.carried_letters import LetterCarrier
 from flowlog.streams.control.planning.rebuild_input import survey_input
 from flowlog.streams.control.resources.inventory import kind_of
 from flowlog.streams.control.resources.letters import READ_AGAIN, AppLetters, refuse_unsent_commands
-from flowlog.streams.dead_letters import Letter
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import switch_blocked
+from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.versions import FailedStep, Versions
 from flowlog.streams.topology.compile import all_steps

@@ -13,10 +13,11 @@ from typing import Any, Final
 
 import msgspec
 
-from .aggregates import ReadyAggregation
-from .context import Ctx, State, StateMap
-from .serdes.copying import copy_value
-from .serdes.serde import Serde
+from flowlog.streams.functions.context import Ctx, State, StateMap
+from flowlog.streams.serdes.copying import copy_value
+from flowlog.streams.serdes.serde import Serde
+
+from .aggregation import ReadyAggregation
 
 _NUMBER: Final = struct.Struct(">q")
 _FRAME: Final = struct.Struct(">qqq")

@@ -11,12 +11,12 @@ from typing import Any
 
 import msgspec
 
-from .operators.changing_rows.group_table import SortedColumn
-from .operators.changing_rows.sorted_rows import Counted
-from .serdes.packed import packer, unpacker
-from .serdes.serde import Serde
-from .serdes.typed_json import may_hold_datetimes
-from .state.index_values import END, descending, encode_value
+from flowlog.streams.operators.changing_rows.group_table import SortedColumn
+from flowlog.streams.operators.changing_rows.sorted_rows import Counted
+from flowlog.streams.serdes.packed import packer, unpacker
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.typed_json import may_hold_datetimes
+from flowlog.streams.state.index_values import END, descending, encode_value
 
 Read = Callable[[Any], Any]
 

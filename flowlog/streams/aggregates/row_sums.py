@@ -13,8 +13,7 @@ from math import fsum, inf, isfinite, nan
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
-
-from .losses import note_loss
+from flowlog.streams.losses import note_loss
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 

@@ -23,9 +23,10 @@ from enum import Enum
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
-from flowlog.streams.context import Batch, Ctx, ResourceParameter, State, StateMap
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.resolve import without_none
+
+from .context import Batch, Ctx, ResourceParameter, State, StateMap
 
 _ITERABLES: Final = (Iterator, Iterable, Generator)
 _INJECTED: Final = (Ctx, State, StateMap, ResourceParameter)

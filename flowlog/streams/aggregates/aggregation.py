@@ -32,12 +32,28 @@ from flowlog.errors import ConfigError
 from flowlog.schema.annotations import describe, field_annotations
 from flowlog.schema.class_fields import is_generic
 from flowlog.schema.model import DECIMAL_PRECISION, DataType
-from flowlog.streams.functions import annotations_of, signature_of
+from flowlog.streams.column_functions import column_function
+from flowlog.streams.functions.signatures import annotations_of, signature_of
+from flowlog.streams.operators.changing_rows.group_table import SortedColumn
+from flowlog.streams.operators.group_fold import GroupFold, GroupInput
+from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.exact import atoms_of, proof_for
 from flowlog.streams.serdes.numbers import json_decoder
+from flowlog.streams.serdes.packed import packer, unpacker
+from flowlog.streams.serdes.probe import key_type_of, picked_type
+from flowlog.streams.serdes.resolve import serde_for, without_none
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.typed_json import (
+    field_types,
+    is_dict,
+    may_hold_datetimes,
+    models_in,
+    type_name,
+    types_in,
+)
 
 from . import sketches
-from .aggregate_parts import (
+from .parts import (
     BINS,
     COUNT,
     REGISTERS,
@@ -58,23 +74,7 @@ from .aggregate_parts import (
     sum_part,
     timed_part,
 )
-from .column_functions import column_function
-from .operators.changing_rows.group_table import SortedColumn
-from .operators.group_fold import GroupFold, GroupInput
-from .records import UNSET
 from .row_sums import add_row
-from .serdes.exact import atoms_of, proof_for
-from .serdes.packed import packer, unpacker
-from .serdes.probe import key_type_of, picked_type
-from .serdes.resolve import serde_for, without_none
-from .serdes.typed_json import (
-    field_types,
-    is_dict,
-    may_hold_datetimes,
-    models_in,
-    type_name,
-    types_in,
-)
 from .sorted_columns import distinct_column, extreme_column, top_column
 
 R = TypeVar("R")

@@ -7,6 +7,9 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar
 
 from flowlog.streams.durations import Duration, to_ms
+from flowlog.streams.operators.event_sourcing.command_records import is_replayed
+from flowlog.streams.operators.steps.state_maps import StateMaps
+from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.records import (
     TIMESTAMP_MAX_MS,
     UNSET,
@@ -16,10 +19,6 @@ from flowlog.streams.records import (
 )
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.time_units import MODERN_MS, YEAR_MS, is_in_seconds
-
-from .operators.event_sourcing.command_records import is_replayed
-from .operators.steps.state_maps import StateMaps
-from .operators.steps.timers import TimerCause
 
 T = TypeVar("T")
 K = TypeVar("K", str, int, bytes)

@@ -1,0 +1,1 @@
+"""`fl.agg` and its columns, and the steps that aggregate a sorted stream."""
