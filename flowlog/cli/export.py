@@ -128,7 +128,7 @@ def command(
 
 
 def _format_of(file: str) -> str:
-    from flowlog.io.files_formats import format_of
+    from flowlog.io.files_source.formats import format_of
 
     if form := "jsonl" if file == "-" else format_of(file):
         return form

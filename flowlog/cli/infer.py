@@ -49,7 +49,7 @@ def command(paths: tuple[str, ...], topic: str | None, registry: str | None, **g
 
 
 def _for_files(pattern: str, given: Mapping[str, Any]) -> str:
-    from flowlog.io.csv_table import places_of
+    from flowlog.io.reading.csv.table import places_of
     from flowlog.schema.class_text import ClassWriter, field_names, literal
 
     from .infer_files import FileSurvey

@@ -19,13 +19,13 @@ from flowlog.base.extras import require
 from flowlog.base.text_files import LINE_MAX_BYTES, EncodingError
 from flowlog.errors import FlowlogError
 from flowlog.frames.json_values import from_json
-from flowlog.io.csv_inference import CsvKinds
-from flowlog.io.csv_rows import CsvConverter, named_columns
-from flowlog.io.csv_table import CsvTable, places_of
-from flowlog.io.file_rows import RowBlock, content_blocks
-from flowlog.io.files_formats import format_of
-from flowlog.io.files_pattern import FilePattern, path_text
-from flowlog.io.json_rows import array_rows, holds_array, line_rows
+from flowlog.io.files_source.formats import format_of
+from flowlog.io.reading.csv.inference import CsvKinds
+from flowlog.io.reading.csv.rows import CsvConverter, named_columns
+from flowlog.io.reading.csv.table import CsvTable, places_of
+from flowlog.io.reading.file_pattern import FilePattern, path_text
+from flowlog.io.reading.file_rows import RowBlock, content_blocks
+from flowlog.io.reading.json_rows import array_rows, holds_array, line_rows
 from flowlog.schema.class_finder import ClassFinder, common_type
 from flowlog.schema.inference import TypeFinder
 from flowlog.schema.model import DataField, DataType
@@ -192,7 +192,7 @@ class FileSurvey:
     def _parquet_type(self, path: str) -> DataType:
         """Most writers declare every column as nullable, so the rows say which are."""
         require("pyarrow", extra="parquet", needed_by=f"reading {path_text(path)}")
-        from flowlog.io.parquet_rows import present_type
+        from flowlog.io.reading.parquet_rows import present_type
 
         with _opened(path) as file:
             stored = present_type(file, path_text(path))

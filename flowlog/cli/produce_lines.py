@@ -52,7 +52,7 @@ def detected_format(path: str, encoding: str | None) -> str:
             "warning: each line is written as text; --format csv makes a JSON object of each row"
         )
     if name.endswith(".json"):
-        from flowlog.io.json_rows import holds_array
+        from flowlog.io.reading.json_rows import holds_array
 
         with user_path(path).open("rb") as file, suppress(EOFError, OSError, zlib.error):
             return "json" if holds_array(file, encoding, of_objects=True) else "lines"

@@ -24,11 +24,18 @@ from flowlog.base.text_files import shown_path, user_path
 from flowlog.client.cluster import Cluster
 from flowlog.client.records import OutgoingRecord
 from flowlog.errors import FlowlogError
-from flowlog.io.csv_inference import CsvKinds
-from flowlog.io.csv_rows import CsvConverter, named_columns
-from flowlog.io.csv_table import CsvOptions, CsvTable, places_of
-from flowlog.io.file_rows import RowBlock, content_blocks
-from flowlog.io.json_rows import array_rows, check_json, holds_array, is_json, line_rows, members_of
+from flowlog.io.reading.csv.inference import CsvKinds
+from flowlog.io.reading.csv.rows import CsvConverter, named_columns
+from flowlog.io.reading.csv.table import CsvOptions, CsvTable, places_of
+from flowlog.io.reading.file_rows import RowBlock, content_blocks
+from flowlog.io.reading.json_rows import (
+    array_rows,
+    check_json,
+    holds_array,
+    is_json,
+    line_rows,
+    members_of,
+)
 from flowlog.schema.model import DataField, DataType
 from flowlog.streams.connectors.protocols import ConnectorError
 from flowlog.streams.windows.calendar import time_zone
@@ -142,7 +149,7 @@ class CheckedRows:
 
     def _parquet_blocks(self) -> Callable[[], Iterator[RowBlock]]:
         require("pyarrow", extra="parquet", needed_by=f"reading {self._name}")
-        from flowlog.io.parquet_rows import parquet_rows, parquet_type
+        from flowlog.io.reading.parquet_rows import parquet_rows, parquet_type
 
         self._unit = "row"
         self._file_type = parquet_type(self._file, self._name)

@@ -6,7 +6,11 @@ from contextlib import contextmanager
 from functools import partial
 from types import SimpleNamespace
 
-from flowlog.io import files_pattern, tail_files, tail_reading, tail_search, tail_tracking
+from flowlog.io.reading import file_pattern as files_pattern
+from flowlog.io.tail_source import files as tail_files
+from flowlog.io.tail_source import reading as tail_reading
+from flowlog.io.tail_source import search as tail_search
+from flowlog.io.tail_source import tracking as tail_tracking
 
 TICK_NS = 4_000_000
 START_NS = 10**18

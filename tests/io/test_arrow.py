@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 import flowlog as fl
-from flowlog.io.arrow import schema_of, table_of
-from flowlog.io.columns import layout_of
+from flowlog.io.writing.arrow import schema_of, table_of
+from flowlog.io.writing.columns import layout_of
 from tests.io.lake import LATEST, NOTHING, Everything, run_of
 
 COLUMNS = layout_of(run_of(Everything), key=()).columns

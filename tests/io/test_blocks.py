@@ -8,12 +8,14 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from flowlog.errors import FlowlogError
-from flowlog.io import csv_inference, csv_table, file_rows
-from flowlog.io.csv_inference import CsvKinds
-from flowlog.io.csv_rows import CsvConverter, named_columns
-from flowlog.io.csv_table import CsvOptions, CsvTable
-from flowlog.io.json_rows import array_rows
-from flowlog.io.text_columns import TextColumn
+from flowlog.io.reading import file_rows
+from flowlog.io.reading.csv import inference as csv_inference
+from flowlog.io.reading.csv import table as csv_table
+from flowlog.io.reading.csv.inference import CsvKinds
+from flowlog.io.reading.csv.rows import CsvConverter, named_columns
+from flowlog.io.reading.csv.table import CsvOptions, CsvTable
+from flowlog.io.reading.csv.text_columns import TextColumn
+from flowlog.io.reading.json_rows import array_rows
 from flowlog.schema import spellings
 
 HEADER = "name;n;at;note"
@@ -66,7 +68,7 @@ def test_arrow_and_python_read_the_same_csv(monkeypatch, seeds):
             in_blocks, classes = read(data, 7 + seed % 30)
             assert in_blocks == whole, seed
             used |= classes
-            patch.setitem(sys.modules, "flowlog.io.text_columns_arrow", None)
+            patch.setitem(sys.modules, "flowlog.io.reading.csv.text_columns_arrow", None)
             assert read(data, 7 + seed % 30) == (whole, {"TextColumn"}), seed
     assert "ArrowTextColumn" in used
 

@@ -12,8 +12,8 @@ import pydantic
 import pytest
 
 import flowlog as fl
-from flowlog.io.arrow import schema_of, table_of
-from flowlog.io.columns import layout_of
+from flowlog.io.writing.arrow import schema_of, table_of
+from flowlog.io.writing.columns import layout_of
 from flowlog.streams.records import timestamp_ms_of
 from tests.schema.cases import in_tokyo
 

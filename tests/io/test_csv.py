@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.io.csv_table import CsvError, CsvOptions, CsvTable
+from flowlog.io.reading.csv.table import CsvError, CsvOptions, CsvTable
 from tests.io.driving import Driver
 
 

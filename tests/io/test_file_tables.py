@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 import flowlog as fl
-from flowlog.io import files_reading
+from flowlog.io.files_source import reading as files_reading
 from flowlog.streams.control.resources.connector_runs import stored_positions
 from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.testing.workers import Faults, WorkerSimulation

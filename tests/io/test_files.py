@@ -16,7 +16,9 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.io import csv_table, files_open, files_reading
+from flowlog.io.files_source import open_file as files_open
+from flowlog.io.files_source import reading as files_reading
+from flowlog.io.reading.csv import table as csv_table
 from flowlog.schema.annotations import describe
 from flowlog.schema.value_reading import read_scalar
 from tests.io.driving import Driver
@@ -375,7 +377,7 @@ def test_mistakes_are_reported_when_the_source_is_made(options):
 @pytest.mark.thorough
 def test_a_file_ten_times_as_large_takes_no_more_memory(tmp_path, monkeypatch):
     monkeypatch.setattr(csv_table, "BLOCK_BYTES", 2**15)
-    importlib.import_module("flowlog.io.text_columns_arrow")
+    importlib.import_module("flowlog.io.reading.csv.text_columns_arrow")
 
     def peak_bytes(count):
         path = tmp_path / f"{count}.csv"

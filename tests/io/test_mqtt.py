@@ -11,7 +11,7 @@ from paho.mqtt import publish as publishing
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.io.mqtt_link import MqttLink
+from flowlog.io.mqtt_source.link import MqttLink
 from flowlog.security.authority import Authority
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.serdes.resolve import serde_for

@@ -12,8 +12,8 @@ from paho.mqtt import publish as publishing
 from paho.mqtt.client import topic_matches_sub
 
 import flowlog as fl
-from flowlog.io.mqtt_filters import CopyCounter, FilterSet, covering_filters
-from flowlog.io.mqtt_link import MqttLink
+from flowlog.io.mqtt_source.filters import CopyCounter, FilterSet, covering_filters
+from flowlog.io.mqtt_source.link import MqttLink
 from tests.servers.mosquitto import Mosquitto
 
 servers = pytest.mark.servers

@@ -10,7 +10,8 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.io import tail_files, tail_reading
+from flowlog.io.tail_source import files as tail_files
+from flowlog.io.tail_source import reading as tail_reading
 from tests.io.driving import Driver
 from tests.io.rotating import PACKERS, append
 from tests.io.seeded_disk import SeededDisk
@@ -286,7 +287,7 @@ def test_the_hint_finds_files_elsewhere_and_repeats_none(log_in, tmp_path, caplo
     (far := tmp_path / "far" / "away").mkdir(parents=True)
     log = log_in()
     for name, keep_s in ("Mon", 0), ("Tue", 60):
-        monkeypatch.setattr("flowlog.io.tail_tracking.REPLACED_KEEP_S", keep_s)
+        monkeypatch.setattr("flowlog.io.tail_source.tracking.REPLACED_KEEP_S", keep_s)
         log.write(f"{name}\n")
         log.poll()
         log.stop()

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 import flowlog as fl
-from flowlog.io import tail_files
+from flowlog.io.tail_source import files as tail_files
 from tests.io.driving import Driver
 from tests.io.rotating import CopyTruncate, Dated, Kubelet, Log4j, Logrotate, PythonHandler
 from tests.io.seeded_disk import SeededDisk

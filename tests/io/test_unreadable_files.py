@@ -67,7 +67,7 @@ def test_they_are_counted_for_the_metric(tmp_path, source):
 def test_a_position_waits_for_a_rotated_file_that_cannot_be_read(tmp_path, monkeypatch, request):
     disk = SeededDisk(tmp_path, monkeypatch)
     request.addfinalizer(disk.close)
-    monkeypatch.setattr("flowlog.io.tail_tracking.REPLACED_KEEP_S", 0)
+    monkeypatch.setattr("flowlog.io.tail_source.tracking.REPLACED_KEEP_S", 0)
     driver = Driver(fl.io.tail(log := tmp_path / "app.log"))
     append(log, "a\n")
     disk.tick()

@@ -16,7 +16,7 @@ from starlette.testclient import TestClient
 import flowlog as fl
 from flowlog.base.ports import free_ports
 from flowlog.errors import ConfigError
-from flowlog.io import webhook_requests
+from flowlog.io.webhook_source import requests as webhook_requests
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.testing import Numbered
 from tests.e2e.waiting import wait_until

@@ -10,7 +10,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.io.columns import layout_of
+from flowlog.io.writing.columns import layout_of
 from flowlog.streams.api import row_steps
 from flowlog.streams.api.stream import Stream
 from flowlog.streams.operators.changing_rows.row_join import WAITING, JoinRules, RowJoin

@@ -14,7 +14,7 @@ import pytest
 import flowlog as fl
 from flowlog.cli.topology import as_text
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.io.columns import layout_of
+from flowlog.io.writing.columns import layout_of
 from flowlog.running.shipping import pack_app, unpack_app
 from flowlog.streams.api.stream import Stream
 from flowlog.streams.runtime.reporting.graph import graph_of

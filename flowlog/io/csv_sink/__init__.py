@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from flowlog.errors import ConfigError
-from flowlog.io.columns import KeyNames, layout_of
+from flowlog.io.writing.columns import KeyNames, layout_of
 from flowlog.streams.connectors.clearing import Draft, TargetFacts
 from flowlog.streams.connectors.protocols import Diagnosis, Sink, SinkInfo, SinkRun, SinkWriter
 

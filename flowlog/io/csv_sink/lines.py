@@ -15,7 +15,7 @@ import msgspec
 
 from flowlog.base.csv_lines import csv_file_lines
 from flowlog.base.json_cells import cell_texts, json_lines
-from flowlog.io.columns import Column, Layout
+from flowlog.io.writing.columns import Column, Layout
 from flowlog.streams.connectors.protocols import BadRowError, SinkRow
 
 _SIGN: Final = 1 << 63

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 
 from flowlog.base.extras import require
 from flowlog.errors import ConfigError
-from flowlog.io.arrow_options import ColumnOptions, Decimals, sink_info
-from flowlog.io.columns import KeyNames
+from flowlog.io.writing.arrow_options import ColumnOptions, Decimals, sink_info
+from flowlog.io.writing.columns import KeyNames
 from flowlog.streams.connectors.protocols import Diagnosis, Sink, SinkInfo, SinkRun, SinkWriter
 from flowlog.streams.durations import Duration
 

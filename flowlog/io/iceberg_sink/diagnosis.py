@@ -10,7 +10,7 @@ from typing import Any
 from pyiceberg.utils.config import Config
 
 from flowlog.base.object_store.folder import check_writable
-from flowlog.io.arrow_options import ColumnOptions
+from flowlog.io.writing.arrow_options import ColumnOptions
 from flowlog.streams.connectors.protocols import Diagnosis, SinkRun
 
 from .catalog import Connection, check_warehouse

@@ -10,9 +10,9 @@ import pyarrow as pa
 from pyiceberg import types
 from pyiceberg.schema import Schema
 
-from flowlog.io.arrow import schema_of
-from flowlog.io.arrow_options import Decimals
-from flowlog.io.columns import Column
+from flowlog.io.writing.arrow import schema_of
+from flowlog.io.writing.arrow_options import Decimals
+from flowlog.io.writing.columns import Column
 from flowlog.streams.connectors.protocols import ConnectorError
 
 _TYPES: Final = {

@@ -16,10 +16,10 @@ from typing import Any, Final
 import pyarrow as pa
 
 from flowlog.base.backoff import Backoff
-from flowlog.io.arrow import table_of
-from flowlog.io.arrow_options import ColumnOptions
-from flowlog.io.columns import layout_of
-from flowlog.io.equal_keys import KeyChange, RememberedOwners
+from flowlog.io.writing.arrow import table_of
+from flowlog.io.writing.arrow_options import ColumnOptions
+from flowlog.io.writing.columns import layout_of
+from flowlog.io.writing.equal_keys import KeyChange, RememberedOwners
 from flowlog.streams.connectors.protocols import ConnectorError, SinkBatch, SinkRun
 from flowlog.streams.losses import note_loss
 

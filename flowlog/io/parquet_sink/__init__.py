@@ -14,8 +14,8 @@ from flowlog.base.object_store import ObjectStore, ObjectStoreError
 from flowlog.base.object_store.folder import check_writable
 from flowlog.base.object_store.places import bucket_and_prefix, open_store
 from flowlog.errors import ConfigError
-from flowlog.io.arrow_options import ColumnOptions, Decimals, sink_info
-from flowlog.io.columns import KeyNames
+from flowlog.io.writing.arrow_options import ColumnOptions, Decimals, sink_info
+from flowlog.io.writing.columns import KeyNames
 from flowlog.streams.connectors.clearing import Draft, DraftLostError, TargetFacts
 from flowlog.streams.connectors.protocols import (
     ConnectorError,

@@ -10,9 +10,9 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from flowlog.io.arrow import schema_of, table_of
-from flowlog.io.arrow_options import ColumnOptions
-from flowlog.io.columns import Column, layout_of
+from flowlog.io.writing.arrow import schema_of, table_of
+from flowlog.io.writing.arrow_options import ColumnOptions
+from flowlog.io.writing.columns import Column, layout_of
 from flowlog.schema.model import DataType
 from flowlog.streams.connectors.protocols import (
     ConnectorError,

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 
 from flowlog.base.extras import require
 from flowlog.errors import ConfigError
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.schema.annotations import field_annotations
 from flowlog.schema.model import DataType
 from flowlog.streams.connectors.protocols import (

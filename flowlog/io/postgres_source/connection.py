@@ -11,8 +11,8 @@ from typing import Any, Final
 import psycopg
 from psycopg.pq import ExecStatus
 
-from flowlog.io.postgres_errors import class_of
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.databases.postgres_errors import class_of
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.streams.connectors.protocols import Chunk, ConnectorError
 
 Connection = psycopg.Connection[tuple[Any, ...]]

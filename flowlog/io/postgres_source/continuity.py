@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 import psycopg
 from msgspec.structs import replace
 
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.streams.connectors.protocols import MissedChangesError
 
 from . import ownership, slots

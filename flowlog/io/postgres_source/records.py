@@ -17,7 +17,7 @@ from psycopg.adapt import Transformer
 from psycopg.pq import Format
 from psycopg.types.datetime import IntervalLoader
 
-from flowlog.io.postgres_types import BASE_TYPE
+from flowlog.io.databases.postgres_types import BASE_TYPE
 from flowlog.schema.annotations import describe, field_annotations
 from flowlog.schema.model import DataField, DataType, refined
 from flowlog.schema.sql import type_of_postgres

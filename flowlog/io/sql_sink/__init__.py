@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.base.extras import require
 from flowlog.errors import ConfigError
-from flowlog.io.columns import KeyNames, layout_of
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.databases.urls import DatabaseUrl
+from flowlog.io.writing.columns import KeyNames, layout_of
 from flowlog.streams.connectors.clearing import Draft, TargetFacts
 from flowlog.streams.connectors.protocols import (
     Diagnosis,

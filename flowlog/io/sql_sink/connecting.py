@@ -7,8 +7,8 @@ from contextlib import ExitStack, contextmanager
 
 import sqlalchemy as sa
 
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.io.error_classes import error_for
-from flowlog.io.sql_urls import DatabaseUrl
 from flowlog.streams.connectors.postponing import RowConflictError
 
 from .dialect import Dialect

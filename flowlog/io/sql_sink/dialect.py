@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import DBAPIError
 
-from flowlog.io.columns import Column, Layout
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.io.error_classes import ErrorClass
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.writing.columns import Column, Layout
 from flowlog.streams.connectors.postponing import RowConflictError
 from flowlog.streams.connectors.protocols import Diagnosis
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.streams.connectors.clearing import DraftLostError
 from flowlog.streams.connectors.protocols import SinkRun
 

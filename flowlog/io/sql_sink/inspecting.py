@@ -9,7 +9,7 @@ from functools import partial
 
 import sqlalchemy as sa
 
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.streams.connectors.clearing import TargetFacts
 from flowlog.streams.connectors.protocols import ConnectorError, Diagnosis, OutsideResource
 

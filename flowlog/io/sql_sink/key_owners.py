@@ -1,4 +1,4 @@
-"""The table `flowlog_keys`, which holds the owners of `io.equal_keys`."""
+"""The table `flowlog_keys`, which holds the owners of `io.writing.equal_keys`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 
 import sqlalchemy as sa
 
-from flowlog.io.equal_keys import KeyChange, last_changes
+from flowlog.io.writing.equal_keys import KeyChange, last_changes
 
 from .dialect import Dialect, Target
 from .own_tables import KEYS_TABLE, keys_table, with_digests

@@ -10,9 +10,9 @@ import pymysql
 import sqlalchemy as sa
 from pymysql.constants import ER
 
-from flowlog.io.columns import Column
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.io.error_classes import ErrorClass
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.writing.columns import Column
 from flowlog.schema.sql import mysql_type
 from flowlog.streams.connectors.protocols import ConnectorError, Diagnosis
 

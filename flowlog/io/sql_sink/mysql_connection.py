@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from pymysql.constants import CLIENT, ER
 
 from flowlog.errors import ConfigError
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.streams.connectors.protocols import ConnectorError
 
 _OPTIONS: Final = ("ssl_mode", "ssl_ca", "ssl_cert", "ssl_key", "unix_socket", "read_timeout")

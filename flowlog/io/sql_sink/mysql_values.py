@@ -14,7 +14,7 @@ from functools import partial, reduce
 from math import isfinite
 from typing import Any, Final
 
-from flowlog.io.columns import Column
+from flowlog.io.writing.columns import Column
 from flowlog.schema.clock_times import in_utc
 from flowlog.schema.model import Kind
 from flowlog.schema.sql import MYSQL_HOLDERS, split_sizes

@@ -9,11 +9,11 @@ from typing import Any, Final
 import psycopg
 import sqlalchemy as sa
 
-from flowlog.io.columns import Column
+from flowlog.io.databases.postgres_errors import class_of
+from flowlog.io.databases.postgres_types import BASE_TYPE
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.io.error_classes import ErrorClass
-from flowlog.io.postgres_errors import class_of
-from flowlog.io.postgres_types import BASE_TYPE
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.writing.columns import Column
 from flowlog.schema.sql import postgres_type
 from flowlog.streams.connectors.protocols import ConnectorError, Diagnosis
 

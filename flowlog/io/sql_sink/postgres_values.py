@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from flowlog.io.columns import Column
+from flowlog.io.writing.columns import Column
 from flowlog.schema.clock_times import in_utc
 from flowlog.schema.model import enum_value
 from flowlog.schema.sql import POSTGRES_HOLDERS, split_sizes

@@ -17,9 +17,9 @@ from typing import Final
 
 import sqlalchemy as sa
 
-from flowlog.io.columns import Column
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.io.error_classes import ErrorClass
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.writing.columns import Column
 from flowlog.schema.model import Kind
 from flowlog.schema.sql import sqlite_type
 from flowlog.streams.connectors.protocols import ConnectorError

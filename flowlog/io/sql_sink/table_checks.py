@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
-from flowlog.io.columns import Column
+from flowlog.io.writing.columns import Column
 from flowlog.schema.clock_times import in_utc, local_in_utc
 from flowlog.streams.connectors.protocols import ConnectorError
 

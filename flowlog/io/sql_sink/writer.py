@@ -10,9 +10,9 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from flowlog.base.logs import RARELY
-from flowlog.io.columns import Column
-from flowlog.io.equal_keys import KeyChange
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.databases.urls import DatabaseUrl
+from flowlog.io.writing.columns import Column
+from flowlog.io.writing.equal_keys import KeyChange
 from flowlog.streams.connectors.protocols import (
     BadRowError,
     SinkBatch,

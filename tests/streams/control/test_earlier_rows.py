@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import flowlog as fl
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.running.earlier_rows import EarlierRows
 from flowlog.streams.connectors.protocols import SinkBatch, SinkRow
 from flowlog.streams.control.commands.recompute.recompute_plan import sinks_of

@@ -16,7 +16,7 @@ import pytest
 from flowlog.cli import dev_worker
 from flowlog.config.sections import WorkerSettings
 from flowlog.errors import FlowlogError
-from flowlog.io.sql_urls import DatabaseUrl
+from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.running.trial import Trial
 from flowlog.streams.connectors.protocols import SinkBatch, SinkRow
 from flowlog.streams.control.commands.recompute.recompute import Recompute

@@ -1,0 +1,1 @@
+"""What the SQL sink and the PostgreSQL source share."""

@@ -1,0 +1,470 @@
+"""Which rows of which files are new, and what becomes of a file whose rows have changed."""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import os
+import time
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, BinaryIO, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from flowlog.io.reading.file_pattern import in_reading_order, path_text
+from flowlog.io.reading.file_problems import (
+    DamagedFileError,
+    Problems,
+    ProblemWarnings,
+    log,
+    noting_problem,
+)
+from flowlog.streams.connectors.corrections import SourceChange
+from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, Diagnosis, SourceRun
+from flowlog.streams.losses import note_loss
+
+from .open_file import (
+    STILL_OPEN,
+    FileChangedError,
+    OpenFile,
+    Reading,
+    explained_errors,
+    is_open_for_writing,
+)
+from .positions import EARLIER_FILES, Position, Stamp, is_unread
+from .table import FileTable
+
+OPEN_LINE_FACTOR: Final = 5
+"""A text file whose last line has no end must settle so many times as long."""
+CHANGING_S: Final = 30.0
+"""The steps stop waiting for a table's file that still changes so long after the source's start."""
+FORGET_MS: Final = 30 * 86_400_000
+DIAGNOSED_FILES: Final = 20
+_POLL_S: Final = 0.5
+_LEFT_OUT: Final = (
+    "source %s fills a table, and the steps start without %s: %s. Records that are joined before its"
+    " rows are read will not find them"
+)
+_READ_AGAIN: Final = (
+    "%s has other rows than before, and is read from its start; its earlier rows stay%s"
+)
+
+Chunks = Generator[Chunk[Any, Any], None, None]
+
+
+class FolderReader:
+    """One run of the source."""
+
+    def __init__(self, reading: Reading, run: SourceRun, *, is_quiet: bool = False) -> None:
+        self._reading, self._run, self._is_quiet = reading, run, is_quiet
+        self._warnings = ProblemWarnings(run.report_unreadable)
+        self._positions = msgspec.convert(dict(run.positions), dict[str, Position])
+        self._found: dict[str, tuple[str, Stamp]] = {}
+        """The path and the stamp of each file of the last listing, in the order in which they are read."""
+        self._earlier, self._is_whole = set[str](), True
+        """As of that listing, the files before one that was read; and whether none that was read is gone."""
+        self._seen: dict[str, tuple[Stamp | None, float]] = {}
+        """Each file's stamp, None if it is missing, and since when it has been so."""
+        self._set_aside: dict[str, tuple[Stamp, str]] = {}
+        """The files that stay unread while they have this stamp, and why; "" if they are deferred."""
+        self._accepted: dict[str, Stamp] = {}
+        """The changes that are not deferred."""
+        self._rewritten: set[str] = set()
+        """The files of this listing whose rows replace their earlier ones in the table."""
+        self._names_by_digest = {one.digest: name for name, one in self._positions.items()}
+        self._has_ended = self._has_ended_backlog = False
+        self._start_s = time.monotonic()
+        self._backlog: set[str] | None = None
+        """The files of the first listing that have not been read since."""
+
+    def chunks(self) -> Chunks:
+        """Read new and changed files in the order of their names, for ever unless the run `is_once`."""
+        while True:
+            problems: Problems = {}
+            missing = self._list(problems)
+            yield from self._read_due(missing, problems)
+            if self._rewritten:
+                yield from self._rewrite_table(problems)
+            self._warnings.update(unreadable := self._content_problems() | problems)
+            ends_backlog = not self._has_ended_backlog and self._maybe_end_backlog(unreadable)
+            if self._run.is_once and not any(self._waits(name, problems) for name in self._found):
+                yield Chunk(positions=self._note_missing(missing))
+                return
+            has_all = (
+                not (self._has_ended or self._run.is_once or problems) and self._has_read_all()
+            )
+            self._has_ended |= has_all
+            positions = self._note_missing(missing)
+            yield Chunk(positions=positions, ends_history=has_all, ends_backlog=ends_backlog)
+            self._run.wait(_POLL_S)
+
+    @classmethod
+    def changes(cls, reading: Reading, run: SourceRun) -> list[SourceChange]:
+        """See `CorrectedSource`. It reads with positions of its own, and defers every change."""
+        found: list[SourceChange] = []
+
+        def note(change: SourceChange) -> bool:
+            found.append(change)
+            return True
+
+        at_once = dataclasses.replace(reading, settle_s=0)
+        reader = cls(at_once, dataclasses.replace(run, defers=note), is_quiet=True)
+        for _ in reader._read_due(reader._list({}), {}):
+            pass
+        known, there = reader._positions, {x for x, (_, one) in reader._found.items() if one.size}
+        gone = [SourceChange(x, "gone") for x in known if known[x].rows and x not in there]
+        renamed = [SourceChange(name, "renamed") for name in run.positions if name not in known]
+        return [*(one._replace(is_whole=not gone) for one in found), *gone, *renamed]
+
+    def diagnose(self) -> Iterator[Diagnosis]:
+        """Open each file, and try the first rows of the next files that are to be read."""
+        problems: Problems = {}
+        readable = tried = 0
+        for path, status in self._reading.pattern.find(problems).items():
+            name, stamp = path_text(path), Stamp.of(status)
+            known = self._positions.get(name)
+            is_read = known is not None and known.is_done and known.stamp == stamp
+            with noting_problem(path, problems), open(path, "rb") as file:
+                if stamp.size and not is_read and (tried := tried + 1) <= DIAGNOSED_FILES:
+                    yield from self._diagnose_rows(file, name, stamp)
+                readable += 1
+        yield from self._reading.pattern.diagnoses(readable, problems)
+
+    def _diagnose_rows(self, file: BinaryIO, name: str, stamp: Stamp) -> Iterator[Diagnosis]:
+        try:
+            with explained_errors(file, name, stamp):
+                _, bad_rows, _ = OpenFile(self._reading, file, name, stamp).take()
+        except (EOFError, FileChangedError):
+            yield Diagnosis("warning", f"{name} lacks its end", "it is read when it is complete")
+        except ConnectorError as error:
+            yield Diagnosis("failed", str(error), error.hint)
+        else:
+            for bad in bad_rows[:1]:
+                yield Diagnosis("warning", f"{bad.place}: {bad.error}", "such rows follow on_error")
+
+    # What the folder has
+
+    def _list(self, problems: Problems) -> list[str]:
+        """Look at the files; return the names of those that have a position, and are missing."""
+        listed = self._reading.pattern.find(problems)
+        self._found = {path_text(x): (x, Stamp.of(listed[x])) for x in in_reading_order(listed)}
+        self._note_stamps({name: stamp for name, (_, stamp) in self._found.items()})
+        if self._backlog is None:
+            self._backlog = {name for name in self._found if not self._is_read(name)}
+        self._note_order()
+        hidden = tuple(path_text(path) + os.sep for path in problems)
+        absent = (name for name in self._positions if name not in self._found)
+        return [x for x in absent if x != EARLIER_FILES and not (x + os.sep).startswith(hidden)]
+
+    def _is_read(self, name: str) -> bool:
+        known = self._positions.get(name)
+        return known is not None and known.is_done and known.stamp == self._found[name][1]
+
+    def _reason_to_leave(self, name: str) -> str | None:
+        """None unless the file is set aside."""
+        stamp, reason = self._set_aside.get(name, (None, ""))
+        return reason if stamp == self._found[name][1] else None
+
+    def _waits(self, name: str, problems: Problems) -> bool:
+        """Whether a file, as it was listed, is unread, and has not turned out to be unreadable."""
+        path, stamp = self._found[name]
+        is_left = path in problems or self._reason_to_leave(name) is not None
+        return not is_left and is_unread(self._positions.get(name), stamp)
+
+    def _note_order(self) -> None:
+        """A file that is missing has probably been renamed if an unread one has its time."""
+        known, names = self._positions, list(self._found)
+        read = (at for at, name in enumerate(names) if name in known and known[name].rows)
+        self._earlier = set(names[: max(read, default=0)])
+        times = {self._found[name][1].modified_ns for name in names if not self._is_read(name)}
+        missing = (one for name, one in known.items() if one.rows and name not in self._found)
+        self._is_whole = all(one.stamp.modified_ns in times for one in missing)
+
+    def _content_problems(self) -> Problems:
+        found = {}
+        for name, (_, stamp) in self._found.items():
+            known = self._positions.get(name)
+            if reason := self._reason_to_leave(name):
+                found[name] = reason
+            elif known is not None and known.damaged == stamp:
+                found[name] = "it is damaged"
+            elif known and known.rows and not stamp.size and self._follows_changes(known):
+                found[name] = "it is empty, so its earlier rows stay"
+        return found
+
+    def _maybe_end_backlog(self, unreadable: Problems) -> bool:
+        """End it if each of its files is read or given up on. Warn of the latter if steps wait."""
+        left_out = {path_text(path): reason for path, reason in unreadable.items()}
+        unread = (self._backlog or set()) & self._found.keys()
+        for name in unread - left_out.keys():
+            stamp, since_s = self._seen[name]
+            if stamp is not None and not stamp.size and self._has_settled(name):
+                left_out[name] = "it is empty"
+            elif since_s - self._start_s > CHANGING_S:
+                left_out[name] = "it keeps changing"
+            elif self._reason_to_leave(name) is None:
+                return False
+        if not (left_out or unread or any(one.is_done for one in self._positions.values())):
+            if self._found:  # The files have been renamed or replaced.
+                self._backlog = set(self._found)
+                return False
+            left_out[path_text(os.path.abspath(self._reading.pattern.text))] = "no file matches"
+        for name, reason in sorted(left_out.items()) if self._run.is_awaited else ():
+            log.warning(_LEFT_OUT, self._run.name, name, reason)
+        self._has_ended_backlog, self._backlog = True, set()
+        return True
+
+    def _has_read_all(self) -> bool:
+        """Whether a file was read and none is left. It looks again: more may have come meanwhile."""
+        done = {
+            name: one.damaged or one.stamp
+            for name, one in self._positions.items()
+            if one.is_done or one.damaged
+        }
+        return bool(done) and all(
+            done.get(name := path_text(path)) == Stamp.of(status)
+            or (not status.st_size and name in self._seen and self._has_settled(name))
+            for path, status in self._reading.pattern.find({}).items()
+        )
+
+    def _note_stamps(self, stamps: dict[str, Stamp]) -> None:
+        """Our own clock tells how long a file is unchanged: a file server's may be another."""
+        before, now_s = self._seen, time.monotonic()
+        self._seen = {}
+        for name in stamps.keys() | self._positions.keys():
+            is_same = name in before and before[name][0] == stamps.get(name)
+            self._seen[name] = before[name] if is_same else (stamps.get(name), now_s)
+
+    def _has_settled(self, name: str, factor: int = 1) -> bool:
+        return time.monotonic() - self._seen[name][1] >= self._reading.settle_s * factor
+
+    def _is_due(self, name: str, stamp: Stamp) -> bool:
+        known = self._positions.get(name)
+        if self._reason_to_leave(name) not in (None, STILL_OPEN):
+            return False
+        if known is not None and known.damaged == stamp:
+            return False
+        if known is not None and known.stamp == stamp and known.gone_ms is None:
+            return not known.is_done
+        return stamp.size > 0 and self._has_settled(name)
+
+    # Positions
+
+    def _note_missing(self, missing: list[str]) -> dict[str, Any]:
+        changes: dict[str, Position | None] = {}
+        now_ms = time.time_ns() // 1_000_000
+        for name in filter(self._has_settled, self._positions.keys() & missing):
+            known = self._positions[name]
+            if known.gone_ms is None:
+                changes[name] = replace(known, gone_ms=now_ms)
+                if not known.is_done:
+                    note_loss("source")
+                    log.warning("%s is gone, and only %d of its rows were read", name, known.rows)
+            elif now_ms - known.gone_ms > FORGET_MS:
+                changes |= {name: None, **self._forgotten(known)}
+                self._names_by_digest.pop(known.digest, None)
+        return self._stored(changes)
+
+    def _stored(self, changes: dict[str, Position | None]) -> dict[str, Any]:
+        for name, position in changes.items():
+            if position is None:
+                del self._positions[name]
+            else:
+                self._positions[name] = position
+                if position.is_done and self._backlog:
+                    self._backlog.discard(name)
+        return {name: msgspec.to_builtins(position) for name, position in changes.items()}
+
+    def _forgotten(self, position: Position) -> dict[str, Position]:
+        """The change that keeps in mind that the topic has rows which no file gives again."""
+        marker = Position(Stamp(0, 0, 0), position.rows, "", is_done=True, gone_ms=0)
+        return {EARLIER_FILES: marker} if position.rows else {}
+
+    # Reading
+
+    def _read_due(self, missing: list[str], problems: Problems) -> Chunks:
+        """In a single run and in the backlog, a file waits for the earlier ones to settle."""
+        known = {name: self._positions[name].stamp for name in self._found.keys() & self._positions}
+        changed = [x for x in known if known[x].modified_ns != self._found[x][1].modified_ns]
+        moved, self._rewritten = [*missing, *changed], set()
+        # A file whose earlier content may have moved to another name comes last.
+        times = {stamp.modified_ns for _, stamp in self._found.values()}
+        last = {name for name in changed if known[name].modified_ns in times}
+        for name in sorted(self._found, key=last.__contains__):
+            path, stamp = self._found[name]
+            if self._is_due(name, stamp):
+                with (
+                    noting_problem(path, problems),
+                    suppress(FileChangedError),
+                    open(path, "rb") as file,
+                ):
+                    yield from self._read_checked(file, name, stamp, moved)
+            keeps_order = self._run.is_once or name in (self._backlog or ())
+            if keeps_order and name not in self._rewritten and self._waits(name, problems):
+                return
+
+    def _read_checked(self, file: BinaryIO, name: str, stamp: Stamp, moved: list[str]) -> Chunks:
+        """Read a file, and give its errors their meaning."""
+        if self._reason_to_leave(name) == STILL_OPEN and is_open_for_writing(file):
+            return
+        self._set_aside.pop(name, None)
+        opened, known = OpenFile(self._reading, file, name, stamp), self._positions.get(name)
+        # A renamed file has settled before. If it waited, a new one could take its old position.
+        is_renamed = any(self._positions[old].stamp[:2] == stamp[:2] for old in moved)
+        if opened.is_open and not (is_renamed or self._has_settled(name, OPEN_LINE_FACTOR)):
+            return
+        try:
+            with explained_errors(file, name, stamp):
+                yield from self._read(opened, moved)
+        except EOFError:
+            self._set_aside[name] = stamp, "it lacks its end"
+        except ConnectorError as error:
+            if self._is_saved_table(known):
+                self._set_aside[name] = stamp, f"{error}. The table keeps its rows"
+            elif isinstance(error, DamagedFileError):
+                unread = Position(stamp, 0, hashlib.sha256().hexdigest(), is_done=False)
+                position = replace(self._positions.get(name, unread), damaged=stamp)
+                bad = BadRow(error, f"{name}, after {position.rows:,} rows", name.encode())
+                yield Chunk(positions=self._stored({name: position}), bad_rows=[bad])
+            else:
+                raise
+
+    def _follows_changes(self, known: Position) -> bool:
+        """Whether other rows under this name are meant to replace those that were read."""
+        return self._reading.on_change is None and known.gone_ms is None
+
+    def _is_saved_table(self, known: Position | None) -> bool:
+        has_rows = (
+            known is not None and known.is_done and known.rows and self._follows_changes(known)
+        )
+        return bool(has_rows) and self._run.table is not None
+
+    def _read(self, file: OpenFile, moved: list[str]) -> Chunks:
+        """`moved`: the names whose files may have been renamed."""
+        name, changes = file.name, dict[str, Position | None]()
+        known = start = self._positions.get(name)
+        if known is not None and known.damaged and not known.rows:
+            known = start = None
+        if name in moved:
+            moved.remove(name)
+        if known is not None and (yield from file.skip(known)):
+            if known.gone_ms is not None:
+                self._warn("%s is back; its first %d rows are not read again", name, known.rows)
+        elif (
+            known is not None and known.gone_ms is None and self._reading.on_change != "read_again"
+        ):
+            yield from self._take_correction(file, known)
+            return
+        else:
+            start = None
+            for old_name in moved:
+                old = self._positions[old_name]
+                if old.rows and old.damaged and old.damaged[:2] == file.stamp[:2]:
+                    moved.remove(old_name)  # Its rows cannot be compared.
+                    renamed = replace(old, damaged=file.stamp, gone_ms=None)
+                    yield Chunk(positions=self._stored({old_name: None, name: renamed}))
+                    return
+                if _may_be_renamed(old_name, old.stamp, file) and (yield from file.skip(old)):
+                    log.info("%s was read as %s", name, old_name)
+                    moved.remove(old_name)
+                    changes[old_name], start = None, old
+                    break
+            changes |= self._forgotten(known) if known is not None else {}
+        if start is None and self._is_deferred(file, start):
+            return
+        if known is not None and start is None:
+            advice = ". If it was corrected, leave out on_change" * (known.gone_ms is None)
+            self._warn(_READ_AGAIN, name, advice)
+        yield from self._read_rest(file, start, changes)
+
+    def _read_rest(
+        self, file: OpenFile, start: Position | None, changes: Mapping[str, Position | None]
+    ) -> Chunks:
+        name, has_records, table = file.name, False, self._run.table
+        while True:
+            records, bad_rows, position = file.take()
+            if start and start.is_done and position.rows > start.rows:
+                if self._is_deferred(file, start):
+                    return
+                if bad_rows and table and table.stops_at_bad_rows and self._is_saved_table(start):
+                    raise ConnectorError(f"{bad_rows[0].place}: {bad_rows[0].error}")
+            stored = self._stored({**changes, name: position})
+            yield Chunk(records, stored, bad_rows, has_more=True)
+            has_records |= bool(records)
+            if position.is_done:
+                break
+            changes = {}
+        if (
+            has_records
+            and (first := self._names_by_digest.setdefault(position.digest, name)) != name
+        ):
+            self._warn("%s has the same rows as %s, so they are in the topic twice", name, first)
+
+    def _take_correction(self, file: OpenFile, known: Position) -> Chunks:
+        """Rows that were read have changed. A stream cannot take them back."""
+        follows = self._follows_changes(known)
+        if follows and (sign := (yield from file.sign_of_half(known))):
+            self._set_aside[file.name] = file.stamp, sign
+        elif follows and self._is_deferred(file, known, is_corrected=True):
+            pass
+        elif follows and self._run.table is not None:
+            self._rewritten.add(file.name)
+        else:
+            raise ConnectorError(
+                f"{file.name} has changed within the {known.rows:,} rows that were read",
+                hint="restore it, or move it away, and put corrected rows into a new file. If it is a"
+                ' new delivery under an old name, pass on_change="read_again". Without on_change and'
+                " --keep-state, flowlog dev and flowlog run --data recompute the results instead",
+            )
+
+    def _is_deferred(
+        self, file: OpenFile, known: Position | None, *, is_corrected: bool = False
+    ) -> bool:
+        """Ask once for each save of a file; see `SourceRun.defers`."""
+        name, defers = file.name, self._run.defers
+        if defers is None or self._accepted.get(name) == file.stamp:
+            return False
+        kind: Any = "corrected" if is_corrected else "earlier" if name in self._earlier else "added"
+        if defers(SourceChange(name, kind, known.rows if known else 0, self._is_whole)):
+            self._set_aside[name] = file.stamp, ""
+            return True
+        self._accepted[name] = file.stamp
+        return False
+
+    def _rewrite_table(self, problems: Problems) -> Chunks:
+        """All of its files count, because several may have a key."""
+        assert self._run.table is not None, "only the files of a table are rewritten"
+        files = {name: one for name, one in self._found.items() if name in self._positions}
+        if unready := [x for x in files if x not in self._rewritten and not self._is_read(x)]:
+            if not any(self._waits(name, problems) for name in unready):
+                reason = f"the table's file {unready[0]} has to be read first"
+                problems.update((files[name][0], reason) for name in self._rewritten)
+            return
+        yield Chunk()  # It commits the earlier chunks.
+        table = FileTable(self._reading, self._run.table, files, self._rewritten)
+        has_others = any(one.rows for name, one in self._positions.items() if name not in files)
+        row_count = 0 if has_others else sum(self._positions[name].rows for name in files)
+        try:
+            with (
+                noting_problem(files[min(self._rewritten)][0], problems),
+                suppress(FileChangedError),
+            ):
+                records = table.changes(row_count)
+                yield Chunk(records, self._stored(dict(table.positions)), table.bad_rows)
+        except (EOFError, ConnectorError) as error:
+            reason = f"{error}. The table keeps its rows"
+            self._set_aside |= {name: (files[name][1], reason) for name in self._rewritten}
+
+    def _warn(self, message: str, *arguments: object) -> None:
+        if not self._is_quiet:
+            log.warning(message, *arguments)
+
+
+def _may_be_renamed(old_name: str, old: Stamp, file: OpenFile) -> bool:
+    """`mv` and `gzip` keep a file's time. A new delivery of the same rows has another."""
+    is_repacked = old_name.endswith(".gz") != file.name.endswith(".gz")
+    return old.modified_ns == file.stamp.modified_ns and (
+        is_repacked or old.size == file.stamp.size
+    )

@@ -1,0 +1,1 @@
+"""What the sources share: finding files, and reading the rows of each format."""

@@ -1,0 +1,64 @@
+"""The lines of a text file, as `fl.io.tail` gives those of a log."""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
+from typing import Any, BinaryIO, NamedTuple
+
+from flowlog.base.text_files import BINARY, EncodingError, head_and_encoding, line_lists
+from flowlog.streams.records import Rec
+
+from .file_rows import PACKED_SUFFIXES, RowBlock, content_blocks
+
+
+class Line(NamedTuple):
+    """What a block of lines has in place of a row's JSON."""
+
+    path: str
+    value: str | bytes
+
+
+def line_text(line: bytes, encoding: str) -> str:
+    """Invalid bytes become escapes, so no line is bad."""
+    return line.removeprefix(codecs.BOM_UTF8).decode(encoding, "backslashreplace")
+
+
+def text_rows(
+    file: BinaryIO, path: str, encoding: str | None, max_bytes: int, *, keeps_bytes: bool
+) -> Iterator[RowBlock]:
+    """All lines, also the blank ones. Raises TEXT_ENCODING or LINE_TOO_LONG."""
+    if path.endswith(PACKED_SUFFIXES) and not path.endswith(".gz"):
+        raise EncodingError(f"{path} is not compressed with gzip", hint="unpack it first")
+    chunks = content_blocks(file)
+    head, found = head_and_encoding(chunks, encoding, path)
+    is_wide = "\n".encode(found) != b"\n"
+    read_as, lines_in = (found, "utf-8") if is_wide else (BINARY, found)
+    for first, lines in line_lists(
+        chain([head], chunks), path, encoding=read_as, max_bytes=max_bytes
+    ):
+        # After copytruncate, a program that does not append leaves zeros before its next line.
+        kept = {at: one.lstrip(b"\0") for at, one in enumerate(lines, first)}
+        kept = {at: one for at, one in kept.items() if one or not lines[at - first]}
+        yield _block(list(kept), list(kept.values()), path, None if keeps_bytes else lines_in)
+
+
+def _block(numbers: Sequence[int], lines: list[bytes], path: str, encoding: str | None) -> RowBlock:
+    def values() -> list[Any]:
+        return [Line(path, line_text(one, encoding) if encoding else one) for one in lines]
+
+    return RowBlock(numbers, lambda: lines, lambda: (values(), {}))
+
+
+def with_lines(
+    record_of: Callable[[bytes], Any], key_of: Callable[[Any], Any] | None
+) -> Callable[[bytes | Line], Any]:
+    """`record_of` is for JSON. Without `key_of`, a line's key is its file, which keeps their order."""
+
+    def record(row: bytes | Line) -> Any:
+        if not isinstance(row, Line):
+            return record_of(row)
+        return Rec(row.value, row.path if key_of is None else key_of(row.value), None, None)
+
+    return record

@@ -1,0 +1,1 @@
+"""What the sinks share: turning a sink's keys and values into columns."""
