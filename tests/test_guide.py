@@ -15,8 +15,8 @@ from types import FunctionType, ModuleType
 import click
 import pytest
 
+from flowlog.cli.common.options import Options
 from flowlog.cli.main import cli
-from flowlog.cli.options import Options
 from tests.docs.blocks import BLOCK, DOCS, ROOT, blocks
 
 PAGES = [

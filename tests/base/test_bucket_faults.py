@@ -10,7 +10,7 @@ import pytest
 
 from flowlog.base.object_store import ObjectStoreError, bucket
 from flowlog.base.object_store.places import open_store
-from flowlog.cli.exits import ExitCode
+from flowlog.cli.common.exits import ExitCode
 from flowlog.cli.main import main
 from flowlog.security.authority import Authority
 from tests.broker.tiering.operating import CREATE, problems, tiered_broker, wait_offloaded

@@ -13,7 +13,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.base import platforms
-from flowlog.cli.exits import error_lines
+from flowlog.cli.common.exits import error_lines
 from flowlog.errors import ConfigError
 
 ROOT = Path(__file__).parents[2]

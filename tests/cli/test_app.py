@@ -17,7 +17,7 @@ import pytest
 from confluent_kafka import Producer
 
 from flowlog.base.clock import SystemClock
-from flowlog.cli.apps import load_app
+from flowlog.cli.common.loading import load_app
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
@@ -289,7 +289,7 @@ def test_a_worker_that_starts_at_the_prompt_stops_the_reset_and_is_not_locked_ou
 ) -> None:
     with ExitStack() as stack:
         monkeypatch.setattr(
-            "flowlog.cli.planned.confirm", lambda *_: stack.enter_context(ran.worker())
+            "flowlog.cli.apps.planned.confirm", lambda *_: stack.enter_context(ran.worker())
         )
         assert "APP_RUNS" in run("-b", ran.bootstrap, "app", "reset", ran.name)[2]
     with ran.worker() as module:

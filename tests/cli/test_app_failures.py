@@ -2,7 +2,7 @@
 
 import pytest
 
-from flowlog.cli.apps import load_app
+from flowlog.cli.common.loading import load_app
 from flowlog.errors import FlowlogError
 
 

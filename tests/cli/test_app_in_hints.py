@@ -11,9 +11,9 @@ from flowlog.base.logs import (
     set_app_argument,
     with_app_argument,
 )
-from flowlog.cli.apps import load_app
-from flowlog.cli.exits import report
-from flowlog.cli.options import Options
+from flowlog.cli.common.exits import report
+from flowlog.cli.common.loading import load_app
+from flowlog.cli.common.options import Options
 from flowlog.errors import FlowlogError
 
 ERROR = FlowlogError(

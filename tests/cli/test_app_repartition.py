@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from flowlog.cli.apps import load_app
+from flowlog.cli.common.loading import load_app
 from flowlog.errors import FlowlogError
 from tests.cli.test_app import Shop
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flowlog.cli.apps import AppTarget, load_app, parse_target
+from flowlog.cli.common.loading import AppTarget, load_app, parse_target
 from flowlog.errors import FlowlogError
 
 # What `is_app` recognises, without needing the streams package.

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.cli.bench.loads import file_payloads, numbered_payloads, random_payloads
-from flowlog.cli.bench.statistics import Latencies, Throttle, quantile, rates
+from flowlog.cli.diagnose.bench.loads import file_payloads, numbered_payloads, random_payloads
+from flowlog.cli.diagnose.bench.statistics import Latencies, Throttle, quantile, rates
 from flowlog.errors import ConfigError
 
 

@@ -58,7 +58,9 @@ def test_a_drain_that_leaves_a_partition_fails_and_more_copies_raise_the_minimum
     say("topics create t -p 3 -r 1")
     say("cluster set min.insync.replicas=1")
     with monkeypatch.context() as patch:
-        patch.setattr("flowlog.cli.cluster._reassign", lambda *_, **__: None)  # As if cancelled.
+        patch.setattr(
+            "flowlog.cli.cluster.cluster._reassign", lambda *_, **__: None
+        )  # As if cancelled.
         assert "broker 3 still has 1 partition" in say("cluster drain 3")
     assert "min.insync.replicas=2" in say("cluster reassign --copies 3 --apply --no-wait")
 

@@ -11,7 +11,7 @@ import pytest
 from cryptography import x509
 
 from flowlog.base.ports import free_port
-from flowlog.cli.broker import broker_properties
+from flowlog.cli.run.broker import broker_properties
 from flowlog.security.authority import Authority
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.cli.test_init import shake_hands

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from flowlog.base.clock import SystemClock
-from flowlog.cli import cluster
+from flowlog.cli.cluster import cluster
 from flowlog.client import cluster_admin
 from flowlog.client.cluster_admin import (
     Broker,

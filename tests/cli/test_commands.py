@@ -12,8 +12,8 @@ import click
 import pytest
 
 import flowlog
+from flowlog.cli.common.options import Options, of
 from flowlog.cli.main import COMMANDS, cli
-from flowlog.cli.options import Options, of
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -47,7 +47,7 @@ def test_help_lists_each_command_once_under_a_heading(run: Run) -> None:
 def test_help_imports_no_command_and_no_client_library() -> None:
     code = (
         "import sys; from flowlog.cli.main import main; main(['--help']); "
-        "heavy = {'confluent_kafka', 'rich', 'asyncio', 'flowlog.cli.topics', 'kio'}; "
+        "heavy = {'confluent_kafka', 'rich', 'asyncio', 'flowlog.cli.cluster.topics', 'kio'}; "
         "sys.exit(', '.join(heavy & sys.modules.keys()) or None)"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
@@ -56,7 +56,7 @@ def test_help_imports_no_command_and_no_client_library() -> None:
 
 def test_the_broker_does_not_load_orjson() -> None:
     code = (
-        "import sys, flowlog.broker.main, flowlog.cli.broker, flowlog.cli.main, flowlog.cli.text; "
+        "import sys, flowlog.broker.main, flowlog.cli.run.broker, flowlog.cli.main, flowlog.cli.common.text; "
         "sys.exit('orjson' in sys.modules)"
     )
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -11,7 +11,8 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import Producer
 
-from flowlog.cli import export_csv, state
+from flowlog.cli.apps import state
+from flowlog.cli.data import export_csv
 from tests.registry.serving import serving
 
 pytestmark = pytest.mark.thorough

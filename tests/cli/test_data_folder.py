@@ -16,7 +16,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.base.logs import set_app_argument
-from flowlog.cli.apps import load_app
+from flowlog.cli.common.loading import load_app
 from flowlog.errors import ConfigError
 from flowlog.running import data_folder, table_records
 from flowlog.running.data_folder import UNFINISHED_RUN, DataFolder, FolderLock, Holder

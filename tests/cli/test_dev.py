@@ -12,7 +12,7 @@ from queue import Empty
 import pytest
 
 from flowlog.base.ports import free_port
-from flowlog.cli.dev import start_box
+from flowlog.cli.getting_started.dev import start_box
 from flowlog.cli.processes.children import Events, FilesChanged
 from flowlog.cli.processes.session import DevSession, address_in, broker_failed
 from flowlog.cli.processes.watching import Watcher, watch_folders
@@ -142,7 +142,7 @@ def test_the_app_answers_where_http_says(
         started.append(session.http)
         return 0
 
-    monkeypatch.setattr("flowlog.cli.dev._run", start)
+    monkeypatch.setattr("flowlog.cli.getting_started.dev._run", start)
     monkeypatch.setenv(ALLOW_HOSTS, "")
     app = tmp_path / "app.py"
     app.touch()

@@ -13,7 +13,7 @@ import click
 import pytest
 
 import flowlog as fl
-from flowlog.cli import dev_worker
+from flowlog.cli.getting_started import dev_worker
 from flowlog.cli.processes.children import ChildRequest
 from flowlog.cli.processes.reloading import Reloader
 from flowlog.cli.processes.watching import forget_bytecode

@@ -17,9 +17,9 @@ from flowlog.base.ports import free_ports
 from flowlog.broker import embedded
 from flowlog.broker.cluster.joining import JOIN
 from flowlog.broker.handlers import describe_cluster
-from flowlog.cli.apps import load_app
-from flowlog.cli.doctor import cluster as cluster_checks
-from flowlog.cli.doctor.app import (
+from flowlog.cli.common.loading import load_app
+from flowlog.cli.diagnose.doctor import cluster as cluster_checks
+from flowlog.cli.diagnose.doctor.app import (
     check_deleted,
     check_errors,
     check_lag,
@@ -381,7 +381,7 @@ def test_only_a_lasting_wait_and_a_recent_error_are_named():
 
 @pytest.mark.thorough
 def test_old_results_and_unmatched_records_are_shown(doctor, flowlog_broker, tmp_path, monkeypatch):
-    monkeypatch.setattr("flowlog.cli.doctor.app.MEASURE_S", 0)
+    monkeypatch.setattr("flowlog.cli.diagnose.doctor.app.MEASURE_S", 0)
     name, bootstrap = f"doctor-{uuid4().hex[:8]}", flowlog_broker.bootstrap
     app = fl.App(name, partitions=1)
     numbers = app.topic(f"{name}-in", value=int)

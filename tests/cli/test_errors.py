@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from flowlog.cli.exits import report
+from flowlog.cli.common.exits import report
 from flowlog.error_catalogue import KAFKA_CAUSE, entries
 from flowlog.errors import FlowlogError
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from flowlog.cli.exits import ExitCode, error_lines, exit_code, first_cause, report
+from flowlog.cli.common.exits import ExitCode, error_lines, exit_code, first_cause, report
 from flowlog.errors import ConfigError, FlowlogError
 
 

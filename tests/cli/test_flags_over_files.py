@@ -6,8 +6,8 @@ import click
 import pytest
 
 from flowlog.broker.config.broker_config import OUTRANKED_BY, BrokerConfig
+from flowlog.cli.common.options import Options
 from flowlog.cli.main import cli
-from flowlog.cli.options import Options
 
 CLIENT_FILE = """
 [client]
@@ -128,7 +128,7 @@ def started(tmp_path, monkeypatch):
     monkeypatch.setenv("FLOWLOG_HTTP_ALLOW_HOSTS", "")
     monkeypatch.setattr("gc.set_threshold", lambda *_: None)
     monkeypatch.setattr("flowlog.broker.main.run_broker", found.append)
-    monkeypatch.setattr("flowlog.cli.worker._run_one", lambda _, own: found.append(own))
+    monkeypatch.setattr("flowlog.cli.run.worker._run_one", lambda _, own: found.append(own))
     Path("flowlog.toml").write_text(CLIENT_FILE)
     Path("other.toml").write_text('[client]\nclient.id = "flag"')
     return found

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flowlog.cli.topology import as_dot, as_mermaid, as_text
+from flowlog.cli.apps.topology import as_dot, as_mermaid, as_text
 
 DOCUMENT: dict[str, Any] = {
     "app": "shop",

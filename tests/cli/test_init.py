@@ -13,8 +13,8 @@ from types import SimpleNamespace
 import pytest
 
 from flowlog.base.ports import free_port
-from flowlog.cli.broker import read_file, refuse_open_listener
-from flowlog.cli.broker_http import mounted_apps
+from flowlog.cli.run.broker import read_file, refuse_open_listener
+from flowlog.cli.run.broker_http import mounted_apps
 from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from flowlog.base.ports import free_ports
-from flowlog.cli.broker import broker_properties
 from flowlog.cli.main import main
+from flowlog.cli.run.broker import broker_properties
 from flowlog.testing.broker_process import BrokerProcess
 
 VOTERS, JOIN = "controller.quorum.voters", "controller.quorum.bootstrap.servers"

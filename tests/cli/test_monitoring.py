@@ -6,8 +6,8 @@ import re
 import click
 
 from flowlog.broker.metrics.catalogue import METRICS
+from flowlog.cli.diagnose.monitoring.alerts import ALERTS
 from flowlog.cli.main import cli
-from flowlog.cli.monitoring.alerts import ALERTS
 from tools.docs.metrics_page import worker_metrics
 
 

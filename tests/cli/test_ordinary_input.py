@@ -14,10 +14,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import flowlog as fl
-from flowlog.cli.bench.loads import file_payloads
-from flowlog.cli.options import Seconds
-from flowlog.cli.output import csv_line
-from flowlog.cli.record_text import parse_json_record
+from flowlog.cli.common.options import Seconds
+from flowlog.cli.common.output import csv_line
+from flowlog.cli.common.record_text import parse_json_record
+from flowlog.cli.diagnose.bench.loads import file_payloads
 from flowlog.errors import FlowlogError
 
 pytestmark = pytest.mark.thorough

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.cli.output import Column, Style, render
-from flowlog.cli.text import (
+from flowlog.cli.common.output import Column, Style, render
+from flowlog.cli.common.text import (
     bytes_as_text,
     printable,
     short_count,

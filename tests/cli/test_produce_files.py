@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from flowlog.cli import produce_rows, produce_writer
+from flowlog.cli.data import produce_rows, produce_writer
 from flowlog.io.reading.csv import table as csv_table
 from tests.io.test_files import parquet_of
 

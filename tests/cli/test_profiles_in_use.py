@@ -11,7 +11,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.base.ports import free_port
-from flowlog.cli.options import Options
+from flowlog.cli.common.options import Options
 from flowlog.errors import FlowlogError
 from flowlog.security.authority import Authority
 

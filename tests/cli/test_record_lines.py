@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.cli.record_text import (
+from flowlog.cli.common.record_text import (
     compile_format,
     parse_header,
     parse_json_record,

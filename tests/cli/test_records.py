@@ -19,9 +19,10 @@ import confluent_kafka
 import pytest
 
 from flowlog.broker import embedded
-from flowlog.cli import consume, tail
-from flowlog.cli.exits import ExitCode
-from flowlog.cli.record_text import RecordPrinter
+from flowlog.cli.common.exits import ExitCode
+from flowlog.cli.common.record_text import RecordPrinter
+from flowlog.cli.data import consume
+from flowlog.cli.data import consume_loops as tail
 from flowlog.client import time_order
 from flowlog.client.bounded import NO_END, BoundedReader
 from flowlog.client.cluster import Cluster
@@ -574,7 +575,7 @@ def test_a_log_that_has_become_shorter_is_an_error(
     monkeypatch.setenv("FLOWLOG_TRANSPORT", transport)
     ask("produce", topic, stdin="a\n")
     ranges = {Partition(topic, 0): OffsetRange(start, end)}
-    monkeypatch.setattr("flowlog.cli.consume.ranges_to_read", lambda *_: ranges)
+    monkeypatch.setattr("flowlog.cli.data.consume.ranges_to_read", lambda *_: ranges)
     monkeypatch.setattr(tail, "CHECK_INTERVAL_S", 0.1)
     code, out, err = run("-b", flowlog_broker.bootstrap, "consume", topic, "-n", "1")
     assert (code, out, "error[RECORDS_SKIPPED]" in err) == (1, printed, True), err

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from flowlog.broker.config.broker_config import BrokerConfig
-from flowlog.cli.broker import broker_properties, read_file, refuse_open_listener
-from flowlog.cli.java_properties import parse_properties
+from flowlog.cli.run.broker import broker_properties, read_file, refuse_open_listener
+from flowlog.cli.run.java_properties import parse_properties
 from flowlog.errors import ConfigError, FlowlogError
 
 # The settings of Kafka 4's config/server.properties.

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from flowlog.cli.broker import broker_properties, read_file, refuse_open_listener
+from flowlog.cli.run.broker import broker_properties, read_file, refuse_open_listener
 from flowlog.config.file import find_file
 from flowlog.errors import ConfigError
 

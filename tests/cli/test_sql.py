@@ -15,8 +15,8 @@ from prompt_toolkit.document import Document
 from prompt_toolkit.input import create_pipe_input
 from prompt_toolkit.output import DummyOutput
 
+from flowlog.cli.data.sql.shell import SqlCompleter, is_complete
 from flowlog.cli.main import main
-from flowlog.cli.sql.shell import SqlCompleter, is_complete
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.sql.catalog import Decoding
 from flowlog.sql.session import Session
@@ -238,7 +238,7 @@ def test_each_followed_result_has_a_mark_also_an_empty_one(run, ask, flowlog_bro
 
     ask("topics", "create", "followed", "-p", "1")
     values = iter([1, 2])
-    monkeypatch.setattr("flowlog.cli.sql.printing._warn", write_more)
+    monkeypatch.setattr("flowlog.cli.data.sql.printing._warn", write_more)
     monkeypatch.setattr("flowlog.sql.following.RERUN_S", 0)
     monkeypatch.setattr("flowlog.sql.following.POLL_S", 0)
     text = "select count(*) n from followed having n != 1"

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 import pytest
 
 from flowlog.base.ports import free_ports
-from flowlog.cli import state
+from flowlog.cli.apps import state
 from flowlog.errors import FlowlogError
 
 Run = Callable[..., tuple[int, str, str]]

@@ -6,7 +6,7 @@ from queue import SimpleQueue
 from typing import Any, cast
 from unittest.mock import Mock
 
-from flowlog.cli.exits import ExitCode
+from flowlog.cli.common.exits import ExitCode
 from flowlog.cli.processes.children import Child, ChildExited, Events, StopRequested
 from flowlog.cli.processes.supervisor import RestartPolicy, Supervisor
 

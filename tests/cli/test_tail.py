@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from flowlog.cli.tail import Tail
+from flowlog.cli.data.consume_loops import Tail
 from flowlog.client.offsets import Partition
 from flowlog.client.records import ReceivedRecord
 

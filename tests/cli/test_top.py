@@ -16,8 +16,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import flowlog as fl
 from flowlog.base.ports import free_port, free_range
-from flowlog.cli import state
-from flowlog.cli.top import _title, count_notes
+from flowlog.cli.apps import state
+from flowlog.cli.apps.top import _title, count_notes
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.activity import reading

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flowlog.cli.broker import read_file
+from flowlog.cli.run.broker import read_file
 from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config

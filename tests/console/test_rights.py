@@ -11,7 +11,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.acls import Operation, Resource
-from flowlog.cli.broker_http import BrokerRoutes
+from flowlog.cli.run.broker_http import BrokerRoutes
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.config.sections import WorkerSettings

@@ -15,7 +15,7 @@ from pathlib import Path
 import httpx
 
 from flowlog.base.ports import free_port
-from flowlog.cli.init import NODE_PORT_OFFSET
+from flowlog.cli.getting_started.init import NODE_PORT_OFFSET
 from tests.e2e.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]

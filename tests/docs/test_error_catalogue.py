@@ -8,7 +8,7 @@ import pytest
 
 import flowlog
 from flowlog import error_catalogue
-from flowlog.cli.errors import is_kafka_code
+from flowlog.cli.diagnose.errors import is_kafka_code
 
 CODE = re.compile(r"[A-Z][A-Z_]+")
 PASSED_ON = {
@@ -49,7 +49,7 @@ def assignments(nodes):
 def code_expressions(nodes):
     for node in nodes:
         match node:
-            case ast.Call(func=ast.Name(id="_lines"), args=[code, _, _, _]):  # cli/exits.py
+            case ast.Call(func=ast.Name(id="_lines"), args=[code, _, _, _]):  # cli/common/exits.py
                 yield code
             case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name)):
                 if name.endswith(("Error", "__init__", "ChangeFinding", "needs_recompute")):

@@ -11,7 +11,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.base.ports import free_ports
-from flowlog.cli.doctor.connectors import diagnose_connectors
+from flowlog.cli.diagnose.doctor.connectors import diagnose_connectors
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.console.mount import serving

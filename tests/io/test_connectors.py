@@ -15,7 +15,7 @@ import pytest
 from confluent_kafka import Producer
 
 import flowlog as fl
-from flowlog.cli.topology import as_dot, as_mermaid, as_text
+from flowlog.cli.apps.topology import as_dot, as_mermaid, as_text
 from flowlog.client.cluster import Cluster
 from flowlog.client.group_offsets import group_lag
 from flowlog.client.offsets import OffsetRange

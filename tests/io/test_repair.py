@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import pytest
 
 import flowlog as fl
-from flowlog.cli.apps import load_app
+from flowlog.cli.common.loading import load_app
 from flowlog.client.offsets import Partition
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.runtime.connectors import sinking

@@ -8,7 +8,7 @@ import pytest
 from starlette.routing import Router
 
 from flowlog.base.ports import free_ports
-from flowlog.cli.broker_http import mounted_apps
+from flowlog.cli.run.broker_http import mounted_apps
 from flowlog.config.sections import HttpSettings
 from flowlog.registry.server.state import Record, State
 from tests.registry.serving import MemoryStore, serving

@@ -8,9 +8,9 @@ from contextlib import ExitStack
 import pytest
 from confluent_kafka import Producer
 
+from flowlog.cli.diagnose.monitoring.alerts import rules_file
+from flowlog.cli.diagnose.monitoring.dashboard import dashboard
 from flowlog.cli.main import main
-from flowlog.cli.monitoring.alerts import rules_file
-from flowlog.cli.monitoring.dashboard import dashboard
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.security.expiry_metrics import EXPIRY, RENEWAL
 from flowlog.testing.broker_process import BrokerProcess

@@ -96,7 +96,7 @@ def test_a_removed_flag_is_noticed():
 def test_the_examples_compile_to_apps(commit, tmp_path):
     examples = sorted((RELEASES / commit / "source" / "examples").glob("*.py"))
     program = (
-        "import sys; from flowlog.cli.apps import load_app\n"
+        "import sys; from flowlog.cli.common.loading import load_app\n"
         "for path in sys.argv[1:]: print(load_app(path).topology().app)"
     )
     apps = run(sys.executable, "-c", program, *examples, cwd=tmp_path).split()

@@ -12,7 +12,7 @@ from math import isnan
 import pytest
 
 import flowlog as fl
-from flowlog.cli.topology import as_text
+from flowlog.cli.apps.topology import as_text
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.io.writing.columns import layout_of
 from flowlog.running.shipping import pack_app, unpack_app

@@ -13,7 +13,7 @@ from starlette.routing import Route
 import flowlog as fl
 from flowlog.acls import Operation, Resource
 from flowlog.base.ports import free_ports
-from flowlog.cli.options import Options
+from flowlog.cli.common.options import Options
 from flowlog.client import logins, people, tokens
 from flowlog.client.acls import AclAdmin
 from flowlog.client.cluster import Cluster

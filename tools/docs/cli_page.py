@@ -9,8 +9,8 @@ from typing import Final
 
 import click
 
-from flowlog.cli import options
-from flowlog.cli.exits import ExitCode
+from flowlog.cli.common import options
+from flowlog.cli.common.exits import ExitCode
 from flowlog.cli.main import COMMANDS, cli
 
 from .markdown import code, fenced, link, prose, table

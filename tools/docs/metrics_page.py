@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from flowlog.broker.metrics.catalogue import METRICS, OTHER, SERIES_MAX, Metric
-from flowlog.cli.monitoring.alerts import ALERTS
+from flowlog.cli.diagnose.monitoring.alerts import ALERTS
 from flowlog.client.group_offsets import PartitionLag
 from flowlog.client.offsets import Partition
 from flowlog.security import expiry_metrics

@@ -11,7 +11,7 @@ from flowlog.broker.config.keys import INT_MAX, LONG_MAX, ConfigKey
 from flowlog.broker.config.metrics_keys import METRICS_KEYS
 from flowlog.broker.config.topic_keys import TOPIC_KEYS
 from flowlog.broker.config.unused_keys import IGNORED_KEYS, REFUSED_KEYS
-from flowlog.cli import worker
+from flowlog.cli.run import worker
 from flowlog.client.direct.settings import HONOURED
 from flowlog.running.app import App
 from flowlog.streams.transports.kafka import group_protocol, group_reader, sender

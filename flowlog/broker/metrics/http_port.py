@@ -29,7 +29,7 @@ from .collector import Collector
 
 logger = logging.getLogger(__name__)
 
-PROGRAM: Final = "flowlog.cli.broker_http"
+PROGRAM: Final = "flowlog.cli.run.broker_http"
 RESTART_S: Final = 2.0
 STOP_WAIT_S: Final = 3.0
 SEND_WAIT_S: Final = 30.0

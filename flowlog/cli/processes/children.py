@@ -23,7 +23,7 @@ from queue import SimpleQueue
 from typing import IO, Final
 
 from flowlog.base.processes import ChildProcess, python_command
-from flowlog.cli import options
+from flowlog.cli.common import options
 
 from .dev_link import Answer, ChildLink, Request
 

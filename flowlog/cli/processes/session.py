@@ -16,7 +16,7 @@ from typing import IO, Final, Self
 from flowlog.base.logs import text_lines
 from flowlog.base.ports import free_port, free_ports
 from flowlog.base.text_files import data_path
-from flowlog.cli.http_options import http_arguments
+from flowlog.cli.common.http_options import http_arguments
 from flowlog.errors import FlowlogError
 from flowlog.running.data_folder import DataFolder, FolderLock, Holder
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from flowlog.base.logs import relay, say, text_lines
 from flowlog.base.ports import free_range
-from flowlog.cli.http_options import http_arguments
+from flowlog.cli.common.http_options import http_arguments
 from flowlog.errors import ConfigError
 
 from .children import Child, ChildLine, Events, stop_signals

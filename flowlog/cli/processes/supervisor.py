@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from flowlog.base.backoff import Backoff
-from flowlog.cli.exits import ExitCode
+from flowlog.cli.common.exits import ExitCode
 
 from .children import Child, ChildExited, ChildLine, Events, StopRequested
 from .session import wait_event

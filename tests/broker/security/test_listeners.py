@@ -11,7 +11,7 @@ from flowlog.base.ports import free_ports
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.translation import translate
 from flowlog.broker.server import BrokerServer
-from flowlog.cli.broker import refuse_open_listener
+from flowlog.cli.run.broker import refuse_open_listener
 from flowlog.errors import ConfigError
 from flowlog.wire import messages
 from tests.broker.gate.users import Guarded, User

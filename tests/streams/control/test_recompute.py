@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from flowlog.cli import dev_worker
+from flowlog.cli.getting_started import dev_worker
 from flowlog.config.sections import WorkerSettings
 from flowlog.errors import FlowlogError
 from flowlog.io.databases.urls import DatabaseUrl
@@ -100,7 +100,7 @@ TO_SQL = 'spent.to(fl.io.sql("sqlite:///shop.db", table="spent"))\n'
 
 
 class Dev:
-    """Takes the steps of `cli/dev_worker.py`. `risks` are those of the last question."""
+    """Takes the steps of `cli/getting_started/dev_worker.py`. `risks` are those of the last question."""
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.risks = folder, ""

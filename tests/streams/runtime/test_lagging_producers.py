@@ -5,7 +5,7 @@ import json
 import pytest
 
 import flowlog as fl
-from flowlog.cli.doctor.app import check_time
+from flowlog.cli.diagnose.doctor.app import check_time
 from flowlog.streams.runtime.reporting.metrics import worker_registry
 from flowlog.streams.runtime.reporting.reporter import Reporter
 from tests.cli.test_doctor import reading

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 import flowlog as fl
-from flowlog.cli.doctor.missing_data import check_letters
+from flowlog.cli.diagnose.doctor.missing_data import check_letters
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.losses import noted_losses
 from flowlog.testing.workers import Faults

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 import flowlog as fl
-from flowlog.cli.topology import as_dot, as_mermaid, as_text
+from flowlog.cli.apps.topology import as_dot, as_mermaid, as_text
 from flowlog.streams.topology.sends import sent_topics
 
 _app = fl.App("shop")

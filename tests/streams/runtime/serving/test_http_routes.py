@@ -206,6 +206,6 @@ def test_a_wrong_query_of_an_index_is_refused(http, path, status, message):
 
 def test_a_search_of_several_pages_warns_that_their_commits_may_differ(http, capsys, monkeypatch):
     for page_rows in 1, 2:
-        monkeypatch.setattr("flowlog.cli.state.PAGE_ROWS", page_rows)
+        monkeypatch.setattr("flowlog.cli.apps.state.PAGE_ROWS", page_rows)
         assert main(["state", "find", "last", "items", "--all", "--http", http]) == 0
         assert ("may come twice" in capsys.readouterr().err) == (page_rows == 1)

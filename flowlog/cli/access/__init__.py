@@ -1,0 +1,1 @@
+"""`flowlog users`, `acl` and `quotas`."""

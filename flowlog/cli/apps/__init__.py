@@ -1,0 +1,1 @@
+"""`flowlog app`, `state`, `topology`, `dlq`, `source` and `sink`."""

@@ -1,0 +1,84 @@
+"""`flowlog app plan`: what deploying an app's code would do, and how to deploy it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from flowlog.base.logs import escaped, with_app_argument
+from flowlog.cli.common import options
+from flowlog.cli.common.commands import Command
+from flowlog.cli.common.exits import ExitCode
+from flowlog.cli.common.loading import is_code, load_app
+from flowlog.cli.common.output import Column, emit, emit_document
+from flowlog.errors import ConfigError
+from flowlog.streams.control.logs.matches import with_current_matches
+from flowlog.streams.control.logs.placement_log import as_placed
+from flowlog.streams.control.planning.change_survey import survey_change
+from flowlog.streams.transports.direct.transport import admin_of
+
+PART_COLUMNS = (Column("name"), Column("kind"), Column("action"), Column("reason"))
+
+
+@click.command("plan", cls=Command)
+@click.argument("app")
+@click.option("--strict", is_flag=True, help="Exit with 6 after a warning too.")
+def plan_command(app: str, strict: bool) -> ExitCode:
+    """Compare APP's code with the live version, and show how to deploy it.
+
+    APP is the new code (module:attr or file.py[:attr]). Nothing is changed. Exits with 0 if workers
+    can start with this code, and with 6 if something else has to be done first.
+    """
+    if not is_code(app):
+        raise ConfigError(
+            f"{app!r} does not name the app's code", hint="give APP as module:attr or file.py"
+        )
+    chosen = options.current()
+    admin = admin_of(chosen.cluster())
+    topology = with_current_matches(admin, as_placed(admin, load_app(app).topology()))
+    plan = survey_change(admin, topology)
+
+    def completed(command: str) -> str:
+        return chosen.completed(with_app_argument(command))
+
+    document: dict[str, Any] = {
+        "app": topology.app,
+        "can_start": plan.can_start,
+        "parts": [one._asdict() for one in plan.parts],
+        "findings": [
+            {
+                "code": one.code or None,
+                "message": one.message,
+                "hint": with_app_argument(one.hint),
+                "try": completed(one.command),
+            }
+            for one in plan.findings
+        ],
+        "reads": plan.reads,
+        "costs": plan.costs,
+        "hint": with_app_argument(plan.hint),
+        "run": completed(plan.command),
+    }
+    if chosen.output in ("json", "jsonl"):
+        emit_document(chosen, document, ())
+    else:
+        emit(chosen, PART_COLUMNS, document["parts"])
+        for label, text in _advice(document):
+            if text:
+                click.echo(f"{label}: {escaped(text)}", err=chosen.output == "csv")
+    is_ready = plan.can_start and not (strict and plan.findings)
+    return ExitCode.OK if is_ready else ExitCode.UNHEALTHY
+
+
+def _advice(document: dict[str, Any]) -> list[tuple[str, str]]:
+    """The lines below the table. The next step comes last, and only once."""
+    lines = []
+    for one in document["findings"]:
+        lines.append((f"error[{one['code']}]" if one["code"] else "warning", one["message"]))
+        if one["hint"] != document["hint"]:
+            lines.append(("  hint", one["hint"]))
+        if one["try"] != document["run"]:
+            lines.append(("  try", one["try"]))
+    lines += [("cost", text) for text in document["costs"]]
+    return [*lines, ("hint", document["hint"]), ("run", document["run"])]

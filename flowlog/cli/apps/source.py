@@ -1,0 +1,62 @@
+"""`flowlog source`: have a source take a new snapshot, or remove what it keeps in another system."""
+
+from __future__ import annotations
+
+import click
+
+from flowlog.cli.common import options
+from flowlog.cli.common.commands import Group
+from flowlog.streams.control.commands.source_resync import prepare_source_resync
+from flowlog.streams.transports.direct.transport import admin_of
+
+from .planned import carry_out, load_connector, plan_options, remove_connector, show_steps
+
+
+@click.group("source", cls=Group)
+def command() -> None:
+    """Resync or remove an app's source."""
+
+
+@command.command("resync")
+@click.argument("app")
+@click.argument("name")
+@click.option("--accept-gap", is_flag=True, help="Let a removed source that has no snapshot go on.")
+@click.option(
+    "--erased-at-source",
+    is_flag=True,
+    help="You have deleted the rows of forgotten keys where the source reads them.",
+)
+@plan_options
+def resync_command(
+    app: str, name: str, accept_gap: bool, erased_at_source: bool, yes: bool, dry_run: bool
+) -> None:
+    """Have source NAME take a new snapshot, and delete the keys that have vanished.
+
+    APP is the app's code (module:attr or file.py[:attr]). A worker does the work, and the command
+    waits for it if one is running. The app's tables keep their rows meanwhile.
+    """
+    (topology, source), chosen = load_connector(app, "source", name), options.current()
+    admin = admin_of(chosen.cluster())
+    asked = {"accepts_gap": accept_gap, "is_erased_at_source": erased_at_source}
+    resync = prepare_source_resync(admin, topology, source, chosen.note, **asked)
+    show_steps(resync.plan.steps)
+    if carry_out(resync, name, f"this resyncs source {name}", yes=yes, dry_run=dry_run):
+        chosen.note(f"topic {name} has the new snapshot")
+    else:
+        work = "takes the snapshot" if resync.plan.takes_snapshot else "reads the source"
+        has_no_end = source.info.is_endless or source.info.has_snapshot  # A run refuses it.
+        worker = "dev" if chosen.data_dir and has_no_end else "worker"
+        chosen.note(f"the next worker {work}: {chosen.completed(f'flowlog {worker} {app}')}")
+
+
+@command.command("remove")
+@click.argument("app")
+@click.argument("name")
+@plan_options
+def remove_command(app: str, name: str, yes: bool, dry_run: bool) -> None:
+    """Remove what source NAME keeps in the other system, such as a replication slot.
+
+    APP is code that still has the source (module:attr or file.py[:attr]). No worker may be running
+    the source. The command connects to the other system, so run it where a worker could run.
+    """
+    remove_connector(app, "source", name, yes=yes, dry_run=dry_run)

@@ -1,0 +1,1 @@
+"""`flowlog topics`, `groups`, `txn`, `cluster`, `backup`, `backups` and `restore`."""

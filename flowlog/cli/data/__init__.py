@@ -1,0 +1,1 @@
+"""`flowlog produce`, `consume`, `sql`, `export` and `infer`."""

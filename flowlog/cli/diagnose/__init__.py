@@ -1,0 +1,1 @@
+"""`flowlog doctor`, `errors`, `log`, `monitoring` and `bench`."""

@@ -1,0 +1,1 @@
+"""`flowlog demo`, `dev` and `init`."""

@@ -1,0 +1,253 @@
+"""What a worker's process does under `flowlog dev` before it works; see `processes/reloading.py`."""
+
+from __future__ import annotations
+
+import re
+import sys
+import time
+from collections.abc import Collection
+from concurrent.futures import wait
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from flowlog.base.background import in_background
+from flowlog.base.text_values import listed, plural
+from flowlog.cli.common import options
+from flowlog.cli.common.loading import load_app_with_login
+from flowlog.cli.common.progress import progress
+from flowlog.cli.processes.dev_link import DevLink
+from flowlog.config.sections import WorkerSettings
+from flowlog.errors import FlowlogError
+from flowlog.running.dev_targets import DevTargets
+from flowlog.running.following import Following
+from flowlog.running.read_files import ReadFiles
+from flowlog.streams.control.commands.recompute.recompute import (
+    Decision,
+    Recompute,
+    describe_target,
+)
+from flowlog.streams.control.commands.recompute.recompute_plan import (
+    RecomputePlan,
+    kept_records,
+    repeated_calls,
+    sinks_of,
+)
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.topology import Topology
+from flowlog.streams.transports.direct.transport import admin_of
+
+from .dev_following import DevFollowing, watching_after_failure
+
+if TYPE_CHECKING:
+    from flowlog.running.trial import Trial
+
+POLL_S: Final = 0.25
+REPORT_S: Final = 2.0
+"""How often progress is a line, where there is no terminal for a bar."""
+_AFTER_FAILURE: Final = "Nothing was recomputed. To run this code on new records only, start flowlog dev with --keep-state"
+_IS_HELD: Final = re.compile(r"\block(ed)?\b|in use|temporarily unavailable", re.IGNORECASE)
+
+
+def prepare_worker(
+    link: DevLink, target: str, own: WorkerSettings
+) -> tuple[Any, DevFollowing] | None:
+    """Return the app if this process is to run the worker; None after a trial.
+
+    Raises:
+        FlowlogError: the code fails, or does not fit the state that is kept.
+    """
+    started_s, files = time.monotonic(), ReadFiles()
+    try:
+        with watching_after_failure(link, files), files.importing():
+            app = load_app_with_login(target)
+    except FlowlogError as error:
+        if link.role == "follow" or _IS_HELD.search(str(error.__cause__)):
+            link.request("busy")
+        raise
+    admin, topology = admin_of(options.current().cluster()), app.topology()
+    files.keep_in(link.record_dir, name_and_version(topology.app)[0])
+    targets: DevTargets | None
+    if link.role == "follow":
+        _warm_up(app, admin)
+        link.request("run")
+        targets = DevTargets(app, admin, link.record_dir, lambda _: False)
+    else:
+        with watching_after_failure(link, files, topology):
+            targets = _bring_up_to_date(link, app, admin, own, files, started_s)
+    if targets is None:
+        return None
+    following = Following(admin, topology, link.record_dir)
+    return app, DevFollowing(link, topology, files, following, targets)
+
+
+def _bring_up_to_date(
+    link: DevLink, app: Any, admin: Admin, own: WorkerSettings, files: ReadFiles, started_s: float
+) -> DevTargets | None:
+    """None if the follower runs the worker."""
+    targets = DevTargets(
+        app, admin, link.record_dir, lambda text: link.request("ask", text) == "yes"
+    )
+    recompute = Recompute(
+        admin,
+        app.topology(),
+        record_dir=link.record_dir,
+        state_dir=Path(own.state_dir or ""),
+        earlier_ids=targets.earlier.ids,
+        code_files=files.changed,
+    )
+    question, edit = _Question(link, recompute), recompute.edit
+    is_rebuilt = link.role == "switch" and edit.change.can_start
+    decision = Decision("restart") if is_rebuilt else question.decide()
+    for source in (one for one in edit.edited_connectors if one.kind == "source"):
+        link.request("say", f"warning: {kept_records(source)}")
+    may_try = link.role == "save" and edit.code_reason and not repeated_calls(app.topology())
+    trial = None
+    if decision.action == "recompute" or (may_try and decision.plan is not None):
+        if decision.plan is not None and decision.plan.risks:  # The question takes no time.
+            started_s = time.monotonic()
+        trial = _try(link, app, admin, decision)
+    link.request("stop")
+    decision = question.decide_again(decision)
+    question.confirm_replacing(decision)
+    recompute.apply(decision)
+    files.remember(as_current=True)
+    if trial is None:
+        link.request("run")
+        return targets
+    if decision.action == "recompute":
+        link.request("start", "the state is deleted, and the app computes it again")
+        _report(link, app, admin, decision, trial, started_s)
+    else:
+        link.request("start")
+    return None
+
+
+def _warm_up(app: Any, admin: Admin) -> None:
+    """While the trial runs, load the worker's modules and the drivers of its sinks."""
+    import_module("flowlog.running.workers")
+    for sink in sinks_of(app.topology()):
+        with suppress(FlowlogError):
+            describe_target(admin, sink, ())
+
+
+class _Question:
+    """Has `Recompute` decide, with the user at the terminal of `flowlog dev`."""
+
+    def __init__(self, link: DevLink, recompute: Recompute) -> None:
+        self._link, self._recompute, self._answer = link, recompute, ""
+
+    def decide(self) -> Decision:
+        is_save = self._link.role == "save"
+        return self._explained(self._recompute.decide(self._agrees, is_save=is_save))
+
+    def decide_again(self, decision: Decision) -> Decision:
+        again = self._recompute.decide_again(decision, self._agrees)
+        return again if again.action == decision.action else self._explained(again)
+
+    def confirm_replacing(self, decision: Decision) -> None:
+        """Raises FlowlogError if an earlier recompute cannot be finished."""
+        risks, reason = (
+            self._recompute.added_since_consent(decision),
+            "the last recompute has not ended",
+        )
+        if risks and not self._agrees(reason, risks):
+            hint = "move them to another table; or start it again at a terminal, and agree"
+            message = f"{reason}, and finishing it would {'; '.join(risks)}"
+            raise FlowlogError(message, code="CONFIRMATION_NEEDED", hint=hint)
+
+    def _agrees(self, reason: str, risks: Collection[str]) -> bool:
+        lines = [f"{reason}. Recomputing would:", *(f"  - {risk}" for risk in risks)]
+        self._answer = self._link.request("ask", "\n".join([*lines, "Recompute? [y/N]"]))
+        return self._answer == "yes"
+
+    def _explained(self, decision: Decision) -> Decision:
+        """Raises FlowlogError if the code cannot run on the state that is kept."""
+        if decision.action != "keep":
+            return decision
+        line = f"kept the state, although {decision.reason}"
+        if decision.plan is not None and (self._answer == "nobody" or decision.is_optional):
+            nobody = "there is no terminal to ask at, and " * (self._answer == "nobody")
+            line += f": {nobody}recomputing would {'; '.join(decision.plan.risks)}"
+        self._link.request("say", line)
+        for finding in (one for one in self._recompute.edit.change.findings if one.code):
+            hint = "undo the edit; or save it again at a terminal, and agree to the recompute"
+            raise FlowlogError(finding.message, code=finding.code, hint=hint)
+        return decision
+
+
+def _report(
+    link: DevLink, app: Any, admin: Admin, decision: Decision, trial: Trial, started_s: float
+) -> None:
+    """Wait until the follower has recomputed the state, and say so."""
+    plan, rereads = decision.plan, decision.rereads or {}
+    assert plan is not None, "a recompute has a plan"
+    _watch(link, app, admin, trial.record_count, {x: one.row_count for x, one in rereads.items()})
+    duration_s = time.monotonic() - started_s
+    line = summary(app.topology(), decision.reason, plan, trial.record_count, duration_s)
+    if trial.failed_count:
+        line += f"; {plural(trial.failed_count, 'record')} failed"
+    link.request("say", line)
+    for note in plan.notes:
+        link.request("say", f"warning: {note}")
+
+
+def _try(link: DevLink, app: Any, admin: Admin, decision: Decision) -> Trial:
+    """Raises FlowlogError if the code fails. Afterwards, only the follower may run the worker."""
+    assert decision.plan is not None, "the plan names the input"
+    link.request("trial")
+    from flowlog.running.trial import Trial
+
+    rows = {name: one.rows for name, one in (decision.rereads or {}).items()}
+    kept = decision.plan.kept
+    trial = Trial(app, admin, decision.plan.inputs, rows, kept.steps if kept else ())
+    try:
+        with progress("trying the new code", lambda: trial.record_count, None):
+            trial.run()
+    except FlowlogError as error:
+        error.hint = ". ".join(filter(None, (error.hint, _AFTER_FAILURE)))
+        raise
+    return trial
+
+
+def summary(
+    topology: Topology, reason: str, plan: RecomputePlan, record_count: int, duration_s: float
+) -> str:
+    """The line that says what a recompute has done."""
+    tables = listed([node.name for _, node in topology.tables()] or [topology.app])
+    line = (
+        f"{reason}: recomputed {tables} from {plural(record_count, 'record')} in {duration_s:.1f} s"
+    )
+    outputs = [
+        *(f"topic {one}" for one in plan.outputs),
+        *(x.info.description for x in plan.cleared),
+    ]
+    return f"{line}, and rewrote {listed(list(dict.fromkeys(outputs)))}" if outputs else line
+
+
+def _watch(link: DevLink, app: Any, admin: Admin, total: int, reread: dict[str, int]) -> None:
+    """Return when the worker has caught up. If it fails, `flowlog dev` ends this process."""
+    topology, done = app.topology(), 0
+    inputs = set(topology.source_topics()) - topology.own_topics()
+    # A sink that gathers rows for a minute must not hold up the line.
+    has_quick_sinks = all(x.kind == "source" or x.info.batch_s <= 1 for x in topology.connectors)
+
+    def wait_for_worker() -> None:
+        for topic, count in reread.items():
+            while sum(admin.end_offsets(admin.partitions([topic])).values()) < count:
+                time.sleep(POLL_S / 4)
+        with app.connect(admin.settings.bootstrap, settings=admin.settings.properties) as client:
+            client.caught_up(timeout="7d", sinks=has_quick_sinks)
+
+    waiting, report_s = in_background(wait_for_worker, "flowlog-recompute"), time.monotonic()
+    with progress("recomputing", lambda: done, total):
+        while not wait([waiting], POLL_S).done:
+            with suppress(FlowlogError):  # The group may not exist yet.
+                offsets = (x.offset for x in admin.commits(topology.app) if x.topic in inputs)
+                done = min(total, sum(max(0, one) for one in offsets))
+            if not sys.stderr.isatty() and time.monotonic() >= report_s + REPORT_S:
+                link.request("say", f"recomputing: {done:,} of {plural(total, 'record')}")
+                report_s = time.monotonic()
+    waiting.result()

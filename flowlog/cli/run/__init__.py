@@ -1,0 +1,1 @@
+"""`flowlog run`, `broker`, `worker` and `console`."""

@@ -1,0 +1,102 @@
+"""What `flowlog run` shows of an app without sinks: the first rows of its final tables and streams."""
+
+from __future__ import annotations
+
+import json
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from flowlog.base.text_values import format_time
+from flowlog.cli.common.options import Options
+from flowlog.cli.common.output import Column, table_section
+from flowlog.cli.common.text import plural, to_json
+from flowlog.errors import FlowlogError
+from flowlog.streams.queries.texts import key_field, value_field
+from flowlog.streams.records import Windowed
+
+if TYPE_CHECKING:
+    from flowlog.running.results import RunTable
+    from flowlog.streams.queries.query import Row
+
+SHOWN_ROWS: Final = 10
+COUNTED_ROWS: Final = 10_000
+"""Of a table that is kept between runs, so that a small run does not read a large table."""
+
+
+def preview(table: RunTable, *, is_whole: bool) -> dict[str, Any]:
+    """As `-o json` prints it. `row_count` is None if there are more than `COUNTED_ROWS`."""
+    try:
+        with table.open() as found:
+            rows = [_entry(table, row) for row in islice(found.rows, SHOWN_ROWS)]
+            limit = None if is_whole else COUNTED_ROWS + 1 - len(rows)
+            count = len(rows) + sum(1 for _ in islice(found.rows, limit))
+    except FlowlogError as error:  # The run itself has ended well.
+        return {"rows": [], "row_count": None, "warning": f"it cannot be shown: {error}"}
+    is_counted = is_whole or count <= COUNTED_ROWS
+    return {"rows": rows, "row_count": count if is_counted else None, "warning": found.gap or None}
+
+
+def preview_section(chosen: Options, table: RunTable, shown: dict[str, Any]) -> str:
+    entries, count, name = shown["rows"], shown["row_count"], table.node.name
+    warning = f"Warning: {shown['warning']}.\n" if shown["warning"] else ""
+    if not entries:
+        return f"{name}{'' if count is None else ': no rows'}\n{warning}"
+    total = f"more than {COUNTED_ROWS:,} rows" if count is None else plural(count, "row")
+    title = (
+        f"{name}: {total}"
+        if count == len(entries)
+        else f"{name}: the first {len(entries)} of {total}"
+    )
+    rows = [_cells(one, is_view=table.node.in_view is not None) for one in entries]
+    names = list(dict.fromkeys(name for row in rows for name in row))
+    columns = [Column(one, _kind([row.get(one) for row in rows])) for one in names]
+    texts = [{one: _text(row.get(one)) for one in names} for row in rows]
+    return table_section(chosen, title, columns, texts) + warning
+
+
+def _entry(table: RunTable, row: Row) -> dict[str, Any]:
+    """With the fields of `flowlog state scan`."""
+    entry: dict[str, Any] = {"key": None}
+    if row.key is not None and table.key_serde.format in ("windowed", "session"):
+        window: Windowed[Any] = table.key_serde.decode(row.key)
+        key = window.key if isinstance(window.key, str) else _json(window.key).decode()
+        entry = {"key": key, "start": window.start, "end": window.end}
+    elif row.key is not None:
+        entry = key_field(table.key_serde, row.key)
+    if table.node.window is not None:
+        entry |= {"start": row.start_ms, "end": row.end_ms, "closed": row.is_closed}
+    if row.value is None:
+        return entry | {"value": None}
+    value: dict[str, Any] = json.loads(_json(value_field("value", table.value_serde, row.value)))
+    return entry | value
+
+
+def _json(value: Any) -> bytes:
+    return msgspec.json.encode(value, enc_hook=str)
+
+
+def _cells(entry: dict[str, Any], *, is_view: bool) -> dict[str, Any]:
+    """A view has only the columns of its query."""
+    cells = dict(entry)
+    for name in cells.keys() & {"start", "end"}:
+        cells[name] = (
+            None if cells[name] is None else format_time(cells[name]).replace(".000Z", "Z")
+        )
+    if type(value := cells.get("value")) is not dict or not value:
+        return cells
+    del cells["value"]
+    own = {} if is_view else {f"_{x}" if x in value else x: cell for x, cell in cells.items()}
+    return own | value
+
+
+def _kind(values: list[Any]) -> str:
+    return (
+        "number" if all(type(one) in (int, float) for one in values if one is not None) else "text"
+    )
+
+
+def _text(value: Any) -> Any:
+    """A float is text already, so that the table does not round it."""
+    return to_json(value) if isinstance(value, dict | list | float) else value
