@@ -26,7 +26,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.streams.runtime.worker import Worker
-from flowlog.streams.topology.code_writer import CodeWriter
+from flowlog.streams.topology.code.writer import CodeWriter
 from flowlog.testing.broker_process import BrokerProcess
 
 TOPIC = "numbers"

@@ -24,7 +24,7 @@ from flowlog.streams.state.entry import ChangelogRow, pack_value
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
 from flowlog.streams.stored.changelog import INPUTS_KEY
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 
 _BASE_OFFSET: Final = Struct(">q")
 _MAP_BYTES: Final = 128 << 20

@@ -24,8 +24,8 @@ from flowlog.streams.runtime.restoring.restorer import RestoreJob, Restorer
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.indexing import attach_indexes
 from flowlog.streams.state.rocks_folders import StoreFolders
-from flowlog.streams.topology.indexers import indexers_of
 from flowlog.streams.topology.topology import TaskId
+from flowlog.streams.topology.upkeep.indexers import indexers_of
 from flowlog.streams.transports.memory.cluster import START_MS
 from flowlog.streams.transports.memory.transport import MemoryTransport
 from flowlog.testing.workers import Faults, WorkerSimulation

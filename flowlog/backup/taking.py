@@ -25,7 +25,7 @@ from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.settings import ClientSettings
 from flowlog.client.wire_client import WireClient
 from flowlog.errors import FlowlogError
-from flowlog.streams.topology.names import DEFINITION_SUFFIX, name_and_version
+from flowlog.streams.topology.graph.names import DEFINITION_SUFFIX, name_and_version
 from flowlog.wire.unread import TRIMMED_SUFFIX
 
 from .copying import BrokerLostError, Copying, LogCopier

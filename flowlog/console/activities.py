@@ -24,8 +24,8 @@ from flowlog.streams.activity.reading import (
 from flowlog.streams.activity.summary import AppActivity
 from flowlog.streams.control.logs.app_logs import read_stale_tables
 from flowlog.streams.stored.positions import decode_position
-from flowlog.streams.topology.definition import Staleness
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
+from flowlog.streams.topology.identity.definition import Staleness
 from flowlog.streams.transports.direct.transport import admin_of
 
 from .sample import UNREADABLE_WHY, GroupSample, Sample

@@ -11,7 +11,7 @@ from typing import Any, Final
 from flowlog.client.cluster import Cluster
 from flowlog.client.cluster_admin import Broker, PartitionState
 from flowlog.client.settings import Address, ClientSettings
-from flowlog.streams.topology.names import RESET_SUFFIX
+from flowlog.streams.topology.graph.names import RESET_SUFFIX
 
 INTERVAL_MIN_S: Final = 2.0
 INTERVAL_MAX_S: Final = 60.0

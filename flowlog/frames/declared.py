@@ -33,8 +33,8 @@ from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.reading import Reader, warn_if_incomplete
 from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.serdes.serde import Serde, plain_of
-from flowlog.streams.topology.nodes import StoreNode, TableSourceNode
-from flowlog.streams.topology.topics import Topic
+from flowlog.streams.topology.graph.nodes import StoreNode, TableSourceNode
+from flowlog.streams.topology.graph.topics import Topic
 
 from .formats import Formats
 from .layout import Layout

@@ -18,7 +18,7 @@ from flowlog.errors import FlowlogError
 from flowlog.schema.declarations import combined, for_columns
 from flowlog.schema.model import DataField
 from flowlog.streams.serdes.published import UNDECLARED, PartType
-from flowlog.streams.topology.names import LOADED_TYPES_TOPIC, TYPES_SUFFIX
+from flowlog.streams.topology.graph.names import LOADED_TYPES_TOPIC, TYPES_SUFFIX
 
 from .caveats import Caveat
 from .known import KnownTopics

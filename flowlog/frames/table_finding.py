@@ -5,7 +5,7 @@ from __future__ import annotations
 from flowlog.client.cluster import Cluster
 from flowlog.streams.activity.reading import read_apps
 from flowlog.streams.control.logs.live_versions import live_names
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.transports.direct.transport import admin_of
 
 

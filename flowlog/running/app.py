@@ -13,7 +13,7 @@ from flowlog.streams.api.app import DeclaredApp
 from flowlog.streams.api.stream import Topic
 from flowlog.streams.durations import Duration
 from flowlog.streams.on_error import OnError
-from flowlog.streams.topology.resources import Fakes
+from flowlog.streams.topology.graph.resources import Fakes
 
 V = TypeVar("V")
 

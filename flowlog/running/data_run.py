@@ -14,8 +14,8 @@ from flowlog.streams.control.commands.recompute.recompute_plan import kept_recor
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.runnable import RunnableApp
-from flowlog.streams.topology.names import name_and_version
-from flowlog.streams.topology.step_digests import StepDigests
+from flowlog.streams.topology.graph.names import name_and_version
+from flowlog.streams.topology.identity.step_digests import StepDigests
 
 from .data_folder import DataFolder
 from .following import Following

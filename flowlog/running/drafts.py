@@ -11,7 +11,7 @@ from flowlog.streams.connectors.clearing import ClearableSink, Draft
 from flowlog.streams.connectors.protocols import Sink, SinkInfo, SinkRun, SinkWriter
 from flowlog.streams.control.resources.connector_runs import outside_errors, outside_run
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.graph.connectors import DeclaredSink
 
 from .whole_input import whole_input_run
 

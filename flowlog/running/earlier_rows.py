@@ -26,8 +26,8 @@ from flowlog.streams.control.resources.connector_runs import (
 from flowlog.streams.control.resources.sink_starts import run_of, sink_id
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
+from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
 from .data_run import Consent

@@ -16,9 +16,9 @@ from flowlog.streams.control.commands.recompute.input_changes import shown_path
 from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Admin
 from flowlog.streams.runtime.jobs.job import Backlog
-from flowlog.streams.topology.file_inputs import FileInputs
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.file_inputs import FileInputs
 
 if TYPE_CHECKING:
     from flowlog.streams.runtime.worker import Worker

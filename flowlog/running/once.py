@@ -28,7 +28,7 @@ from flowlog.streams.losses import noted_losses
 from flowlog.streams.ports import Admin
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.worker import Worker
-from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource
+from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 

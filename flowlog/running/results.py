@@ -45,8 +45,8 @@ from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.rocks_folders import StoreFolders
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.compile import all_steps
-from flowlog.streams.topology.nodes import KeyNode, Node, SinkNode, StoreNode, TableSourceNode
-from flowlog.streams.topology.topics import Topic
+from flowlog.streams.topology.graph.nodes import KeyNode, Node, SinkNode, StoreNode, TableSourceNode
+from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.topology import ANY_TIME, Topology
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.windows.keys import SPAN_BYTES, START_BYTES

@@ -43,9 +43,9 @@ from flowlog.streams.state.rocks_folders import StoreFolders
 from flowlog.streams.state.store import Store, StorePosition, prefix_end
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.commit_link import link_in
-from flowlog.streams.topology.indexes import IndexPart, TableIndex
-from flowlog.streams.topology.names import changelog_topic
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.indexes import IndexPart, TableIndex
+from flowlog.streams.topology.graph.names import changelog_topic
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import Stage, SubTopology, TaskId, Topology
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.windows import kinds

@@ -30,8 +30,8 @@ from flowlog.streams.serdes.serde import Converted, Serde
 from flowlog.streams.state.entry import pack_timestamp
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.store import Change, Store, StorePosition
-from flowlog.streams.topology.indexes import ListedIndex
-from flowlog.streams.topology.nodes import FoldNode, StoreNode
+from flowlog.streams.topology.graph.indexes import ListedIndex
+from flowlog.streams.topology.graph.nodes import FoldNode, StoreNode
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.windows.keys import WINDOWS_END
 from flowlog.streams.windows.kinds import CustomWindow, WindowKind

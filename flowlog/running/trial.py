@@ -17,9 +17,9 @@ from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
 from flowlog.streams.runtime.results.counters import Counters
 from flowlog.streams.runtime.tasks.pace import Pace
-from flowlog.streams.topology.build_scope import steps_left_out
-from flowlog.streams.topology.history import history_topics
-from flowlog.streams.topology.switched_off import without_steps
+from flowlog.streams.topology.analysis.history import history_topics
+from flowlog.streams.topology.code.switched_off import without_steps
+from flowlog.streams.topology.upkeep.build_scope import steps_left_out
 
 
 class Trial:

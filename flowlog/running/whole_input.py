@@ -26,8 +26,8 @@ from flowlog.streams.control.resources.sink_starts import run_of
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.queries.local import QueryService
 from flowlog.streams.runnable import RunnableApp
-from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource
-from flowlog.streams.topology.history import check_histories
+from flowlog.streams.topology.analysis.history import check_histories
+from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
 from flowlog.streams.topology.topology import Topology
 
 log: Final = logging.getLogger("flowlog.run")

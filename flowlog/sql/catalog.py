@@ -25,7 +25,7 @@ from flowlog.frames.table_requests import TableRequests
 from flowlog.frames.topics import TopicSource, open_topics
 from flowlog.registry.display import Decoder
 from flowlog.streams.activity.rights import table_right
-from flowlog.streams.topology.names import TYPES_SUFFIX, changelog_topic, name_and_version
+from flowlog.streams.topology.graph.names import TYPES_SUFFIX, changelog_topic, name_and_version
 
 MAIN: Final = "main"
 Place = tuple[str, str]

@@ -18,11 +18,11 @@ from uuid import UUID
 
 from flowlog.streams.operators.rows import LEFT, RIGHT
 from flowlog.streams.serdes.serde import BYTES, STR, Converted
-from flowlog.streams.topology.join_sides import join_sides
-from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import Topology
 
 from .operators.joins.foreign_key_join import NO_FOREIGN_KEY
+from .topology.analysis.join_sides import join_sides
+from .topology.graph.topics import Topic
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 

@@ -6,8 +6,9 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from flowlog.streams.errors import StateError
-from flowlog.streams.topology.definition import MIGRATED_AWAY
-from flowlog.streams.topology.names import name_and_version, reset_topic
+
+from .topology.graph.names import name_and_version, reset_topic
+from .topology.identity.definition import MIGRATED_AWAY
 
 UNDO: Final = "undo the change"
 RESET: Final = "stop the workers and reset the app, which writes all results again"

@@ -36,19 +36,19 @@ from flowlog.streams.runtime.memory.lockstep import LockstepWorker
 from flowlog.streams.runtime.memory.lockstep_commands import LockstepSwitch, repartition
 from flowlog.streams.runtime.steps.batch_ways import COLUMN_ROWS_MIN
 from flowlog.streams.serdes.formats.link import MemoryRegistry
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.history import history_topics
-from flowlog.streams.topology.names import name_and_version
-from flowlog.streams.topology.nodes import GlobalTableNode, TableSourceNode
-from flowlog.streams.topology.nodes.cron import clock_stops
-from flowlog.streams.topology.patterns import pattern_of
-from flowlog.streams.topology.resources import Fakes
-from flowlog.streams.topology.sink_rows import SupersededRowError, sink_decoder
-from flowlog.streams.topology.topics import Topic
 
 from .api.deprecated import warn_deprecated
 from .queries.reading import LocalView, Window
 from .stored.dead_letters import Letter
+from .topology.analysis.history import history_topics
+from .topology.graph.connectors import DeclaredSink
+from .topology.graph.names import name_and_version
+from .topology.graph.nodes import GlobalTableNode, TableSourceNode
+from .topology.graph.nodes.cron import clock_stops
+from .topology.graph.resources import Fakes
+from .topology.graph.sink_rows import SupersededRowError, sink_decoder
+from .topology.graph.topics import Topic
+from .topology.passes.patterns import pattern_of
 
 if TYPE_CHECKING:
     from flowlog.streams.api.app import DeclaredApp

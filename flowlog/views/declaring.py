@@ -16,12 +16,12 @@ from flowlog.streams.errors import RUN_CELLS_AGAIN, TopologyError
 from flowlog.streams.on_error import OnError
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import BYTES
-from flowlog.streams.topology.failed_rows import is_packed_row
-from flowlog.streams.topology.names import checked_name
-from flowlog.streams.topology.nodes import Node, OperatorNode, StoreNode
-from flowlog.streams.topology.nodes.base import ViewPart
-from flowlog.streams.topology.nodes.sources import source_topics
-from flowlog.streams.topology.topics import without_local_times
+from flowlog.streams.topology.graph.names import checked_name
+from flowlog.streams.topology.graph.nodes import Node, OperatorNode, StoreNode
+from flowlog.streams.topology.graph.nodes.base import ViewPart
+from flowlog.streams.topology.graph.nodes.sources import source_topics
+from flowlog.streams.topology.graph.topics import without_local_times
+from flowlog.streams.topology.upkeep.failed_rows import is_packed_row
 
 from .building import over, time_joins  # noqa: F401  # They register their steps.
 from .building.builder import Builder

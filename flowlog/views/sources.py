@@ -11,8 +11,8 @@ from flowlog.schema.model import DataType
 from flowlog.streams.api.app_core import AppCore
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rows_of
 from flowlog.streams.topology.compile import in_order
-from flowlog.streams.topology.nodes import Node, StoreNode
-from flowlog.streams.topology.topics import ts_as_written
+from flowlog.streams.topology.graph.nodes import Node, StoreNode
+from flowlog.streams.topology.graph.topics import ts_as_written
 
 from .expressions import DeclaredColumn, SqlType, UnsupportedSqlError, columns_of
 from .expressions.declared import whole_value

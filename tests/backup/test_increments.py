@@ -16,7 +16,7 @@ from flowlog.errors import FlowlogError
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.streams.api.connectors import _SINK_TOPIC_CONFIG
-from flowlog.streams.topology.names import definition_topic
+from flowlog.streams.topology.graph.names import definition_topic
 from tests.backup.site import Site, after_next_cut, numbered, read, table
 from tests.e2e.waiting import wait_until
 

@@ -23,7 +23,7 @@ from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.logs.control_log import ControlLog
 from flowlog.streams.runtime.version_guard import VersionGuard
 from flowlog.streams.stored.versions import Versions
-from flowlog.streams.topology.names import definition_topic
+from flowlog.streams.topology.graph.names import definition_topic
 from flowlog.streams.transports.direct.transport import DirectTransport, admin_of
 from tests.broker.gate.users import GUARDED, allow, deny
 from tests.broker.security.secured import PASSWORDS, Keys

@@ -20,8 +20,8 @@ from flowlog.console.api import records as records_api
 from flowlog.console.context import Context
 from flowlog.streams.control.logs.app_logs import record_definition
 from flowlog.streams.stored.positions import TaskPosition, encode_position
-from flowlog.streams.topology.definition import Definition, Staleness
-from flowlog.streams.topology.names import definition_topic
+from flowlog.streams.topology.graph.names import definition_topic
+from flowlog.streams.topology.identity.definition import Definition, Staleness
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.console.api import events
 from tests.console.world import LARGE_NUMBER, ODD_NAME, commit, write

@@ -4,7 +4,7 @@ import inspect
 import re
 
 import flowlog as fl
-from flowlog.streams.topology import names
+from flowlog.streams.topology.graph import names
 from tests.docs.blocks import DOCS, ROOT
 
 # An f-string that begins with the app's name, and ends in fixed text: f"{app}-{name}-sink".

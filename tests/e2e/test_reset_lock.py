@@ -13,7 +13,7 @@ from flowlog.streams.control.logs import reset_lock
 from flowlog.streams.control.logs.control_log import ControlLog
 from flowlog.streams.control.logs.reset_lock import ResetLock
 from flowlog.streams.errors import StateError
-from flowlog.streams.topology.names import reset_topic
+from flowlog.streams.topology.graph.names import reset_topic
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.admin import KafkaAdmin
 

@@ -22,7 +22,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.commands.rebuild.rebuild import Rebuild
 from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
 from flowlog.streams.control.watches.app_topics import AppTopics
-from flowlog.streams.topology.names import definition_topic
+from flowlog.streams.topology.graph.names import definition_topic
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.transport import KafkaTransport
 from flowlog.testing.broker_process import BrokerProcess

@@ -26,7 +26,7 @@ from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.logs.live_versions import live_names
 from flowlog.streams.control.logs.type_log import TypeEntry, TypeLog
 from flowlog.streams.records import Windowed
-from flowlog.streams.topology.names import LOADED_TYPES_TOPIC, types_topic
+from flowlog.streams.topology.graph.names import LOADED_TYPES_TOPIC, types_topic
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.cli.conftest import _as_if_alone, ask, flowlog_broker, run
 from tests.docs.blocks import DOCS

@@ -17,7 +17,7 @@ import flowlog as fl
 from flowlog.errors import ConfigError
 from flowlog.streams.errors import ProcessingError, StateError
 from flowlog.streams.topology.describe import describe
-from flowlog.streams.topology.state_forms import form_change, state_form
+from flowlog.streams.topology.identity.state_forms import form_change, state_form
 from flowlog.streams.windows.kinds import WindowKind
 
 HOUR = 3_600_000

@@ -21,7 +21,7 @@ from flowlog.streams.queries import query, reading
 from flowlog.streams.queries.index_arguments import argument_from_text
 from flowlog.streams.state import indexing
 from flowlog.streams.testing import START_MS
-from flowlog.streams.topology.indexers import TableIndexer
+from flowlog.streams.topology.upkeep.indexers import TableIndexer
 
 MINUTE = 60_000
 

@@ -17,7 +17,7 @@ from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition
 from flowlog.streams.stored.due_walks import due_migrations
 from flowlog.streams.stored.positions import RowCursor
-from flowlog.streams.topology.definition import StoreDefinition, compare, define
+from flowlog.streams.topology.identity.definition import StoreDefinition, compare, define
 from tests.streams.spending import Cents, Euros, Mills, amount, spending, to_cents, to_mills
 
 ORDERS = {"k" * 200 + str(n): n for n in range(1, 9)}  # A cursor has only the start of such keys.

@@ -16,7 +16,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.control.planning.rebuild_plan import refuse
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.topology.describe import describe
-from flowlog.streams.topology.patterns import pattern_of, with_changes
+from flowlog.streams.topology.passes.patterns import pattern_of, with_changes
 from flowlog.streams.topology.topology import Match
 
 

@@ -9,8 +9,8 @@ from flowlog.streams.operators.operator import Operator
 from flowlog.streams.serdes.serde import BYTES, INT
 from flowlog.streams.state.entry import Flushed, PendingWrites, unpack_value
 from flowlog.streams.state.layout import Expiry, row_per_key
-from flowlog.streams.topology.nodes import OperatorNode, StoreNode
-from flowlog.streams.topology.wiring import wiring
+from flowlog.streams.topology.graph.nodes import OperatorNode, StoreNode
+from flowlog.streams.topology.identity.checksums import wiring
 
 
 class Delay(Operator):

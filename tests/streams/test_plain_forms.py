@@ -8,7 +8,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.api.join_kinds import KINDS
-from flowlog.streams.topology.definition import define
+from flowlog.streams.topology.identity.definition import define
 
 
 @dataclass

@@ -10,7 +10,7 @@ import pytest
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.streams.topology.names import application_id, changelog_topic
+from flowlog.streams.topology.graph.names import application_id, changelog_topic
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing
 from tests.upgrade.releases import FOURTH, TREE, WAIT_S, broker, since, started, variants, worker

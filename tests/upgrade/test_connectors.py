@@ -18,7 +18,7 @@ from pyiceberg.exceptions import NoSuchTableError
 from flowlog.base.ports import free_ports
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
-from flowlog.streams.topology.connectors import is_connector_group
+from flowlog.streams.topology.graph.connectors import is_connector_group
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.servers.postgres import PostgresServer
 from tests.upgrade.releases import THIRD, TREE, WAIT_S, broker, flowlog, since, worker

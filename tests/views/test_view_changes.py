@@ -6,7 +6,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.commands.recompute.code_record import CodeRecord
 from flowlog.streams.control.commands.recompute.recompute_plan import Edit
 from flowlog.streams.control.planning.change_survey import survey_change
-from flowlog.streams.topology.step_digests import StepDigests
+from flowlog.streams.topology.identity.step_digests import StepDigests
 from tests.views.shop import JOINED, REVENUE, Order, fill, rows, shop
 
 BEST = f"select * from ({REVENUE}) order by total desc limit 1"

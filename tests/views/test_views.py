@@ -18,8 +18,8 @@ from flowlog.io.writing.columns import layout_of
 from flowlog.running.shipping import pack_app, unpack_app
 from flowlog.streams.api.stream import Stream
 from flowlog.streams.runtime.reporting.graph import graph_of
-from flowlog.streams.topology.batch_plan import plan_batches
-from flowlog.streams.topology.step_digests import StepDigests
+from flowlog.streams.topology.code.batch_plan import plan_batches
+from flowlog.streams.topology.identity.step_digests import StepDigests
 from flowlog.views.expressions import UnsupportedSqlError
 
 

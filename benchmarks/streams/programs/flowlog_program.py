@@ -11,7 +11,7 @@ from typing import Any
 import flowlog as fl
 from benchmarks.streams.programs import flowlog_jobs, flowlog_views
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.topology.code_writer import CodeWriter
+from flowlog.streams.topology.code.writer import CodeWriter
 
 
 class RestoreTime(logging.Handler):

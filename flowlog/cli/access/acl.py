@@ -231,7 +231,7 @@ def grant_app_command(
     that it names. Run it again when the app names another topic.
     """
     from flowlog.streams.control.resources.app_acls import app_acls
-    from flowlog.streams.topology.names import checked_name
+    from flowlog.streams.topology.graph.names import checked_name
 
     chosen = options.current()
     name, named, prefixes = _needs_of(app, chosen)
@@ -268,7 +268,7 @@ def grant_table_command(
     of its topics, but not their records.
     """
     from flowlog.streams.control.resources.app_acls import table_acls
-    from flowlog.streams.topology.names import changelog_topic, checked_name
+    from flowlog.streams.topology.graph.names import changelog_topic, checked_name
 
     chosen = options.current()
     name, named, _ = _needs_of(app, chosen)
@@ -301,7 +301,7 @@ def grant_dlq_command(
     also see the app's steps and lag, and the names of its topics.
     """
     from flowlog.streams.control.resources.app_acls import letter_acls, named_topics
-    from flowlog.streams.topology.names import checked_name, name_and_version
+    from flowlog.streams.topology.graph.names import checked_name, name_and_version
 
     named = {checked_name(topic, "topic") for topic in topics}
     inputs: set[str] = set()
@@ -332,7 +332,7 @@ def _versions_and_inputs(
     """The application ids of the app's versions, and `named` with the topics that they have read."""
     from flowlog.client.committed import committed_entries
     from flowlog.client.groups import list_groups
-    from flowlog.streams.topology.names import name_and_version
+    from flowlog.streams.topology.graph.names import name_and_version
 
     cluster, inputs = chosen.cluster(), set(named)
     groups = [one.group_id for one in list_groups(cluster)]
@@ -348,7 +348,7 @@ def _versions_and_inputs(
 def _needs_of(app: str, chosen: options.Options) -> tuple[str, set[str], list[str]]:
     """The app's name, the topics that it names, and the prefixes of those that it matches."""
     from flowlog.streams.control.resources.app_acls import covering_prefix, named_topics
-    from flowlog.streams.topology.names import checked_name, name_and_version
+    from flowlog.streams.topology.graph.names import checked_name, name_and_version
 
     if not is_code(app):
         return name_and_version(checked_name(app, "app"))[0], set(), []

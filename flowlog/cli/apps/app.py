@@ -46,7 +46,7 @@ from flowlog.streams.control.planning.change_survey import cluster_problems
 from flowlog.streams.control.resources.inventory import Inventory, kind_of, take_inventory
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import unfinished_reset
-from flowlog.streams.topology.names import CRON_SUFFIX, application_id, changelog_topic
+from flowlog.streams.topology.graph.names import CRON_SUFFIX, application_id, changelog_topic
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 

@@ -13,7 +13,7 @@ from flowlog.cli.common.commands import Command
 from flowlog.cli.common.loading import load_app_with_login
 from flowlog.cli.common.output import Column, emit_document, table_section
 from flowlog.streams.control.commands.rebuild.version_diff import SAMPLES, diff_versions
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.transports.direct.transport import admin_of
 
 _COUNTS = tuple(map(Column, ("table", "added", "changed", "removed", "not_compared")))

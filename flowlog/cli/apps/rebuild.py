@@ -36,7 +36,7 @@ from flowlog.streams.control.waiting import Pause
 from flowlog.streams.durations import to_ms, to_text
 from flowlog.streams.state.rocks_folders import delete_stores
 from flowlog.streams.stored.versions import PreviousVersion
-from flowlog.streams.topology.names import application_id
+from flowlog.streams.topology.graph.names import application_id
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.web.server import parse_http
 

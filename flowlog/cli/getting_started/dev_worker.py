@@ -35,7 +35,7 @@ from flowlog.streams.control.commands.recompute.recompute_plan import (
     sinks_of,
 )
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 

@@ -17,7 +17,7 @@ from flowlog.streams.activity.report import Graph
 from flowlog.streams.activity.rights import grant_dlq_command
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.stored.dead_letters import Letter, select
-from flowlog.streams.topology.names import dlq_topic, replay_topic
+from flowlog.streams.topology.graph.names import dlq_topic, replay_topic
 from flowlog.streams.transports.direct.transport import admin_of
 
 from ..context import Context

@@ -13,7 +13,7 @@ from flowlog.streams.control.commands.rebuild.version_diff import (
     build_progress,
     diff_versions,
 )
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.transports.direct.transport import admin_of
 
 from ..context import Context

@@ -19,7 +19,7 @@ from flowlog.client.log_dirs import describe_log_dirs, topic_tiers
 from flowlog.client.offsets import Partition, last_stable_offsets, offset_ranges
 from flowlog.client.settings import parse_property
 from flowlog.errors import ConfigError, FlowlogError
-from flowlog.streams.topology.names import dlq_topic, name_and_version
+from flowlog.streams.topology.graph.names import dlq_topic, name_and_version
 
 from ..catalog import is_internal
 from ..context import Context

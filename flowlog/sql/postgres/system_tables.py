@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from flowlog.errors import FlowlogError
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
 
 from ..catalog import MAIN, as_typed, quoted
 from ..session import Query, Session

@@ -13,7 +13,7 @@ from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.versions import Versions
-from flowlog.streams.topology.names import application_id, name_and_version
+from flowlog.streams.topology.graph.names import application_id, name_and_version
 
 InactiveState = Literal["building", "held", "kept", "replaced"]
 

@@ -22,7 +22,7 @@ from flowlog.streams.control.logs.resync import ResyncLog, unfinished_partitions
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.erasures import ErasureProgress
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
-from flowlog.streams.topology.names import application_id, changelog_topic, reset_topic
+from flowlog.streams.topology.graph.names import application_id, changelog_topic, reset_topic
 
 OperationKind = Literal[
     "rebuild", "rollback", "migration", "backfill", "resync", "repartitioning", "erasure"

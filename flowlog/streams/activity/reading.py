@@ -18,8 +18,8 @@ from flowlog.client.people import UNRESTRICTED, Actor
 from flowlog.config.sections import HttpSettings
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.connectors import is_connector_group
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.connectors import is_connector_group
+from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.web.client import AccessError, open_request
 
 from .connector_status import worker_of

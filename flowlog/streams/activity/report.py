@@ -10,7 +10,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from flowlog.streams.topology.indexes import ListedIndex
+from flowlog.streams.topology.graph.indexes import ListedIndex
 
 from .connector_status import ConnectorStatus
 

@@ -10,7 +10,7 @@ from msgspec import structs
 from flowlog.acls import Operation, Resource
 from flowlog.client.people import Actor, NeededRight
 from flowlog.client.permissions import ANY_USER
-from flowlog.streams.topology.names import changelog_topic, dlq_topic, name_and_version
+from flowlog.streams.topology.graph.names import changelog_topic, dlq_topic, name_and_version
 
 from .connector_status import ConnectorStatus
 from .report import ErrorReport, WorkerReport

@@ -11,7 +11,7 @@ from flowlog.streams.durations import Duration
 from flowlog.streams.functions.call_options import Retry, checked_options
 from flowlog.streams.functions.signatures import caller_locals
 from flowlog.streams.on_error import OnError
-from flowlog.streams.topology.resources import read_resource
+from flowlog.streams.topology.graph.resources import read_resource
 
 from .app_joins import JoinMethods
 from .app_tables import TableMethods

@@ -22,10 +22,10 @@ from flowlog.streams.serdes.formats.binding import key_serde_in, value_serde_in
 from flowlog.streams.serdes.formats.link import RegistryLink
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rewriter_of, rows_of
 from flowlog.streams.topology.compile import Root, compile_topology
-from flowlog.streams.topology.connectors import DeclaredConnector
-from flowlog.streams.topology.indexes import TableIndex
-from flowlog.streams.topology.names import application_id, checked_name, name_and_version
-from flowlog.streams.topology.nodes import (
+from flowlog.streams.topology.graph.connectors import DeclaredConnector
+from flowlog.streams.topology.graph.indexes import TableIndex
+from flowlog.streams.topology.graph.names import application_id, checked_name, name_and_version
+from flowlog.streams.topology.graph.nodes import (
     FoldNode,
     GlobalTableNode,
     Node,
@@ -33,9 +33,13 @@ from flowlog.streams.topology.nodes import (
     StoreNode,
     TableSourceNode,
 )
-from flowlog.streams.topology.resources import DeclaredResource
-from flowlog.streams.topology.topics import Topic as DeclaredTopic
-from flowlog.streams.topology.topics import TopicPattern, checked_partitioner, timestamp_reader
+from flowlog.streams.topology.graph.resources import DeclaredResource
+from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
+from flowlog.streams.topology.graph.topics import (
+    TopicPattern,
+    checked_partitioner,
+    timestamp_reader,
+)
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind

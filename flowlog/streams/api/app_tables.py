@@ -11,9 +11,7 @@ from flowlog.streams.aggregates.aggregation import Aggregation, Column, Result
 from flowlog.streams.durations import Duration
 from flowlog.streams.on_error import OnError
 from flowlog.streams.serdes.serde import Serde, plain_of, rewriter_of, rows_of
-from flowlog.streams.topology.nodes import (
-    GlobalTableNode,
-)
+from flowlog.streams.topology.graph.nodes import GlobalTableNode
 from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind
 

@@ -16,9 +16,9 @@ from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.functions.signatures import caller_locals
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import Rec
-from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource, sink_topic
-from flowlog.streams.topology.names import checked_name
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource, sink_topic
+from flowlog.streams.topology.graph.names import checked_name
+from flowlog.streams.topology.graph.nodes import StoreNode
 
 from .stream import StreamLike, Topic, add_sink
 

@@ -22,15 +22,15 @@ from flowlog.streams.on_error import OnError
 from flowlog.streams.operators.steps.cron_schedule import CronSchedule
 from flowlog.streams.records import Rec
 from flowlog.streams.serdes.serde import BYTES, INT, STR
-from flowlog.streams.topology.checks import check_returns
-from flowlog.streams.topology.names import (
+from flowlog.streams.topology.graph.function_checks import check_returns
+from flowlog.streams.topology.graph.names import (
     CRON_SUFFIX,
     application_id,
     checked_name,
     cron_topic,
     step_name,
 )
-from flowlog.streams.topology.nodes.cron import CronNode
+from flowlog.streams.topology.graph.nodes.cron import CronNode
 
 from .stream import Output, Stream, StreamFunction
 

@@ -34,7 +34,7 @@ from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import BYTES, INT, STR, Converted, Serde
 from flowlog.streams.serdes.typed_json import type_name
 from flowlog.streams.serdes.windowed import session_serde, windowed_serde
-from flowlog.streams.topology.checks import (
+from flowlog.streams.topology.graph.function_checks import (
     STEP_INJECTABLE,
     Given,
     check_arguments,
@@ -43,8 +43,8 @@ from flowlog.streams.topology.checks import (
     given_by,
     given_serde,
 )
-from flowlog.streams.topology.names import checked_name, step_name
-from flowlog.streams.topology.nodes import (
+from flowlog.streams.topology.graph.names import checked_name, step_name
+from flowlog.streams.topology.graph.nodes import (
     ExpiringFoldNode,
     FoldNode,
     KeyedFoldNode,
@@ -58,10 +58,10 @@ from flowlog.streams.topology.nodes import (
     WindowedFoldNode,
     WindowRowsNode,
 )
-from flowlog.streams.topology.nodes.changes import ChangesNode
-from flowlog.streams.topology.nodes.row_stores import GroupFoldNode
-from flowlog.streams.topology.nodes.stateful import set_ttl
-from flowlog.streams.topology.topics import Topic as DeclaredTopic
+from flowlog.streams.topology.graph.nodes.changes import ChangesNode
+from flowlog.streams.topology.graph.nodes.row_stores import GroupFoldNode
+from flowlog.streams.topology.graph.nodes.stateful import set_ttl
+from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
 from flowlog.streams.windows.kinds import (
     CustomWindow,

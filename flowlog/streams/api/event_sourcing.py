@@ -25,10 +25,15 @@ from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.serdes.tagged import Tagged
 from flowlog.streams.serdes.typed_json import json_serde
-from flowlog.streams.topology.checks import check_arguments, check_returns, fits, shown
-from flowlog.streams.topology.names import checked_name
-from flowlog.streams.topology.nodes import CommandIdsNode, DeciderNode, SourceNode
-from flowlog.streams.topology.topics import Topic as DeclaredTopic
+from flowlog.streams.topology.graph.function_checks import (
+    check_arguments,
+    check_returns,
+    fits,
+    shown,
+)
+from flowlog.streams.topology.graph.names import checked_name
+from flowlog.streams.topology.graph.nodes import CommandIdsNode, DeciderNode, SourceNode
+from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 
 from .decorators import first_state
 from .indexes import Indexable

@@ -23,9 +23,9 @@ from flowlog.streams.records import UNSET, Rec
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import STR, Serde, plain_of
 from flowlog.streams.serdes.typed_json import type_name
-from flowlog.streams.topology.checks import check_arguments, check_returns, fits
-from flowlog.streams.topology.nodes import FrameNode, Node
-from flowlog.streams.topology.topics import Topic as DeclaredTopic
+from flowlog.streams.topology.graph.function_checks import check_arguments, check_returns, fits
+from flowlog.streams.topology.graph.nodes import FrameNode, Node
+from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 
 if TYPE_CHECKING:
     from .app_core import AppCore

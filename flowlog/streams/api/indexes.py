@@ -20,9 +20,9 @@ from flowlog.streams.queries.paging import Cursor
 from flowlog.streams.queries.query import PAGE_ROWS, Row
 from flowlog.streams.queries.reading import WAIT, Reader, Scan, Window, in_thread, read_options
 from flowlog.streams.queries.texts import Time, time_span
-from flowlog.streams.topology.indexes import IndexedBy, TableIndex, declared_type, index_part
-from flowlog.streams.topology.names import checked_name
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.indexes import IndexedBy, TableIndex, declared_type, index_part
+from flowlog.streams.topology.graph.names import checked_name
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.windows.kinds import SpanWindow
 
 if TYPE_CHECKING:

@@ -25,9 +25,14 @@ from flowlog.streams.serdes.probe import key_type_of
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 from flowlog.streams.serdes.typed_json import is_dict, type_name
-from flowlog.streams.topology.checks import check_arguments, check_returns, given_by, or_none
-from flowlog.streams.topology.names import checked_name, step_name
-from flowlog.streams.topology.nodes import (
+from flowlog.streams.topology.graph.function_checks import (
+    check_arguments,
+    check_returns,
+    given_by,
+    or_none,
+)
+from flowlog.streams.topology.graph.names import checked_name, step_name
+from flowlog.streams.topology.graph.nodes import (
     AsOfJoinNode,
     FoldNode,
     ForeignKeyJoinNode,
@@ -44,7 +49,7 @@ from flowlog.streams.topology.nodes import (
     TableJoinNode,
     connect_join,
 )
-from flowlog.streams.topology.nodes.as_of import base_tables, holds_input
+from flowlog.streams.topology.graph.nodes.as_of import base_tables, holds_input
 from flowlog.streams.windows.kinds import SpanWindow, have_same_bounds
 
 from . import join_kinds

@@ -6,9 +6,9 @@ from flowlog.errors import ConfigError
 from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.resolve import serde_for
-from flowlog.streams.topology.checks import check_arguments, check_returns
-from flowlog.streams.topology.migrations import StateMigration
-from flowlog.streams.topology.nodes import Node, UserStateNode
+from flowlog.streams.topology.graph.function_checks import check_arguments, check_returns
+from flowlog.streams.topology.graph.migrations import StateMigration
+from flowlog.streams.topology.graph.nodes import Node, UserStateNode
 
 
 def add_migration(node: Node, function: Function) -> None:

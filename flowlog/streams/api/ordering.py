@@ -26,9 +26,9 @@ from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 from flowlog.streams.serdes.typed_json import is_dict
-from flowlog.streams.topology.names import checked_name
-from flowlog.streams.topology.nodes import FoldNode, Node, StateMapNode
-from flowlog.streams.topology.nodes.ordering import (
+from flowlog.streams.topology.graph.names import checked_name
+from flowlog.streams.topology.graph.nodes import FoldNode, Node, StateMapNode
+from flowlog.streams.topology.graph.nodes.ordering import (
     DeletesNode,
     LatestNode,
     SequenceNode,

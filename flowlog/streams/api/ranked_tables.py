@@ -11,11 +11,11 @@ from flowlog.streams.operators.changing_rows.top_rows import TopRules
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.index_values import END, NAN, descending, encode_value, encode_values
-from flowlog.streams.topology.checks import Given
-from flowlog.streams.topology.indexes import TableIndex
-from flowlog.streams.topology.names import checked_name
-from flowlog.streams.topology.nodes import FoldNode, StoreNode
-from flowlog.streams.topology.nodes.changes import ChangesNode
+from flowlog.streams.topology.graph.function_checks import Given
+from flowlog.streams.topology.graph.indexes import TableIndex
+from flowlog.streams.topology.graph.names import checked_name
+from flowlog.streams.topology.graph.nodes import FoldNode, StoreNode
+from flowlog.streams.topology.graph.nodes.changes import ChangesNode
 from flowlog.streams.windows.kinds import SpanWindow
 
 from . import row_steps

@@ -13,9 +13,14 @@ from flowlog.streams.operators.changing_rows.row_join import JoinRules, RowHow
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.checks import check_arguments, check_returns, given_by, or_none
-from flowlog.streams.topology.names import checked_name, step_name
-from flowlog.streams.topology.nodes import Node, StoreNode, TableKeyNode
+from flowlog.streams.topology.graph.function_checks import (
+    check_arguments,
+    check_returns,
+    given_by,
+    or_none,
+)
+from flowlog.streams.topology.graph.names import checked_name, step_name
+from flowlog.streams.topology.graph.nodes import Node, StoreNode, TableKeyNode
 
 from . import join_kinds, row_steps
 from .decorators import result_serde

@@ -39,9 +39,9 @@ from flowlog.streams.operators.changing_rows.row_changes import numbered_serde, 
 from flowlog.streams.operators.changing_rows.row_join import JoinRules, RowHow
 from flowlog.streams.operators.changing_rows.top_rows import TopRules
 from flowlog.streams.serdes.serde import STR, Serde
-from flowlog.streams.topology.names import checked_name
-from flowlog.streams.topology.nodes import Node, StoreNode, TableKeyNode
-from flowlog.streams.topology.nodes.changes import (
+from flowlog.streams.topology.graph.names import checked_name
+from flowlog.streams.topology.graph.nodes import Node, StoreNode, TableKeyNode
+from flowlog.streams.topology.graph.nodes.changes import (
     AddedRowsNode,
     ChangesNode,
     RowKeyNode,
@@ -51,7 +51,7 @@ from flowlog.streams.topology.nodes.changes import (
     StreamRowsNode,
     TableRowsNode,
 )
-from flowlog.streams.topology.nodes.row_stores import (
+from flowlog.streams.topology.graph.nodes.row_stores import (
     RowCopiesNode,
     RowJoinNode,
     RowTableNode,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from flowlog.errors import ConfigError
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_names, is_dict, type_name
-from flowlog.streams.topology.names import step_name
+from flowlog.streams.topology.graph.names import step_name
 
 if TYPE_CHECKING:  # A name does not tell a type checker the type of its field.
     import typing_extensions

@@ -39,7 +39,7 @@ from flowlog.streams.serdes.probe import key_type_of, picked_type
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import STR, Serde, plain_of
 from flowlog.streams.serdes.typed_json import type_name
-from flowlog.streams.topology.checks import (
+from flowlog.streams.topology.graph.function_checks import (
     STEP_INJECTABLE,
     check_arguments,
     check_returns,
@@ -48,8 +48,8 @@ from flowlog.streams.topology.checks import (
     given_by,
     shown,
 )
-from flowlog.streams.topology.names import WALL_TIMERS_SUFFIX, checked_name, step_name
-from flowlog.streams.topology.nodes import (
+from flowlog.streams.topology.graph.names import WALL_TIMERS_SUFFIX, checked_name, step_name
+from flowlog.streams.topology.graph.nodes import (
     FilterNode,
     FunctionNode,
     KeyNode,
@@ -63,9 +63,9 @@ from flowlog.streams.topology.nodes import (
     StoreNode,
     TableKeyNode,
 )
-from flowlog.streams.topology.table_rows import change_serde
-from flowlog.streams.topology.topics import Partitioner, TimestampOf
-from flowlog.streams.topology.topics import Topic as DeclaredTopic
+from flowlog.streams.topology.graph.table_rows import change_serde
+from flowlog.streams.topology.graph.topics import Partitioner, TimestampOf
+from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 from flowlog.streams.windows.emit import Emit, EmitOption, When, emit_of
 from flowlog.streams.windows.kinds import WindowKind
 

@@ -24,16 +24,16 @@ from flowlog.streams.queries.reading import (
 from flowlog.streams.queries.texts import Time
 from flowlog.streams.records import UNSET, Windowed
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.checks import check_returns
-from flowlog.streams.topology.names import checked_name
-from flowlog.streams.topology.nodes import (
+from flowlog.streams.topology.graph.function_checks import check_returns
+from flowlog.streams.topology.graph.names import checked_name
+from flowlog.streams.topology.graph.nodes import (
     FoldNode,
     GlobalTableNode,
     StoreNode,
     TableJoinNode,
     connect_join,
 )
-from flowlog.streams.topology.table_rows import check_may_read
+from flowlog.streams.topology.graph.table_rows import check_may_read
 
 from .deprecated import open_windows_error, warn_deprecated
 from .indexes import Indexable

@@ -15,8 +15,8 @@ from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.queries.in_step import is_in_step
 from flowlog.streams.queries.texts import Time
 from flowlog.streams.records import Headers
-from flowlog.streams.topology.nodes import StoreNode
-from flowlog.streams.topology.topics import Topic
+from flowlog.streams.topology.graph.nodes import StoreNode
+from flowlog.streams.topology.graph.topics import Topic
 
 from .catching_up import CatchUp
 from .connection import Connection

@@ -29,7 +29,7 @@ from flowlog.streams.queries.local import QueryService
 from flowlog.streams.queries.reading import WAIT, Reader, encode_key, read_options
 from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.serdes.round_trip import ENCODING_ERRORS
-from flowlog.streams.topology.nodes import DeciderNode
+from flowlog.streams.topology.graph.nodes import DeciderNode
 
 from .connection import Connection
 from .following import Batch

@@ -17,7 +17,7 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.errors import NotHereError
 from flowlog.streams.queries.texts import key_field, value_field
 from flowlog.streams.stored.changelog import STALE_AFTER_MS
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.web.events import KEEP_ALIVE, KEEP_ALIVE_S, data_line, event
 
 from .connection import Connection

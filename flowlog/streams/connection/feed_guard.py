@@ -16,10 +16,10 @@ from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.logs.control_log import LOOK_S, ControlLog
 from flowlog.streams.errors import StateError
 from flowlog.streams.stored.versions import Versions, role_of
-from flowlog.streams.topology.definition import Definition
-from flowlog.streams.topology.names import definition_topic, name_and_version
-from flowlog.streams.topology.nodes import StoreNode
-from flowlog.streams.topology.row_paths import row_types, table_and_parents
+from flowlog.streams.topology.graph.names import definition_topic, name_and_version
+from flowlog.streams.topology.graph.nodes import StoreNode
+from flowlog.streams.topology.identity.definition import Definition
+from flowlog.streams.topology.upkeep.row_paths import row_types, table_and_parents
 
 from .connection import Connection
 from .following import POLL_S

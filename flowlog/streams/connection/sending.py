@@ -17,7 +17,7 @@ from flowlog.streams.records import TIMESTAMP_MAX_MS, Headers, Tombstone, timest
 from flowlog.streams.serdes.losses import losses
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import is_dict, type_name
-from flowlog.streams.topology.topics import Topic
+from flowlog.streams.topology.graph.topics import Topic
 
 from .connection import Connection
 from .records import Sent

@@ -12,7 +12,7 @@ from typing import Final
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.delays import is_awaited
+from flowlog.streams.topology.analysis.delays import is_awaited
 from flowlog.streams.topology.topology import Topology
 
 from .following import Offsets

@@ -18,8 +18,8 @@ from flowlog.streams.queries.texts import Time, time_span
 from flowlog.streams.records import Windowed
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.stored.changelog import INPUTS_KEY, SPLIT_HEADER, STALE_AFTER_MS
-from flowlog.streams.topology.nodes import StoreNode
-from flowlog.streams.topology.topics import Topic
+from flowlog.streams.topology.graph.nodes import StoreNode
+from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.windows.keys import split_span_store_key, split_store_key
 from flowlog.streams.windows.kinds import SpanWindow
 from flowlog.streams.windows.pane_records import PaneRecords

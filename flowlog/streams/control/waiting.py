@@ -7,7 +7,7 @@ from typing import Final
 
 from flowlog.client.bounded import Clock
 from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
-from flowlog.streams.topology.connectors import DeclaredConnector
+from flowlog.streams.topology.graph.connectors import DeclaredConnector
 
 POLL_S: Final = 0.2
 CONNECTOR_POLL_S: Final = 1.0

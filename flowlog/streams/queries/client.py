@@ -10,7 +10,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.topics import topic_ids
 from flowlog.errors import ConfigError
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.names import routed_topic
+from flowlog.streams.topology.graph.names import routed_topic
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 from flowlog.streams.transports.direct.transport import admin_of
 

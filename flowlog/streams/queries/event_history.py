@@ -25,7 +25,7 @@ from flowlog.streams.operators.event_sourcing import command_records as records
 from flowlog.streams.operators.event_sourcing import sealed_events as sealed
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.nodes import DeciderNode
+from flowlog.streams.topology.graph.nodes import DeciderNode
 from flowlog.streams.topology.placement import earlier_partitions
 from flowlog.web.client import AccessError
 

@@ -20,7 +20,7 @@ from flowlog.streams.errors import IndexBuildingError, StateError
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.state.index_values import NAIVE_TIME, NONE, encode_value, values_in
 from flowlog.streams.state.store import StoreSnapshot
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.windows.keys import pack_start
 from flowlog.streams.windows.kinds import SpanWindow
 from flowlog.streams.windows.stored import TIME_MAX_MS, stored_starts

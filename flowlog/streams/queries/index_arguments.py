@@ -15,7 +15,7 @@ import msgspec
 from flowlog.errors import ConfigError
 from flowlog.schema.model import ANY_JSON, SCALAR_CLASSES, DataType
 from flowlog.streams.state.index_values import NAN, TYPE_NAMES, encode_values, tags_in
-from flowlog.streams.topology.indexes import TableIndex, members_of
+from flowlog.streams.topology.graph.indexes import TableIndex, members_of
 
 from .query import Page, Query
 

@@ -9,8 +9,8 @@ from functools import lru_cache
 from typing import Any, Final
 
 from flowlog.schema.model import SCALAR_CLASSES, DataType
-from flowlog.streams.topology.indexes import ListedIndex
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.indexes import ListedIndex
+from flowlog.streams.topology.graph.nodes import StoreNode
 
 from .row_filter import AFTER, ANY_VALUE, END, KEY, START, ColumnPath, RowFilter, ValueRange
 

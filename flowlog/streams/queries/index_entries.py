@@ -9,8 +9,8 @@ from flowlog.streams.errors import IndexBuildingError, StateError
 from flowlog.streams.state.index_values import END, NAN
 from flowlog.streams.state.indexing import ENTRY, failed_rows, read_catalog
 from flowlog.streams.state.store import StoreSnapshot, prefix_end
-from flowlog.streams.topology.indexers import TableIndexer
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
+from flowlog.streams.topology.upkeep.indexers import TableIndexer
 
 INDEX_FAILED: Final = "INDEX_FAILED"
 

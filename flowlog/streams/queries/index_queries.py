@@ -12,8 +12,8 @@ from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
 from flowlog.streams.state.index_values import NAN, NONE, encode_value
 from flowlog.streams.state.store import prefix_end
-from flowlog.streams.topology.indexes import TableIndex
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.indexes import TableIndex
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.windows.kinds import CustomWindow, HoppingWindow, TumblingWindow
 
 from .index_arguments import check_against_samples, encode_arguments

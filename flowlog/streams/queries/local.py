@@ -18,7 +18,7 @@ from flowlog.errors import ConfigError
 from flowlog.streams.errors import NotHereError, StateError, StoreClosedError
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 
 from .event_index import find_events

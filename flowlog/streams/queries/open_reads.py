@@ -13,7 +13,7 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from flowlog.streams.state.store import Store, StoreSnapshot
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 
 from .filtered_rows import filtered_rows
 from .query import PAGE_BYTES, Page, Query, Row, read_index_page, window_of

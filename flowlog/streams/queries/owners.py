@@ -14,7 +14,7 @@ from typing import Final
 from flowlog.errors import FlowlogError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.names import routed_topic
+from flowlog.streams.topology.graph.names import routed_topic
 from flowlog.streams.topology.topology import TaskId, Topology
 
 REFRESH_INTERVAL_S: Final = 0.2

@@ -16,8 +16,8 @@ from flowlog.errors import ConfigError
 from flowlog.streams.serdes.serde import BYTES, STR
 from flowlog.streams.state.index_values import tags_in
 from flowlog.streams.state.store import Store, StoreReader, StoreSnapshot, prefix_end
-from flowlog.streams.topology.indexers import index_checksums
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
+from flowlog.streams.topology.upkeep.indexers import index_checksums
 from flowlog.streams.windows.kinds import SpanWindow, WindowKind
 from flowlog.streams.windows.stored import TIME_MAX_MS, StoredWindow, find_windows, window_at
 

@@ -23,8 +23,8 @@ from flowlog.streams.queries.paging import Cursor, Rows
 from flowlog.streams.queries.query import Page, Query, Row, key_query, key_range_query
 from flowlog.streams.queries.retention import incomplete_text
 from flowlog.streams.queries.texts import Time, time_span
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.nodes import StoreNode
 
 K = TypeVar("K")
 V = TypeVar("V")

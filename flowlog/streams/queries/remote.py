@@ -21,11 +21,11 @@ from flowlog.streams.errors import (
     TableMovingError,
 )
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.indexers import index_checksums
-from flowlog.streams.topology.nodes import StoreNode
-from flowlog.streams.topology.row_paths import retired_types, row_types
+from flowlog.streams.topology.graph.nodes import StoreNode
+from flowlog.streams.topology.identity.checksums import is_other_code
 from flowlog.streams.topology.topology import SubTopology, TaskId
-from flowlog.streams.topology.wiring import is_other_code
+from flowlog.streams.topology.upkeep.indexers import index_checksums
+from flowlog.streams.topology.upkeep.row_paths import retired_types, row_types
 from flowlog.web.client import open_request
 
 from .index_entries import INDEX_FAILED, index_failure

@@ -27,7 +27,7 @@ from flowlog.streams.durations import to_text
 from flowlog.streams.ports import Admin
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
 log: Final = logging.getLogger("flowlog.streams.tasks")

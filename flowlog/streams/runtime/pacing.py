@@ -10,7 +10,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from flowlog.streams.progress.timing import TIMING
-from flowlog.streams.topology.batch_plan import plan_batches
+from flowlog.streams.topology.code.batch_plan import plan_batches
 from flowlog.streams.topology.topology import Topology
 
 from .workload import Workload

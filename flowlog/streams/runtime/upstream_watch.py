@@ -23,7 +23,7 @@ from flowlog.streams.progress.timing import Timing
 from flowlog.streams.progress.writer_commits import WriterCommits
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition, decode_position
-from flowlog.streams.topology.progress import WatchedWriter, watched_writers
+from flowlog.streams.topology.analysis.progress import WatchedWriter, watched_writers
 from flowlog.streams.topology.topology import TaskId
 
 from .links import Links

@@ -42,7 +42,7 @@ from flowlog.streams.state.budget import DEFAULT_MEMORY, StateMemory
 from flowlog.streams.state.rocks_database import OPEN_FILES_MIN
 from flowlog.streams.state.rocks_folders import StoreFolders
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.file_inputs import FileInputs
+from flowlog.streams.topology.upkeep.file_inputs import FileInputs
 from flowlog.streams.transports.direct.group_input import InterpreterHeldError
 from flowlog.streams.transports.direct.transport import DirectTransport
 from flowlog.streams.transports.kafka.login_watch import LoginWatch

@@ -16,7 +16,7 @@ from flowlog.records.native import codec
 from flowlog.streams.formats import NewerFormatError
 from flowlog.streams.state.entry import pack_timestamp, unpack_value
 from flowlog.streams.state.store import Store, StorePosition
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import DELETES_KEPT_MS
 
 STALE_AFTER_MS: Final = DELETES_KEPT_MS // 2

@@ -15,7 +15,7 @@ import msgspec
 
 from flowlog.client.records import Headers, ReceivedRecord
 from flowlog.errors import FlowlogError
-from flowlog.streams.topology.names import dlq_topic, name_and_version
+from flowlog.streams.topology.graph.names import dlq_topic, name_and_version
 
 PREFIX: Final = "__streams.errors."
 INPUT_HEADER: Final = PREFIX + "input"

@@ -6,16 +6,16 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from flowlog.streams.topology.definition import Definition, first_migration
-from flowlog.streams.topology.nodes import Node
-from flowlog.streams.topology.row_paths import (
+from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.identity.definition import Definition, first_migration
+from flowlog.streams.topology.topology import SubTopology
+from flowlog.streams.topology.upkeep.row_paths import (
     backfilled_steps,
     following_steps,
     steps_to_stores,
     stores_behind,
     target_name,
 )
-from flowlog.streams.topology.topology import SubTopology
 
 from .positions import RowWalk, TaskPosition
 

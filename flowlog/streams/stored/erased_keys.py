@@ -11,10 +11,10 @@ from typing import Any, Final, NamedTuple
 
 from flowlog.streams.operators.event_sourcing import command_records
 from flowlog.streams.operators.steps.timers import source_message
-from flowlog.streams.topology import key_lineage as lineage
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.nodes import Node, StoreNode
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.nodes import Node, StoreNode
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep import key_lineage as lineage
 
 from .erasures import Erasure, ErasureCut
 

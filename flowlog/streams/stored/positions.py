@@ -24,7 +24,7 @@ from flowlog.streams.formats import (
     UNNUMBERED,
     check_format,
 )
-from flowlog.streams.topology.definition import Definition, StoreDefinition
+from flowlog.streams.topology.identity.definition import Definition, StoreDefinition
 
 from .erasures import NO_ERASURE, ErasureProgress
 from .first_format import decode_first_commit

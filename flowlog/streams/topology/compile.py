@@ -16,21 +16,14 @@ from flowlog.streams.progress.horizon import TimeRules
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES
 
-from .backfill import check_backfills
-from .connectors import DeclaredConnector
-from .delays import (
-    check_idle_close,
-    holders,
-    input_delay_ms,
-    is_awaited,
-    output_delay_ms,
-)
-from .fuse import Fuser
-from .history import check_histories
-from .lookups import load_looked_up_files_first, update_joined_tables_at_once
-from .loops import check_loops, late_joins, warn_of_order
-from .names import changelog_topic, dlq_topic, repartition_topic
-from .nodes import (
+from .analysis.delays import check_idle_close, holders, input_delay_ms, is_awaited, output_delay_ms
+from .analysis.history import check_histories
+from .analysis.loops import check_loops, late_joins, warn_of_order
+from .analysis.rekeying import find_repartitions, grace_behind_ms, leads_to_state
+from .code.fuse import Fuser
+from .graph.connectors import DeclaredConnector
+from .graph.names import changelog_topic, dlq_topic, repartition_topic
+from .graph.nodes import (
     FilterNode,
     GlobalTableNode,
     HistoryNode,
@@ -48,13 +41,13 @@ from .nodes import (
     TableSourceNode,
     source_topics,
 )
-from .nodes.changes import RowKeyNode
-from .patterns import check_patterns
-from .regrouped_windows import match_regrouped_windows
-from .rekeying import find_repartitions, grace_behind_ms, leads_to_state
-from .resources import DeclaredResource, check_resources
-from .step_order import in_order as in_order
-from .topics import Topic, TopicPattern
+from .graph.nodes.changes import RowKeyNode
+from .graph.resources import DeclaredResource, check_resources
+from .graph.topics import Topic, TopicPattern
+from .graph.walks import in_order as in_order
+from .passes.lookups import load_looked_up_files_first, update_joined_tables_at_once
+from .passes.patterns import check_patterns
+from .passes.regrouped_windows import match_regrouped_windows
 from .topology import (
     ANY_TIME,
     DELETES_KEPT_MS,
@@ -66,6 +59,7 @@ from .topology import (
     Topology,
     shares_time,
 )
+from .upkeep.backfill import check_backfills
 
 Root = SourceNode | TableSourceNode
 _Rekeying = KeyNode | TableKeyNode | RowKeyNode

@@ -7,19 +7,13 @@ from typing import TYPE_CHECKING, Any
 
 from flowlog.streams.windows.kinds import WindowKind
 
-from .connectors import DeclaredConnector
-from .names import repartition_topic
-from .nodes import (
-    JoinInputNode,
-    Node,
-    SinkNode,
-    StoreNode,
-    TableSourceNode,
-)
-from .rekeying import leads_to_state
+from .analysis.rekeying import leads_to_state
+from .graph.connectors import DeclaredConnector
+from .graph.names import repartition_topic
+from .graph.nodes import JoinInputNode, Node, SinkNode, StoreNode, TableSourceNode
+from .graph.sends import sent_topics
+from .graph.walks import in_order
 from .segment import Segment
-from .sends import sent_topics
-from .step_order import in_order
 
 if TYPE_CHECKING:
     from .topology import SubTopology, Topology

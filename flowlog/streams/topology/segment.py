@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
 
-from .nodes import GlobalTableNode, Node, StoreNode
-from .topics import Topic
+from .graph.nodes import GlobalTableNode, Node, StoreNode
+from .graph.topics import Topic
 
 Run = Callable[..., int]
 

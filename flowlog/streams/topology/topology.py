@@ -13,10 +13,10 @@ from flowlog.streams.operators.event_sourcing.command_records import AggregateTo
 from flowlog.streams.partitioner import KeyPartitioner, partition_by_crc32, partition_of
 from flowlog.streams.progress.horizon import TimeRules
 
-from .connectors import DeclaredConnector
-from .delays import reaches
-from .names import changelog_topic, cron_topic
-from .nodes import (
+from .analysis.delays import reaches
+from .graph.connectors import DeclaredConnector
+from .graph.names import changelog_topic, cron_topic
+from .graph.nodes import (
     DeciderNode,
     GlobalTableNode,
     MapNode,
@@ -26,10 +26,10 @@ from .nodes import (
     StoreNode,
     TableSourceNode,
 )
+from .graph.resources import DeclaredResource, Fakes, with_fakes
+from .graph.topics import Topic, TopicPattern
 from .placement import Placement
-from .resources import DeclaredResource, Fakes, with_fakes
 from .segment import Segment
-from .topics import Topic, TopicPattern
 
 DELETES_KEPT_MS: Final = 86_400_000
 """How long a changelog keeps a delete, at least."""

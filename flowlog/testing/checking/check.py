@@ -12,7 +12,7 @@ from typing import Final
 from flowlog.errors import ConfigError
 from flowlog.running.app import App
 from flowlog.streams.errors import ProcessingError
-from flowlog.streams.topology.resources import Fakes
+from flowlog.streams.topology.graph.resources import Fakes
 
 from .inputs import GivenInputs, by_time, steps_of
 from .results import Difference, Results, differences

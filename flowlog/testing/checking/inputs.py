@@ -14,9 +14,9 @@ from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.ports import OutRow
 from flowlog.streams.records import Headers, Rec, Tombstone, rec, timestamp_ms_of
 from flowlog.streams.testing import _topic_of
-from flowlog.streams.topology.nodes.cron import CronNode, clock_stops
-from flowlog.streams.topology.patterns import pattern_of
-from flowlog.streams.topology.topics import Topic
+from flowlog.streams.topology.graph.nodes.cron import CronNode, clock_stops
+from flowlog.streams.topology.graph.topics import Topic
+from flowlog.streams.topology.passes.patterns import pattern_of
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.memory.cluster import START_MS
 

@@ -13,7 +13,7 @@ from flowlog.streams.queries.query import Query
 from flowlog.streams.records import Windowed
 from flowlog.streams.serdes.serde import STR, Serde
 from flowlog.streams.stored.dead_letters import PREFIX
-from flowlog.streams.topology.nodes import (
+from flowlog.streams.topology.graph.nodes import (
     FoldNode,
     Node,
     SinkNode,

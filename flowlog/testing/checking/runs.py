@@ -16,7 +16,7 @@ from flowlog.streams.ports import BY_KEY
 from flowlog.streams.queries.local import QueryService
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.runtime.memory.worker import MemoryWorker
-from flowlog.streams.topology.resources import Fakes
+from flowlog.streams.topology.graph.resources import Fakes
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.memory.cluster import START_MS, VirtualClock
 from flowlog.testing.workers import WORKERS_MAX, Faults, WorkerSimulation

@@ -15,9 +15,9 @@ from flowlog.streams.functions.context import Ctx
 from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.nodes import MapNode, Node, StoreNode
-from flowlog.streams.topology.nodes.base import RecordNeeds
-from flowlog.streams.topology.nodes.changes import ChangesNode
+from flowlog.streams.topology.graph.nodes import MapNode, Node, StoreNode
+from flowlog.streams.topology.graph.nodes.base import RecordNeeds
+from flowlog.streams.topology.graph.nodes.changes import ChangesNode
 from flowlog.views.expressions import (
     Column,
     Expr,

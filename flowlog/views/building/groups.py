@@ -11,7 +11,7 @@ import msgspec
 from flowlog.streams.aggregates.aggregation import GROUP_KEY, Aggregation, ReadyAggregation
 from flowlog.streams.api import row_steps
 from flowlog.streams.serdes.serde import STR, Serde
-from flowlog.streams.topology.nodes import (
+from flowlog.streams.topology.graph.nodes import (
     FilterNode,
     FoldNode,
     KeyedFoldNode,
@@ -19,9 +19,9 @@ from flowlog.streams.topology.nodes import (
     Node,
     StoreNode,
 )
-from flowlog.streams.topology.nodes.base import RecordNeeds
-from flowlog.streams.topology.nodes.changes import ChangesNode
-from flowlog.streams.topology.nodes.row_stores import GroupFoldNode
+from flowlog.streams.topology.graph.nodes.base import RecordNeeds
+from flowlog.streams.topology.graph.nodes.changes import ChangesNode
+from flowlog.streams.topology.graph.nodes.row_stores import GroupFoldNode
 from flowlog.views.expressions import (
     AggregatePlan,
     Column,

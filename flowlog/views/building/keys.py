@@ -16,7 +16,7 @@ from typing import Annotated, Any, Final
 
 from flowlog.streams.serdes.resolve import key_serde_for
 from flowlog.streams.serdes.serde import STR, Serde
-from flowlog.streams.topology.nodes.changes import one_spelling
+from flowlog.streams.topology.graph.nodes.changes import one_spelling
 from flowlog.views.expressions import (
     Column,
     Expr,

@@ -8,8 +8,8 @@ from typing import Final
 
 from flowlog.streams.api import row_steps
 from flowlog.streams.serdes.serde import STR
-from flowlog.streams.topology.nodes import Node, StoreNode, TableJoinNode, connect_join
-from flowlog.streams.topology.nodes.changes import ChangesNode
+from flowlog.streams.topology.graph.nodes import Node, StoreNode, TableJoinNode, connect_join
+from flowlog.streams.topology.graph.nodes.changes import ChangesNode
 from flowlog.views.expressions import Call, Column, Expr, TupleInput, UnsupportedSqlError
 from flowlog.views.plan import Aggregate, Plan, Project, Query
 from flowlog.views.terms import by_ref, inlined, ref

@@ -10,8 +10,8 @@ from typing import Any
 from flowlog.streams.api import row_steps
 from flowlog.streams.operators.changing_rows.top_rows import TopRules
 from flowlog.streams.serdes.serde import BYTES
-from flowlog.streams.topology.nodes import MergeNode
-from flowlog.streams.topology.nodes.changes import ChangesNode
+from flowlog.streams.topology.graph.nodes import MergeNode
+from flowlog.streams.topology.graph.nodes.changes import ChangesNode
 from flowlog.views.expressions import (
     ClassInput,
     Column,

@@ -12,7 +12,7 @@ from flowlog.streams.api.stream import Stream
 from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.records import UNSET, rec
 from flowlog.streams.serdes.serde import BYTES, STR
-from flowlog.streams.topology.nodes import (
+from flowlog.streams.topology.graph.nodes import (
     AsOfJoinNode,
     FilterNode,
     KeyNode,

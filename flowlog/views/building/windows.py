@@ -13,7 +13,7 @@ from flowlog.streams.functions.context import Ctx
 from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.records import UNSET, Rec, Windowed
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.nodes import FoldNode, MapNode, Node
+from flowlog.streams.topology.graph.nodes import FoldNode, MapNode, Node
 from flowlog.streams.windows.emit import ON_CLOSE, ON_UPDATE
 from flowlog.streams.windows.kinds import (
     DAY_MS,

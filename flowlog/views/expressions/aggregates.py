@@ -17,7 +17,7 @@ import msgspec
 from flowlog.schema.model import DECIMAL_PRECISION
 from flowlog.streams.aggregates import aggregation as fl
 from flowlog.streams.state.index_values import encode_value
-from flowlog.streams.topology.nodes.changes import one_spelling
+from flowlog.streams.topology.graph.nodes.changes import one_spelling
 
 from . import numbers
 from .code import ClassInput, Input, compile_value

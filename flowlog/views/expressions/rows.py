@@ -11,7 +11,7 @@ from typing import Any, Final
 from flowlog.streams.serdes.packed import packer, unpacker
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.index_values import descending, encode_value
-from flowlog.streams.topology.nodes.changes import one_spelling
+from flowlog.streams.topology.graph.nodes.changes import one_spelling
 
 from .code import Inputs, compile_row, compile_value
 from .declared import python_type

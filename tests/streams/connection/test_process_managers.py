@@ -14,7 +14,7 @@ from flowlog.streams.connection.connection import Connection
 from flowlog.streams.control.planning.rebuild_plan import _refuse_wall_timers
 from flowlog.streams.errors import ProcessingError, StateError, TopologyError
 from flowlog.streams.partitioner import partition_of
-from flowlog.streams.topology.definition import define
+from flowlog.streams.topology.identity.definition import define
 
 
 @dataclass

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from flowlog.streams.topology.definition import define
+from flowlog.streams.topology.identity.definition import define
 from tests.streams.contract.cases import CASES, Kit
 
 FILE = Path(__file__).with_suffix(".json")

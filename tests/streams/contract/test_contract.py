@@ -14,7 +14,7 @@ import pytest
 from flowlog.errors import FlowlogError
 from flowlog.streams.operators.joins.table_history import TableHistory
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.windows.emit import When
 from flowlog.streams.windows.kinds import WindowKind
 from tests.streams.contract.cases import CASES, HOUR, Kit

@@ -12,7 +12,7 @@ from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.ports import Committed
 from flowlog.streams.stored.dead_letters import Letter, StepInput
 from flowlog.streams.stored.positions import TaskPosition, encode_position
-from flowlog.streams.topology.definition import define
+from flowlog.streams.topology.identity.definition import define
 from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 

@@ -10,8 +10,8 @@ import flowlog as fl
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.control.watches.compaction import CompactionWatch
 from flowlog.streams.losses import noted_losses
+from flowlog.streams.topology.passes.routing import with_placement
 from flowlog.streams.topology.placement import Placement
-from flowlog.streams.topology.routing import with_placement
 
 NOW_MS, KEPT_S = 10**12, 100
 

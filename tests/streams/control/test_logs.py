@@ -49,8 +49,8 @@ from flowlog.streams.stored.erasures import Erasure, ErasureCut
 from flowlog.streams.stored.positions import ResyncProgress, ResyncStep
 from flowlog.streams.stored.resyncs import EarlierTable, Resync
 from flowlog.streams.stored.versions import Versions
-from flowlog.streams.topology.definition import Definition, StoreDefinition
-from flowlog.streams.topology.names import definition_topic, types_topic
+from flowlog.streams.topology.graph.names import definition_topic, types_topic
+from flowlog.streams.topology.identity.definition import Definition, StoreDefinition
 from flowlog.streams.transports.memory.log import Message, Transaction
 from tests.streams.control.bench import Bench, error, failing
 from tests.streams.simulation.shop import Origin, Target

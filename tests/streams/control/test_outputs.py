@@ -17,7 +17,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.stored.positions import ResyncProgress
 from flowlog.streams.stored.resyncs import EarlierTable, Resync
 from flowlog.streams.stored.versions import PreviousVersion, Versions
-from flowlog.streams.topology.definition import StoreDefinition, define
+from flowlog.streams.topology.identity.definition import StoreDefinition, define
 from tests.streams.control.apps import built
 from tests.streams.control.bench import Bench
 from tests.streams.simulation.shop import Target

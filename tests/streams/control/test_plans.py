@@ -44,7 +44,7 @@ from flowlog.streams.stored.dead_letters import SinkRecord
 from flowlog.streams.stored.erasures import Erasure, ErasureCut, ErasureProgress
 from flowlog.streams.stored.positions import NOTHING_READ, Backfill, DueResults, RowWalk
 from flowlog.streams.stored.versions import PreviousVersion, Versions
-from flowlog.streams.topology.names import definition_topic
+from flowlog.streams.topology.graph.names import definition_topic
 from flowlog.streams.topology.placement import Placement
 from tests.streams.control.apps import built, copying, spending
 from tests.streams.control.bench import MEMBER, Bench, failing, letter

@@ -24,7 +24,7 @@ from flowlog.streams.control.commands.recompute.rereading import reread
 from flowlog.streams.control.resources.connector_runs import outside_run
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.testing import TopologyTestDriver
-from flowlog.streams.topology.step_digests import StepDigests
+from flowlog.streams.topology.identity.step_digests import StepDigests
 
 SHOP = """
 import functools

@@ -16,7 +16,7 @@ from flowlog.streams.operators.event_sourcing.sealed_events import ERA
 from flowlog.streams.partitioner import PARTITIONERS, partition_of
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill
-from flowlog.streams.topology.names import definition_topic
+from flowlog.streams.topology.graph.names import definition_topic
 from tests.streams.control.apps import built, copying
 from tests.streams.control.bench import Bench
 from tests.streams.runtime.small_apps import counting

@@ -19,7 +19,7 @@ from flowlog.streams.control.planning.change_plan import doubts, problems
 from flowlog.streams.control.planning.rebuild_plan import check_same_timing
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.stored.positions import TaskPosition, decode_position
-from flowlog.streams.topology.definition import define
+from flowlog.streams.topology.identity.definition import define
 from flowlog.streams.topology.topology import Topology
 
 

@@ -39,10 +39,15 @@ from flowlog.streams.partitioner import partition_of
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.stored.erasures import ErasureProgress
 from flowlog.streams.stored.positions import NOTHING_READ, RowWalk, TaskPosition, encode_position
-from flowlog.streams.topology.names import CRON_SUFFIX, cron_topic, definition_topic, reset_topic
+from flowlog.streams.topology.graph.names import (
+    CRON_SUFFIX,
+    cron_topic,
+    definition_topic,
+    reset_topic,
+)
+from flowlog.streams.topology.passes.routing import with_placement
 from flowlog.streams.topology.placement import Placement
-from flowlog.streams.topology.routing import with_placement
-from flowlog.streams.topology.row_paths import migrations_id
+from flowlog.streams.topology.upkeep.row_paths import migrations_id
 from tests.streams.control.apps import built, copying, spending
 from tests.streams.control.bench import Bench, error, failing
 from tests.streams.runtime.small_apps import counting, joining, rekeying

@@ -28,8 +28,8 @@ from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.positions import NOTHING_READ, Backfill, DueResults, RowWalk
 from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.stored.versions import FailedStep, MissedRange, PreviousVersion, Versions
-from flowlog.streams.topology.definition import Definition, StoreDefinition
-from flowlog.streams.topology.names import cron_topic, definition_topic, failure_topic
+from flowlog.streams.topology.graph.names import cron_topic, definition_topic, failure_topic
+from flowlog.streams.topology.identity.definition import Definition, StoreDefinition
 from tests.streams.control.apps import built
 from tests.streams.control.bench import Bench, failing, letter
 from tests.streams.control.test_outputs import table

@@ -17,9 +17,9 @@ from flowlog.streams.control.watches.app_topics import AppTopics
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.ports import ClusterShape, Committed
-from flowlog.streams.topology.definition import Definition
+from flowlog.streams.topology.identity.definition import Definition
+from flowlog.streams.topology.passes.routing import with_placement
 from flowlog.streams.topology.placement import Placement
-from flowlog.streams.topology.routing import with_placement
 from flowlog.streams.transports.memory.log import Message
 from tests.streams.control.bench import Bench, error, failing
 from tests.streams.runtime.small_apps import counting, joining, rekeying

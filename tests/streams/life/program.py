@@ -4,7 +4,7 @@ import textwrap
 from dataclasses import dataclass, field, replace
 
 import flowlog as fl
-from flowlog.streams.topology.names import application_id
+from flowlog.streams.topology.graph.names import application_id
 from tests.streams.life import records
 from tests.streams.life.views import VIEWS, step_of
 

@@ -13,7 +13,7 @@ from flowlog.streams.progress.marks import BUSY, HEADER, IDLE, pack_mark, time_i
 from flowlog.streams.progress.stream_time import InputClock, StreamTime
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.progress.writers import WRITERS_MAX, Writers
-from flowlog.streams.topology.progress import plan_progress
+from flowlog.streams.topology.analysis.progress import plan_progress
 from flowlog.streams.topology.topology import TaskId
 from flowlog.streams.transports.memory.log import Message
 

@@ -18,7 +18,7 @@ from flowlog.streams.queries.query import Page, Query, Row, read_page
 from flowlog.streams.state.entry import pack_value
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import StorePosition, prefix_end
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.windows.keys import span_store_key, store_key
 from flowlog.streams.windows.kinds import WindowKind
 

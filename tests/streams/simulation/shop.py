@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import flowlog as fl
 from flowlog.streams.connectors.protocols import Chunk, SinkInfo, SourceInfo
 from flowlog.streams.control.resources.letters import AppLetters
-from flowlog.streams.topology.names import types_topic
+from flowlog.streams.topology.graph.names import types_topic
 from flowlog.testing.workers import WorkerSimulation
 
 USERS = "ada", "bob", "cy"

@@ -12,7 +12,7 @@ from flowlog.streams.control.commands.repartition.repartition_plan import (
     plan_repartition,
 )
 from flowlog.streams.control.commands.reset import erasure_warning, survey_reset
-from flowlog.streams.topology.names import application_id, changelog_topic
+from flowlog.streams.topology.graph.names import application_id, changelog_topic
 from tests.io.test_connectors import ListSink
 from tests.streams.simulation.test_changes import actions, plan_of, shop
 from tests.streams.simulation.test_letters_across_versions import bank

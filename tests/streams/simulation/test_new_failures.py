@@ -11,8 +11,8 @@ from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
 from flowlog.streams.control.logs.control_log import ControlLog
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.errors import StateError
-from flowlog.streams.topology.definition import Definition
-from flowlog.streams.topology.names import definition_topic, failure_topic
+from flowlog.streams.topology.graph.names import definition_topic, failure_topic
+from flowlog.streams.topology.identity.definition import Definition
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation import commands
 from tests.streams.simulation.shop import Shop

@@ -5,7 +5,7 @@ from contextlib import closing
 import flowlog as fl
 from flowlog.client.topics import NewTopic
 from flowlog.streams.control.logs.type_log import TypeLog
-from flowlog.streams.topology.names import types_topic
+from flowlog.streams.topology.graph.names import types_topic
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation import commands
 

@@ -7,7 +7,7 @@ from flowlog.streams.control.commands.sink_resync import apply_repair, open_for_
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.connectors import sinking
 from flowlog.streams.runtime.connectors.sink_replays import SinkReplays
-from flowlog.streams.topology.names import connector_log_topic, replay_topic
+from flowlog.streams.topology.graph.names import connector_log_topic, replay_topic
 from tests.streams.simulation import commands
 from tests.streams.simulation.mirror import Mirror
 

@@ -8,7 +8,7 @@ import pytest
 import flowlog as fl
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.topology.describe import describe
-from flowlog.streams.topology.names import step_name
+from flowlog.streams.topology.graph.names import step_name
 from flowlog.streams.topology.topology import internal_partition_counts
 
 

@@ -7,8 +7,8 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.connectors.corrections import SourceChange
-from flowlog.streams.topology.file_inputs import FileInputs
-from flowlog.streams.topology.step_digests import StepDigests
+from flowlog.streams.topology.identity.step_digests import StepDigests
+from flowlog.streams.topology.upkeep.file_inputs import FileInputs
 
 
 def joined(app, rates):

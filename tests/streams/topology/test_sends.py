@@ -6,7 +6,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.cli.apps.topology import as_dot, as_mermaid, as_text
-from flowlog.streams.topology.sends import sent_topics
+from flowlog.streams.topology.graph.sends import sent_topics
 
 _app = fl.App("shop")
 big, small = _app.topic("big", value=int), _app.topic("small", value=int)

@@ -6,7 +6,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.errors import StateError
-from flowlog.streams.topology.nodes import FoldNode, StatefulNode
+from flowlog.streams.topology.graph.nodes import FoldNode, StatefulNode
 
 
 def table_of(**columns: Any) -> FoldNode:

@@ -16,7 +16,7 @@ from flowlog.streams.control.commands.source_resync import is_snapshot_due
 from flowlog.streams.control.logs.connector_log import ConnectorLog
 from flowlog.streams.control.resources.connector_runs import hint_for, outside_run
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.connectors import DeclaredConnector
+from flowlog.streams.topology.graph.connectors import DeclaredConnector
 
 from .findings import Finding, of_error
 

@@ -12,12 +12,12 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.refusals import RESET, sink_was_removed
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.backfill import backfills
+from flowlog.streams.topology.analysis.history import history_inputs, history_topics
 from flowlog.streams.topology.compile import in_order
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.history import history_inputs, history_topics
-from flowlog.streams.topology.nodes import source_topics
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.nodes import source_topics
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.backfill import backfills
 
 
 def late_histories(topology: Topology, inventory: Inventory) -> Iterator[StateError]:

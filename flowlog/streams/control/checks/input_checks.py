@@ -10,13 +10,13 @@ from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import RESET, input_missing
-from flowlog.streams.topology.backfill import is_backfilled, targets_of
-from flowlog.streams.topology.history import history_topics
-from flowlog.streams.topology.names import types_topic
-from flowlog.streams.topology.nodes import Node, source_topics
-from flowlog.streams.topology.rekeying import leads_to_state
-from flowlog.streams.topology.routing import routable_inputs
+from flowlog.streams.topology.analysis.history import history_topics
+from flowlog.streams.topology.analysis.rekeying import leads_to_state
+from flowlog.streams.topology.graph.names import types_topic
+from flowlog.streams.topology.graph.nodes import Node, source_topics
+from flowlog.streams.topology.passes.routing import routable_inputs
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.backfill import is_backfilled, targets_of
 
 from .input_growth import find_growth
 

@@ -25,9 +25,9 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import move_command
 from flowlog.streams.stored.changelog import INPUTS_KEY, Inputs, decode_inputs
 from flowlog.streams.stored.positions import TaskPosition, encode_position
-from flowlog.streams.topology.nodes import Node
-from flowlog.streams.topology.row_paths import has_walks
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
+from flowlog.streams.topology.upkeep.row_paths import has_walks
 
 log: Final = logging.getLogger("flowlog.streams.start")
 

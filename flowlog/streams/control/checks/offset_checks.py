@@ -20,7 +20,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import offsets_moved, rebuild_command
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import DELETES_KEPT_MS, SubTopology, Topology
 from flowlog.wire.unread import deleted_unread
 

@@ -12,9 +12,14 @@ from typing import Final
 
 from flowlog.streams.control.resources.findings import ChangeFinding
 from flowlog.streams.control.resources.inventory import Inventory
-from flowlog.streams.topology.definition import Definition, Staleness, StoreDefinition, compare
-from flowlog.streams.topology.names import changelog_topic, name_and_version
-from flowlog.streams.topology.nodes import StoreNode, source_topics
+from flowlog.streams.topology.graph.names import changelog_topic, name_and_version
+from flowlog.streams.topology.graph.nodes import StoreNode, source_topics
+from flowlog.streams.topology.identity.definition import (
+    Definition,
+    Staleness,
+    StoreDefinition,
+    compare,
+)
 from flowlog.streams.topology.topology import Topology
 
 OTHER_CODE: Final = "it has rows that earlier code computed"

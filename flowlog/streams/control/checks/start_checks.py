@@ -30,22 +30,25 @@ from flowlog.streams.refusals import (
 )
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.start_position import steps_moved_ahead
-from flowlog.streams.topology.backfill import backfills, is_backfilled, targets_of
 from flowlog.streams.topology.compile import in_order
-from flowlog.streams.topology.definition import MIGRATED_AWAY, Change, Definition, compare, define
-from flowlog.streams.topology.names import changelog_topic, definition_topic
-from flowlog.streams.topology.nodes import (
-    StoreNode,
-    source_topics,
+from flowlog.streams.topology.graph.names import changelog_topic, definition_topic
+from flowlog.streams.topology.graph.nodes import StoreNode, source_topics
+from flowlog.streams.topology.identity.checksums import KEY_FIELD, KEY_FUNCTION
+from flowlog.streams.topology.identity.definition import (
+    MIGRATED_AWAY,
+    Change,
+    Definition,
+    compare,
+    define,
 )
-from flowlog.streams.topology.row_paths import output_topics, stores_of_changes
 from flowlog.streams.topology.topology import (
     Source,
     SubTopology,
     Topology,
     internal_partition_counts,
 )
-from flowlog.streams.topology.wiring import KEY_FIELD, KEY_FUNCTION
+from flowlog.streams.topology.upkeep.backfill import backfills, is_backfilled, targets_of
+from flowlog.streams.topology.upkeep.row_paths import output_topics, stores_of_changes
 
 from .history_checks import late_histories
 from .stale_tables import (

@@ -11,18 +11,18 @@ from flowlog.streams.ports import TopicPart
 from flowlog.streams.refusals import unfinished_walk, unknown_migration
 from flowlog.streams.stored.due_walks import due_migrations, due_walks, resumed_walk
 from flowlog.streams.stored.positions import RowWalk, TaskPosition, last_definition
-from flowlog.streams.topology.definition import Definition, define
-from flowlog.streams.topology.nodes import Node, StoreNode
-from flowlog.streams.topology.nodes.decider import ERASABLE
-from flowlog.streams.topology.row_paths import (
+from flowlog.streams.topology.graph.nodes import Node, StoreNode
+from flowlog.streams.topology.graph.nodes.decider import ERASABLE
+from flowlog.streams.topology.graph.type_forms import misread_fields, removed_classes
+from flowlog.streams.topology.identity.definition import Definition, define
+from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.row_paths import (
     backfilled_steps,
     following_tables,
     has_walks,
     migrations_id,
     stores_behind,
 )
-from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.type_forms import misread_fields, removed_classes
 
 
 def migrated_tables(topology: Topology, before: Definition, now: Definition) -> set[str]:

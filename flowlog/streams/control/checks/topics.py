@@ -18,7 +18,7 @@ from flowlog.streams.control.segment_sizes import fit_segment_sizes
 from flowlog.streams.control.time_limits import lift_time_limits
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.names import ROUTED_SUFFIX
+from flowlog.streams.topology.graph.names import ROUTED_SUFFIX
 from flowlog.streams.topology.topology import ANY_TIME, InternalTopic, Topology
 
 from .start_checks import check_partition_counts

@@ -12,7 +12,7 @@ from flowlog.streams.control.logs.app_logs import VersionLog, record_definition
 from flowlog.streams.control.planning.change_survey import live_inventory
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import unfinished_reset
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
 
 
 def accept_tables(admin: Admin, app: str, tables: Collection[str]) -> list[str]:

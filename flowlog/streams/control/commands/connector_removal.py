@@ -14,8 +14,8 @@ from flowlog.streams.control.logs.connector_log import ConnectorLog, ConnectorRe
 from flowlog.streams.control.resources.connector_runs import outside_errors, outside_run
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSink
-from flowlog.streams.topology.names import application_id
+from flowlog.streams.topology.graph.connectors import DeclaredConnector, DeclaredSink
+from flowlog.streams.topology.graph.names import application_id
 
 from .driver import PlannedCommand
 

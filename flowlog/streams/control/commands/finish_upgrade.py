@@ -8,7 +8,7 @@ from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.versions import Versions
-from flowlog.streams.topology.names import application_id, name_and_version
+from flowlog.streams.topology.graph.names import application_id, name_and_version
 
 
 def finish_upgrade(admin: Admin, app: str) -> None:

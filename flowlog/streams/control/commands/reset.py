@@ -42,8 +42,7 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.state.rocks_folders import delete_stores
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.positions import NOTHING_READ
-from flowlog.streams.topology.definition import Definition
-from flowlog.streams.topology.names import (
+from flowlog.streams.topology.graph.names import (
     CRON_SUFFIX,
     ROUTED_SUFFIX,
     application_id,
@@ -51,10 +50,11 @@ from flowlog.streams.topology.names import (
     name_and_version,
     reset_topic,
 )
+from flowlog.streams.topology.identity.definition import Definition
+from flowlog.streams.topology.passes.routing import with_placement
 from flowlog.streams.topology.placement import Placement
-from flowlog.streams.topology.routing import with_placement
-from flowlog.streams.topology.row_paths import output_topics
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.row_paths import output_topics
 
 from .driver import PlannedCommand
 from .reset_sinks import ClearedSink, clear_sink, sinks_to_clear

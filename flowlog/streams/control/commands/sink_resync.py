@@ -35,9 +35,9 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.stored.sink_positions import GENERATION_SIZE, position_of
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.names import application_id
-from flowlog.streams.topology.row_paths import output_topics
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.names import application_id
+from flowlog.streams.topology.upkeep.row_paths import output_topics
 
 from .driver import PlannedCommand
 

@@ -20,7 +20,7 @@ from flowlog.streams.control.waiting import Patience, Report, wait_for_workers
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.erasures import Erasure
-from flowlog.streams.topology.connectors import DeclaredSource
+from flowlog.streams.topology.graph.connectors import DeclaredSource
 from flowlog.streams.topology.topology import Topology
 
 from .driver import PlannedCommand

@@ -11,8 +11,8 @@ from flowlog.streams.formats import EXTENDED_FORMAT
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.dead_letters import Entry, ReplayLog
 from flowlog.streams.stored.versions import Versions
-from flowlog.streams.topology.definition import Definition, Staleness
-from flowlog.streams.topology.names import definition_topic, replay_topic
+from flowlog.streams.topology.graph.names import definition_topic, replay_topic
+from flowlog.streams.topology.identity.definition import Definition, Staleness
 
 from .control_log import ControlLog
 
@@ -61,7 +61,7 @@ class LetterLog(ControlLog[Entry]):
 
 
 def read_definitions(admin: Admin, app: str) -> tuple[Definition, ...]:
-    """Oldest first; see `topology.definition`."""
+    """Oldest first; see `topology.identity.definition`."""
     entries = ControlLog(admin, definition_topic(app), Definition).read().entries
     return tuple(one for one in entries if one.id)
 

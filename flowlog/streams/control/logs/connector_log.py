@@ -13,7 +13,7 @@ import msgspec
 from flowlog.client.topics import ids_differ
 from flowlog.streams.control.creating import ids_of
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.names import connector_log_topic, name_and_version
+from flowlog.streams.topology.graph.names import connector_log_topic, name_and_version
 
 from .control_log import ControlLog
 

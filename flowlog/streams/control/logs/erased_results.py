@@ -16,7 +16,7 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.serdes.serde import Converted
 from flowlog.streams.stored.erased_keys import key_in_sink
 from flowlog.streams.stored.erasures import ErasureCut
-from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.graph.connectors import DeclaredSink
 
 from .erasure_log import ErasureLog
 

@@ -12,7 +12,7 @@ from flowlog.client.topics import ids_differ
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.erasures import Erasure, ErasureCut, ErasureProgress, InputEnds
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.names import erasure_topic, name_and_version
+from flowlog.streams.topology.graph.names import erasure_topic, name_and_version
 
 from .app_logs import VersionLog
 from .control_log import ControlLog

@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from flowlog.client.errors import NOT_ALLOWED, ClientError
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.names import application_id, name_and_version
+from flowlog.streams.topology.graph.names import application_id, name_and_version
 
 from .app_logs import VersionLog
 

@@ -1,7 +1,7 @@
 """Finds the topics that match an app's patterns, and notices when they change.
 
 A worker that sees a change appends it to the topic `APP.matches`. All workers replay that log, so
-they give each partition the same place, whatever they saw first; see `topology.patterns`.
+they give each partition the same place, whatever they saw first; see `topology.passes.patterns`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
 from flowlog.client.topics import ids_differ
 from flowlog.streams.control.creating import RECHECK_AFTER_S
 from flowlog.streams.ports import Admin, Background, CommitRefusedError, Transport, Work
-from flowlog.streams.topology.patterns import Changes, pattern_of, with_changes, with_matches
+from flowlog.streams.topology.passes.patterns import Changes, pattern_of, with_changes, with_matches
 from flowlog.streams.topology.topology import Matches, Topology
 
 from .control_log import ControlLog

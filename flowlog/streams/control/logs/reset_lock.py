@@ -19,7 +19,7 @@ from flowlog.errors import FlowlogError
 from flowlog.streams.control.creating import RECHECK_AFTER_S
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.names import reset_topic
+from flowlog.streams.topology.graph.names import reset_topic
 from flowlog.streams.topology.placement import Placement
 
 from .control_log import ControlLog

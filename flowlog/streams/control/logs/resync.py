@@ -18,7 +18,7 @@ from flowlog.streams.control.waiting import Pause, Report, wait_for_workers
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.positions import ResyncStep, TaskPosition
 from flowlog.streams.stored.resyncs import Resync
-from flowlog.streams.topology.names import changelog_topic, resync_topic
+from flowlog.streams.topology.graph.names import changelog_topic, resync_topic
 
 from .control_log import ControlLog
 

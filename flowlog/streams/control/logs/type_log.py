@@ -18,8 +18,8 @@ from flowlog.schema.model import DataType, DescribedSource, union_of
 from flowlog.streams.control.creating import wait_for_ids
 from flowlog.streams.ports import Admin
 from flowlog.streams.serdes.published import UNDECLARED, PartType
-from flowlog.streams.topology.connectors import DeclaredSource
-from flowlog.streams.topology.names import LOADED_TYPES_TOPIC, types_topic
+from flowlog.streams.topology.graph.connectors import DeclaredSource
+from flowlog.streams.topology.graph.names import LOADED_TYPES_TOPIC, types_topic
 from flowlog.streams.topology.topology import Topology
 
 from .control_log import ControlLog

@@ -22,10 +22,10 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.refusals import RESET, UNDO, rebuild_command, rebuild_hint
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.versions import Versions
-from flowlog.streams.topology.definition import compare, define
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
+from flowlog.streams.topology.identity.definition import compare, define
+from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.view_names import ViewNames
 
 from .corrections import correction_gaps
 from .planned_parts import PlannedPart, Way, by_view, column_warnings, planned_parts

@@ -16,10 +16,10 @@ from flowlog.streams.control.resources.inventory import Inventory, take_inventor
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import cannot_backfill, missed_erasure, unknown_migration
-from flowlog.streams.topology.backfill import is_backfilled
-from flowlog.streams.topology.definition import define
-from flowlog.streams.topology.names import application_id, name_and_version
+from flowlog.streams.topology.graph.names import application_id, name_and_version
+from flowlog.streams.topology.identity.definition import define
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.backfill import is_backfilled
 
 from .change_plan import ChangePlan, plan_change, plan_return
 from .rebuild_input import survey_input

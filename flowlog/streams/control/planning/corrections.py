@@ -12,14 +12,19 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import RESET
 from flowlog.streams.stored.resyncs import EarlierTable, Resync, RowLayout
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.definition import Definition, StoreDefinition, compare, define
-from flowlog.streams.topology.names import changelog_topic
-from flowlog.streams.topology.nodes import Node, StoreNode
-from flowlog.streams.topology.nodes.folds import CLOSES_AFTER
-from flowlog.streams.topology.row_paths import output_topics
-from flowlog.streams.topology.state_forms import window_of_form
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.names import changelog_topic
+from flowlog.streams.topology.graph.nodes import Node, StoreNode
+from flowlog.streams.topology.graph.nodes.folds import CLOSES_AFTER
+from flowlog.streams.topology.identity.definition import (
+    Definition,
+    StoreDefinition,
+    compare,
+    define,
+)
+from flowlog.streams.topology.identity.state_forms import window_of_form
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.row_paths import output_topics
 from flowlog.streams.windows.keys import START_BYTES
 from flowlog.streams.windows.kinds import GridWindow
 

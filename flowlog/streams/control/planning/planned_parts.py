@@ -9,14 +9,14 @@ from flowlog.streams.control.checks.state_changes import migrated_tables
 from flowlog.streams.control.resources.findings import ChangeFinding
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.stored.due_walks import due_migrations
-from flowlog.streams.topology.backfill import backfills, is_backfilled
-from flowlog.streams.topology.build_scope import steps_off
 from flowlog.streams.topology.compile import all_steps, in_order
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.definition import define, first_migration
-from flowlog.streams.topology.names import changelog_topic
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.names import changelog_topic
+from flowlog.streams.topology.identity.definition import define, first_migration
+from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.view_names import ViewNames
+from flowlog.streams.topology.upkeep.backfill import backfills, is_backfilled
+from flowlog.streams.topology.upkeep.build_scope import steps_off
 
 from .corrections import plan_corrections
 from .rebuild_plan import repeated_calls

@@ -12,8 +12,8 @@ from flowlog.streams.control.checks.input_growth import InputGrowth, find_growth
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.versions import MissedRange
-from flowlog.streams.topology.build_scope import steps_off
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.build_scope import steps_off
 
 
 @dataclass(frozen=True, slots=True)

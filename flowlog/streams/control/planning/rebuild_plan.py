@@ -16,26 +16,26 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.refusals import RESET, unfinished_reset
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange, Versions, role_of
-from flowlog.streams.topology.build_scope import kept_stores, steps_off
 from flowlog.streams.topology.compile import all_steps
-from flowlog.streams.topology.definition import (
-    Definition,
-    compare,
-    define,
-    first_migration,
-    is_narrowed,
-)
-from flowlog.streams.topology.names import (
+from flowlog.streams.topology.graph.names import (
     CRON_SUFFIX,
     WALL_TIMERS_SUFFIX,
     changelog_topic,
     definition_topic,
     name_and_version,
 )
-from flowlog.streams.topology.nodes import CLOSES_AFTER, HOLDS_FOR
-from flowlog.streams.topology.sends import sent_topics
+from flowlog.streams.topology.graph.nodes import CLOSES_AFTER, HOLDS_FOR
+from flowlog.streams.topology.graph.sends import sent_topics
+from flowlog.streams.topology.identity.definition import (
+    Definition,
+    compare,
+    define,
+    first_migration,
+    is_narrowed,
+)
+from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
-from flowlog.streams.topology.view_names import ViewNames
+from flowlog.streams.topology.upkeep.build_scope import kept_stores, steps_off
 
 from .carried_letters import LetterCarrier
 from .corrections import correction_gaps

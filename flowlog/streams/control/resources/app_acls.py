@@ -7,7 +7,7 @@ from collections.abc import Container, Iterable
 from typing import TYPE_CHECKING, Final
 
 from flowlog.acls import WILDCARD, Acl, Operation, Pattern, Permission, Resource
-from flowlog.streams.topology.names import changelog_topic, dlq_topic, replay_topic
+from flowlog.streams.topology.graph.names import changelog_topic, dlq_topic, replay_topic
 
 if TYPE_CHECKING:
     from flowlog.streams.topology.topology import Topology

@@ -12,7 +12,11 @@ from flowlog.client.bounded import read_records, stable_ranges
 from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.protocols import ConnectorError, MissedChangesError, SourceRun
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSink, DeclaredSource
+from flowlog.streams.topology.graph.connectors import (
+    DeclaredConnector,
+    DeclaredSink,
+    DeclaredSource,
+)
 
 from .sink_starts import run_of
 

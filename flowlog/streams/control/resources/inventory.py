@@ -24,8 +24,7 @@ from flowlog.streams.stored.positions import (
     decode_position,
     last_definition,
 )
-from flowlog.streams.topology.definition import Definition, compare, define
-from flowlog.streams.topology.names import (
+from flowlog.streams.topology.graph.names import (
     CRON_SUFFIX,
     DEFINITION_SUFFIX,
     FAILURES_SUFFIX,
@@ -37,6 +36,7 @@ from flowlog.streams.topology.names import (
     failure_topic,
     reset_topic,
 )
+from flowlog.streams.topology.identity.definition import Definition, compare, define
 from flowlog.streams.topology.topology import Topology
 
 from .left_connectors import find_left_connectors

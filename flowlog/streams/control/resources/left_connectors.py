@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterator, Mapping
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.streams.control.logs.connector_log import ConnectorLog
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.connectors import sink_group
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.connectors import sink_group
+from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
 from .findings import ChangeFinding

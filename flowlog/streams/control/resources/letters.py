@@ -29,8 +29,8 @@ from flowlog.streams.stored.dead_letters import (
 from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.compile import all_steps
-from flowlog.streams.topology.connectors import sink_group
-from flowlog.streams.topology.names import dlq_topic, name_and_version
+from flowlog.streams.topology.graph.connectors import sink_group
+from flowlog.streams.topology.graph.names import dlq_topic, name_and_version
 from flowlog.streams.topology.topology import Topology
 
 CHECK_S: Final = 0.2

@@ -22,9 +22,9 @@ from flowlog.streams.aggregates.aggregation import NO_COLUMNS
 from flowlog.streams.ports import Admin
 from flowlog.streams.records import Tombstone
 from flowlog.streams.stored.changelog import INPUTS_KEY, decode_inputs
-from flowlog.streams.topology.definition import Definition, compare, define
-from flowlog.streams.topology.nodes import Regrouping, regrouping_of
-from flowlog.streams.topology.table_rows import regrouper
+from flowlog.streams.topology.graph.nodes import Regrouping, regrouping_of
+from flowlog.streams.topology.graph.table_rows import regrouper
+from flowlog.streams.topology.identity.definition import Definition, compare, define
 from flowlog.streams.topology.topology import Topology
 
 from .changelog_reading import changelog_messages

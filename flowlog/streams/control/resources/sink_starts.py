@@ -22,7 +22,7 @@ from flowlog.streams.stored.sink_positions import (
     checksum_of,
     is_checksum_for,
 )
-from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.wire.unread import MARKERS_MAX
 
 

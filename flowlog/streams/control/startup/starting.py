@@ -26,7 +26,7 @@ from flowlog.streams.control.planning.change_plan import doubts, problems
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import offsets_moved
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
 from .key_spelling import choose_spelling, keep_first_spelling

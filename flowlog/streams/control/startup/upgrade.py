@@ -29,9 +29,9 @@ from flowlog.streams.stored.first_format import (
     topic_source,
 )
 from flowlog.streams.stored.positions import TaskPosition, encode_position
-from flowlog.streams.topology.names import changelog_topic
-from flowlog.streams.topology.nodes import FoldNode, TableKeyNode
-from flowlog.streams.topology.table_rows import change_serde
+from flowlog.streams.topology.graph.names import changelog_topic
+from flowlog.streams.topology.graph.nodes import FoldNode, TableKeyNode
+from flowlog.streams.topology.graph.table_rows import change_serde
 from flowlog.streams.topology.topology import Topology
 
 from .key_spelling import keep_first_spelling

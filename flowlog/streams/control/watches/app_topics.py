@@ -31,10 +31,10 @@ from flowlog.streams.control.startup.starting import check_start
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin, Committed
 from flowlog.streams.refusals import replaced
-from flowlog.streams.topology.definition import Definition
-from flowlog.streams.topology.names import failure_topic, name_and_version
-from flowlog.streams.topology.row_paths import migrations_id
+from flowlog.streams.topology.graph.names import failure_topic, name_and_version
+from flowlog.streams.topology.identity.definition import Definition
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.row_paths import migrations_id
 
 from .result_retention import RetentionWatch
 

@@ -1,4 +1,4 @@
-"""Earlier versions of a table's rows, for records still in flight; see `topology.loops`.
+"""Earlier versions of a table's rows, for records still in flight; see `topology.analysis.loops`.
 
 They are all in memory, because the store cannot find them by their key. In the store, and the same in the changelog:
 

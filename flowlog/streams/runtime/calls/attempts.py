@@ -20,7 +20,7 @@ from flowlog.streams.records import Headers
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import STR
-from flowlog.streams.topology.nodes import MapNode
+from flowlog.streams.topology.graph.nodes import MapNode
 
 from .call_pool import CallPool, as_result
 

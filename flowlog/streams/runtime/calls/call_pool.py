@@ -28,7 +28,7 @@ from .step_threads import StepThreads
 
 if TYPE_CHECKING:
     from flowlog.streams.ports import Clock
-    from flowlog.streams.topology.nodes import MapNode
+    from flowlog.streams.topology.graph.nodes import MapNode
     from flowlog.streams.topology.topology import TaskId, Topology
 
 AsyncFunction = Callable[..., Coroutine[Any, Any, Any]]

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from math import inf
 from typing import Final
 
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import TaskId, Topology
 
 CATCH_UP_S: Final = 0.02

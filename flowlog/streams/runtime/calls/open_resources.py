@@ -17,7 +17,7 @@ from flowlog.errors import first_cause
 from flowlog.streams.errors import ResourceError
 from flowlog.streams.functions.signatures import Function, Parameter
 from flowlog.streams.records import UNSET
-from flowlog.streams.topology.resources import DeclaredResource, find_resource
+from flowlog.streams.topology.graph.resources import DeclaredResource, find_resource
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 

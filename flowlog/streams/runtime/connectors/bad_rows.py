@@ -15,8 +15,8 @@ from flowlog.streams.ports import Output
 from flowlog.streams.runtime.results.failures import dead_letter
 from flowlog.streams.runtime.results.small_letters import smaller_letter
 from flowlog.streams.stored.dead_letters import SinkRecord, StepInput
-from flowlog.streams.topology.connectors import DeclaredConnector
-from flowlog.streams.topology.names import dlq_topic
+from flowlog.streams.topology.graph.connectors import DeclaredConnector
+from flowlog.streams.topology.graph.names import dlq_topic
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 

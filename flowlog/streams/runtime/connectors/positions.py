@@ -21,7 +21,7 @@ from flowlog.streams.connectors.protocols import ConnectorError
 from flowlog.streams.control.creating import create, ids_of, on_new_topic
 from flowlog.streams.control.resources.connector_runs import RUNTIME_POSITION
 from flowlog.streams.ports import Admin, Output
-from flowlog.streams.topology.connectors import DeclaredSource
+from flowlog.streams.topology.graph.connectors import DeclaredSource
 
 BACKLOG_POSITION: Final = RUNTIME_POSITION + "backlog"
 _CLAIM: Final = b""

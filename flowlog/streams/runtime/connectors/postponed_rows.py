@@ -18,8 +18,8 @@ from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.control.resources.sink_starts import read_sink_commits
 from flowlog.streams.state.stored_message import StoredMessage
 from flowlog.streams.stored.sink_positions import SinkCommit
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.names import application_id
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.names import application_id
 
 from .bad_rows import reason_of
 from .sink_decoding import SinkRowDecoder

@@ -32,7 +32,7 @@ from flowlog.streams.control.creating import ids_of
 from flowlog.streams.control.logs.connector_log import ConnectorLog, SnapshotWritten
 from flowlog.streams.control.resources.connector_runs import RUNTIME_POSITION, own_positions
 from flowlog.streams.ports import CommitRefusedError, Output, OutRow, Work
-from flowlog.streams.topology.connectors import DeclaredSource
+from flowlog.streams.topology.graph.connectors import DeclaredSource
 
 from .turn import Turn
 

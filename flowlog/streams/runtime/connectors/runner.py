@@ -23,7 +23,11 @@ from flowlog.streams.control.logs.matches import may_pass
 from flowlog.streams.control.resources.connector_runs import hint_for
 from flowlog.streams.ports import Admin, Background, CommitRefusedError, GroupTerms, Transport, Work
 from flowlog.streams.runtime.results.failures import line_of_user
-from flowlog.streams.topology.connectors import DeclaredConnector, DeclaredSink, DeclaredSource
+from flowlog.streams.topology.graph.connectors import (
+    DeclaredConnector,
+    DeclaredSink,
+    DeclaredSource,
+)
 
 from .endpoint import Endpoint
 from .positions import prepare_positions

@@ -7,8 +7,8 @@ from typing import Any
 
 from flowlog.streams.connectors.protocols import SinkRow
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.sink_rows import sink_decoder
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.sink_rows import sink_decoder
 
 from .bad_rows import NOT_THE_ROW
 from .table_rows import TableRowGuard

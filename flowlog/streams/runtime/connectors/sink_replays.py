@@ -33,7 +33,7 @@ from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import Work
 from flowlog.streams.stored.dead_letters import Entry, Letter, LetterMessage, SinkRecord, State
 from flowlog.streams.stored.sink_positions import SinkCommit, checksum_of, position_of
-from flowlog.streams.topology.connectors import DeclaredSink
+from flowlog.streams.topology.graph.connectors import DeclaredSink
 
 from .bad_rows import reason_of
 from .sink_decoding import SinkRowDecoder

@@ -43,8 +43,8 @@ from flowlog.streams.control.resources.sink_starts import (
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import CommitRefusedError, Committed, Output, Polled, Work
 from flowlog.streams.stored.sink_positions import SinkCommit, checksum_of, position_of
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.sink_rows import SupersededRowError
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.sink_rows import SupersededRowError
 
 from .bad_rows import set_aside
 from .postponed_rows import PostponedRows

@@ -11,7 +11,7 @@ from flowlog.client.bounded import BoundedReader, skip_deleted
 from flowlog.streams.connectors.corrections import TableChange
 from flowlog.streams.on_error import STOP
 from flowlog.streams.records import Rec
-from flowlog.streams.topology.connectors import DeclaredSource
+from flowlog.streams.topology.graph.connectors import DeclaredSource
 
 from .turn import Turn
 

@@ -28,7 +28,7 @@ from flowlog.streams.on_error import Dlq
 from flowlog.streams.ports import CommitRefusedError, Output, OutRow, Work
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.connectors import DeclaredSource
+from flowlog.streams.topology.graph.connectors import DeclaredSource
 
 from .bad_rows import NOT_THE_ROW, set_aside
 from .endpoint import Endpoint

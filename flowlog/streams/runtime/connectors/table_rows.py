@@ -9,11 +9,11 @@ from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions
 from flowlog.streams.control.logs.erasure_log import ErasureLog
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.erasures import Erasure
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.names import application_id
-from flowlog.streams.topology.nodes import StoreNode
-from flowlog.streams.topology.row_paths import row_types
-from flowlog.streams.topology.sink_rows import MIGRATED_HEADER, migrated_headers
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.names import application_id
+from flowlog.streams.topology.graph.nodes import StoreNode
+from flowlog.streams.topology.graph.sink_rows import MIGRATED_HEADER, migrated_headers
+from flowlog.streams.topology.upkeep.row_paths import row_types
 
 
 class TableRowGuard:

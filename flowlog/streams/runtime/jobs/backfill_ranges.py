@@ -1,6 +1,6 @@
 """The backfills of one task: which are due, how far they are, and their records' way to the tables.
 
-A task whose last commit lacks a target (see `topology.backfill`) leaves its input waiting, and takes the
+A task whose last commit lacks a target (see `topology.upkeep.backfill`) leaves its input waiting, and takes the
 records below its offset once more. The group's offset stays where it is; the commits say how far the
 backfill has come. A task behind a repartition topic runs as usual, and only keeps its table from queries.
 `BackfillJob` does the reading.
@@ -25,19 +25,19 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import unpack_value
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, TaskPosition
-from flowlog.streams.topology.backfill import (
+from flowlog.streams.topology.analysis.history import history_inputs
+from flowlog.streams.topology.graph.names import changelog_topic
+from flowlog.streams.topology.graph.nodes import DeciderNode, Node
+from flowlog.streams.topology.placement import earlier_partitions
+from flowlog.streams.topology.topology import Source
+from flowlog.streams.topology.upkeep.backfill import (
     backfills,
     compile_path,
     is_backfilled,
     origin_of,
     targets_of,
 )
-from flowlog.streams.topology.history import history_inputs
-from flowlog.streams.topology.names import changelog_topic
-from flowlog.streams.topology.nodes import DeciderNode, Node
-from flowlog.streams.topology.placement import earlier_partitions
-from flowlog.streams.topology.replay import routes
-from flowlog.streams.topology.topology import Source
+from flowlog.streams.topology.upkeep.replay import routes
 
 
 class Backfills(Share):

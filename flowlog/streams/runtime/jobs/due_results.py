@@ -14,7 +14,7 @@ from flowlog.streams.runtime.steps.stages import OperatorStage
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import DueResults, TaskPosition
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.graph.nodes import Node
 
 from .job import IsOver, Job, Need
 

@@ -20,7 +20,7 @@ from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import StepEnd, TaskPosition
 from flowlog.streams.topology.describe import side_topics
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import Topology
 
 from .job import IsOver, Job, JobTools, Need

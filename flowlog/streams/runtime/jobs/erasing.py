@@ -12,7 +12,7 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import RowCursor
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 
 from .job import IsOver
 from .scans import RowScan

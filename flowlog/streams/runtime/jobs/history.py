@@ -18,8 +18,8 @@ from flowlog.streams.control.logs.connector_log import ConnectorLog, HistoryEnde
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.history import history_inputs
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.analysis.history import history_inputs
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import Topology
 
 from .barrier import Positions

@@ -16,7 +16,7 @@ from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import LayoutUse, TaskPosition
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.windows.panes import read_cursor
 
 from .job import IsOver, Job, JobTools, Need

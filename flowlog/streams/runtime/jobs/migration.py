@@ -20,9 +20,9 @@ from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, Flushed, unpack_timestamps
 from flowlog.streams.stored.positions import RowWalk, TaskPosition
-from flowlog.streams.topology.migrations import migrating_decoder
-from flowlog.streams.topology.nodes import Node, StoreNode, UserStateNode
-from flowlog.streams.topology.row_paths import following_tables, stores_behind, target_name
+from flowlog.streams.topology.graph.migrations import migrating_decoder
+from flowlog.streams.topology.graph.nodes import Node, StoreNode, UserStateNode
+from flowlog.streams.topology.upkeep.row_paths import following_tables, stores_behind, target_name
 
 from .barrier import Positions
 from .job import IsOver, Job, Need

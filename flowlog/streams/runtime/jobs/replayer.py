@@ -22,15 +22,20 @@ from flowlog.streams.stored.dead_letters import (
     State,
     StepInput,
 )
-from flowlog.streams.topology.backfill import steps_left_out
-from flowlog.streams.topology.delays import reaches
-from flowlog.streams.topology.deletes import DELETE_HEADER
-from flowlog.streams.topology.names import name_and_version, replay_topic
-from flowlog.streams.topology.nodes import Node
-from flowlog.streams.topology.replay import gets_source_value, replay_segment, routes, steps_done
+from flowlog.streams.topology.analysis.delays import reaches
+from flowlog.streams.topology.analysis.deletes import DELETE_HEADER
+from flowlog.streams.topology.code.switched_off import PartialFuser
+from flowlog.streams.topology.graph.names import name_and_version, replay_topic
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.segment import Segment
-from flowlog.streams.topology.switched_off import PartialFuser
 from flowlog.streams.topology.topology import Source, Topology
+from flowlog.streams.topology.upkeep.backfill import steps_left_out
+from flowlog.streams.topology.upkeep.replay import (
+    gets_source_value,
+    replay_segment,
+    routes,
+    steps_done,
+)
 
 from .backfill_ranges import Backfills
 

@@ -26,7 +26,7 @@ from flowlog.streams.state.entry import TIMESTAMP_BYTES, Update, pack_value, unp
 from flowlog.streams.state.store import Change, Store, StorePosition
 from flowlog.streams.stored.positions import ResyncProgress, ResyncStep, RowCursor, TaskPosition
 from flowlog.streams.stored.resyncs import Resync, emitted_key
-from flowlog.streams.topology.row_paths import output_topics
+from flowlog.streams.topology.upkeep.row_paths import output_topics
 from flowlog.streams.windows.session_log import SessionRecords
 
 from .barrier import Positions

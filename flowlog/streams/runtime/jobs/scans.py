@@ -11,7 +11,7 @@ from flowlog.streams.state.entry import Update
 from flowlog.streams.state.layout import Retention
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import RowCursor
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 
 from .job import IsOver
 

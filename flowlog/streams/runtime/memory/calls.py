@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from flowlog.streams.runtime.calls.call_pool import Call, CallPool
-from flowlog.streams.topology.nodes import MapNode
+from flowlog.streams.topology.graph.nodes import MapNode
 from flowlog.streams.transports.memory.machine import Machine
 
 CHECK_S: Final = 0.05

@@ -34,8 +34,8 @@ from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.names import dlq_topic
-from flowlog.streams.topology.patterns import pattern_of
+from flowlog.streams.topology.graph.names import dlq_topic
+from flowlog.streams.topology.passes.patterns import pattern_of
 from flowlog.streams.topology.topology import SubTopology, TaskId, Topology
 from flowlog.streams.transports.memory.cluster import MemoryCluster, VirtualClock
 from flowlog.streams.transports.memory.log import Log, Message

@@ -13,7 +13,7 @@ from flowlog.streams.control.commands.repartition.repartition import prepare_rep
 from flowlog.streams.control.waiting import Pause
 from flowlog.streams.errors import StateError
 from flowlog.streams.runtime.pacing import PAUSE_S
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
 
 from .lockstep import LockstepWorker
 

@@ -15,7 +15,7 @@ from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.session import COMMIT_INTERVAL_MS, Session, SessionOptions
 from flowlog.streams.runtime.warm_up import WARM_UP_RECORDS
 from flowlog.streams.state.budget import StateMemory
-from flowlog.streams.topology.file_inputs import FileInputs
+from flowlog.streams.topology.upkeep.file_inputs import FileInputs
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 from flowlog.streams.transports.memory.machine import Killed
 from flowlog.streams.transports.memory.transport import MemoryTransport

@@ -14,17 +14,13 @@ from flowlog.streams.activity.report import (
     TopicRole,
 )
 from flowlog.streams.on_error import Dlq
+from flowlog.streams.topology.analysis.rekeying import leads_to_state
 from flowlog.streams.topology.describe import describe_views
-from flowlog.streams.topology.names import dlq_topic
-from flowlog.streams.topology.nodes import (
-    MapNode,
-    Node,
-    source_topics,
-)
-from flowlog.streams.topology.rekeying import leads_to_state
-from flowlog.streams.topology.replay import routes
-from flowlog.streams.topology.sends import sent_topics
+from flowlog.streams.topology.graph.names import dlq_topic
+from flowlog.streams.topology.graph.nodes import MapNode, Node, source_topics
+from flowlog.streams.topology.graph.sends import sent_topics
 from flowlog.streams.topology.topology import SubTopology, Topology
+from flowlog.streams.topology.upkeep.replay import routes
 
 
 def graph_of(topology: Topology) -> Graph:

@@ -22,7 +22,7 @@ from flowlog.streams.runtime.restoring.restorer import RestoreJob
 from flowlog.streams.runtime.results.counters import TaskCounts
 from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .graph import graph_of

@@ -27,7 +27,7 @@ from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import INPUTS_KEY, STALE_AFTER_MS, Restoring, start_over
 from flowlog.streams.stored.commit_link import link_in
 from flowlog.streams.stored.restore_start import start_in
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import Topology
 
 log: Final = logging.getLogger("flowlog.streams.restore")

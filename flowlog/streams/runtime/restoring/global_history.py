@@ -21,7 +21,7 @@ from flowlog.streams.losses import note_loss
 from flowlog.streams.operators.joins.as_of_join import MISSED_VERSION
 from flowlog.streams.ports import Admin
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.nodes import GlobalTableNode
+from flowlog.streams.topology.graph.nodes import GlobalTableNode
 
 log: Final = logging.getLogger("flowlog.streams.global")
 

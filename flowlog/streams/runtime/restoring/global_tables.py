@@ -21,8 +21,8 @@ from flowlog.streams.ports import Admin, Background, Clock, Polled, TopicPart, T
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.serdes.serde import rewriter_of
 from flowlog.streams.stored.changelog import STALE_AFTER_MS
-from flowlog.streams.topology.nodes import GlobalTableNode
-from flowlog.streams.topology.topics import Topic
+from flowlog.streams.topology.graph.nodes import GlobalTableNode
+from flowlog.streams.topology.graph.topics import Topic
 
 from .global_history import DecodedRows, GlobalHistory
 

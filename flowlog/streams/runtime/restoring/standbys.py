@@ -31,7 +31,7 @@ from flowlog.streams.ports import (
 )
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId, Topology
 
 from .follower import Follower, StoreToRestore

@@ -6,7 +6,7 @@ import logging
 from typing import Any, Final
 
 from flowlog.streams.operators.steps.timers import source_message
-from flowlog.streams.topology.nodes import OperatorNode
+from flowlog.streams.topology.graph.nodes import OperatorNode
 
 from .counters import Tally
 

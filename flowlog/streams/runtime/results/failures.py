@@ -32,10 +32,10 @@ from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.stored.dead_letters import BACKFILL_ROLE, INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.stored.failures import DeferredError, skip_note
-from flowlog.streams.topology.failed_rows import readable_row
-from flowlog.streams.topology.names import dlq_topic, failure_topic
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.graph.names import dlq_topic, failure_topic
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.segment import Given
+from flowlog.streams.topology.upkeep.failed_rows import readable_row
 
 from .counters import Outcome, Tally
 from .outputs import Outputs

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from flowlog.streams.topology.nodes import MapNode, source_topics
+from flowlog.streams.topology.graph.nodes import MapNode, source_topics
 from flowlog.streams.topology.topology import Topology
 
 from .counters import Tally

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from flowlog.streams.ports import OutRow, Refused, Sender, SignedRows
 from flowlog.streams.state.entry import ChangelogRow
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.graph.nodes import Node
 
 
 class SentBy(NamedTuple):

@@ -24,8 +24,8 @@ from flowlog.streams.operators.event_sourcing.command_records import is_event
 from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.stored.dead_letters import LetterMessage
-from flowlog.streams.topology.names import name_and_version
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.graph.names import name_and_version
+from flowlog.streams.topology.graph.nodes import Node
 
 
 class RecordIds:

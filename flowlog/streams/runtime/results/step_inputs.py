@@ -15,13 +15,13 @@ from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.stored.dead_letters import LetterMessage, StepInput
-from flowlog.streams.topology.failed_rows import packed_topics, row_keys
-from flowlog.streams.topology.nodes import Node
-from flowlog.streams.topology.rekeying import skips_old_events
-from flowlog.streams.topology.replay import gets_source_value
+from flowlog.streams.topology.analysis.rekeying import skips_old_events
+from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.graph.sends import sent_topics
 from flowlog.streams.topology.segment import Given
-from flowlog.streams.topology.sends import sent_topics
 from flowlog.streams.topology.topology import SubTopology, Topology
+from flowlog.streams.topology.upkeep.failed_rows import packed_topics, row_keys
+from flowlog.streams.topology.upkeep.replay import gets_source_value
 
 from .record_ids import RecordIds
 

@@ -13,7 +13,7 @@ from flowlog.streams.errors import NotHereError, OutcomeUnknown, StateError
 from flowlog.streams.queries.event_history import EventHistory
 from flowlog.streams.queries.local import LocalTables
 from flowlog.streams.queries.texts import key_field, time_span, value_field
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 
 from .served_worker import ServedWorker
 

@@ -16,7 +16,7 @@ from flowlog.streams.queries.local import ReadOptions
 from flowlog.streams.queries.paging import Cursor
 from flowlog.streams.queries.query import window_of
 from flowlog.streams.queries.texts import key_from_text, time_span
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 
 LIMIT_DEFAULT: Final = 100
 LIMIT_MAX: Final = 10_000

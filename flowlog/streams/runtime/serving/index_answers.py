@@ -15,7 +15,7 @@ from flowlog.streams.queries.index_queries import index_named, index_query, rank
 from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.query import Query, Row
 from flowlog.streams.queries.texts import time_span
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.web.events import KEEP_ALIVE, KEEP_ALIVE_S, data_line, event
 
 

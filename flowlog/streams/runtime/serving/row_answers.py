@@ -8,7 +8,7 @@ from flowlog.streams.queries.paging import Cursor, Rows
 from flowlog.streams.queries.query import Row, window_of
 from flowlog.streams.queries.retention import incomplete_text
 from flowlog.streams.queries.texts import key_field, value_field
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 
 from .http_requests import (
     QueryParameters,

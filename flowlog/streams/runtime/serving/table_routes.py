@@ -29,7 +29,7 @@ from flowlog.streams.queries.query import PAGE_ROWS, Row, key_query, key_range_q
 from flowlog.streams.queries.remote import RoutedTables, decode_forwarded
 from flowlog.streams.queries.texts import key_field
 from flowlog.streams.serdes.published import PartType
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import SubTopology
 from flowlog.web.events import event_response
 from flowlog.web.gate import caller_of

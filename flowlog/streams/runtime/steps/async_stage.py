@@ -16,7 +16,7 @@ from flowlog.streams.runtime.calls.batching import Batcher
 from flowlog.streams.runtime.calls.call_pool import AsyncFunction, Call, Caller, CallPool, as_result
 from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.record_ids import RecordIds
-from flowlog.streams.topology.nodes import MapNode
+from flowlog.streams.topology.graph.nodes import MapNode
 from flowlog.streams.topology.topology import TaskId
 
 from .pulse import Pulse

@@ -23,9 +23,9 @@ from flowlog.streams.records import TIMESTAMP_MAX_MS, Headers
 from flowlog.streams.runtime.results.outputs import Outputs
 from flowlog.streams.serdes.serde import Converted
 from flowlog.streams.serdes.typed_json import strict_form
-from flowlog.streams.topology.batch_plan import BatchPlan, BatchStep
-from flowlog.streams.topology.nodes import Node, OperatorNode
-from flowlog.streams.topology.topics import declared_ts, time_conversion
+from flowlog.streams.topology.code.batch_plan import BatchPlan, BatchStep
+from flowlog.streams.topology.graph.nodes import Node, OperatorNode
+from flowlog.streams.topology.graph.topics import declared_ts, time_conversion
 
 if TYPE_CHECKING:
     from .pipeline import Pipeline

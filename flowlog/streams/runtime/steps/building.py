@@ -15,7 +15,7 @@ from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.state.budget import USUAL_ROW_BYTES
-from flowlog.streams.topology.nodes import Node, OperatorNode, StepContext
+from flowlog.streams.topology.graph.nodes import Node, OperatorNode, StepContext
 
 from .late_records import DROPPED, PARTLY_LATE, LateRecords
 from .stages import Late, OperatorStage, delayed_ms

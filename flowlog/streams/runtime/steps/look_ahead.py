@@ -20,8 +20,8 @@ from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.runtime.calls.call_pool import Call, CallPool
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import rewriter_of
-from flowlog.streams.topology.deletes import sends_deletes
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.analysis.deletes import sends_deletes
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import Source
 
 from .async_stage import AsyncStage

@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from flowlog.streams.ports import OutRow
 from flowlog.streams.stored.erased_keys import ErasedKeys
-from flowlog.streams.topology.key_lineage import rekeyed_for_sinks, stream_sinks
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
+from flowlog.streams.topology.upkeep.key_lineage import rekeyed_for_sinks, stream_sinks
 
 ERA_HEADER: Final = "flowlog.era"
 

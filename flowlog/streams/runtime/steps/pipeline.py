@@ -23,8 +23,8 @@ from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.stored.commit_link import link_header
-from flowlog.streams.topology.batch_plan import plan_batches
-from flowlog.streams.topology.nodes import GlobalTableNode, MapNode, Node, OperatorNode
+from flowlog.streams.topology.code.batch_plan import plan_batches
+from flowlog.streams.topology.graph.nodes import GlobalTableNode, MapNode, Node, OperatorNode
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import SubTopology, TaskId
 

@@ -23,8 +23,8 @@ from flowlog.streams.state.entry import Flushed, pack_value, unpack_value
 from flowlog.streams.state.hidden_rows import WithoutRows
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.nodes import OperatorNode, StepContext, UserStateNode
-from flowlog.streams.topology.nodes.base import RecordNeeds
+from flowlog.streams.topology.graph.nodes import OperatorNode, StepContext, UserStateNode
+from flowlog.streams.topology.graph.nodes.base import RecordNeeds
 
 from .late_records import LateRecords
 from .old_records import OldRecords

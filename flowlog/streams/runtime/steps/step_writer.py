@@ -20,9 +20,9 @@ from flowlog.streams.runtime.results.failures import Failures
 from flowlog.streams.runtime.results.outputs import Outputs, SentBy
 from flowlog.streams.runtime.results.small_letters import smaller_letter
 from flowlog.streams.runtime.results.step_inputs import HAS_EFFECTS, StepInputs
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.segment import Given, Segment
-from flowlog.streams.topology.topics import Topic
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 if TYPE_CHECKING:

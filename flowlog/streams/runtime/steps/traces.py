@@ -22,7 +22,7 @@ from opentelemetry.trace import Link, Span, SpanKind, StatusCode, Tracer
 from flowlog.streams.functions.signatures import Form
 from flowlog.streams.progress.marks import HEADER
 from flowlog.streams.serdes.windowed import START_BYTES
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import SubTopology
 from flowlog.tracing import attributes, context_in, with_context

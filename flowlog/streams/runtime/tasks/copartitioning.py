@@ -16,7 +16,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.key_warnings import KeySpellings
 from flowlog.streams.partitioner import PARTITIONERS, partition_by_crc32, partition_of
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.rekeying import leads_to_state
+from flowlog.streams.topology.analysis.rekeying import leads_to_state
 from flowlog.streams.topology.topology import Topology
 
 log: Final = logging.getLogger("flowlog.streams.tasks")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flowlog.streams.state.store import Store, StorePosition
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 
 
 def adopt_first_store(node: StoreNode, store: Store, changelog_id: str, now_ms: int) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.graph.nodes import Node
 
 if TYPE_CHECKING:
     from .task import Task

@@ -36,18 +36,15 @@ from flowlog.streams.state.store import Store, StorePosition
 from flowlog.streams.stored.changelog import start_over
 from flowlog.streams.stored.due_walks import due_walks, resumed_walk
 from flowlog.streams.stored.positions import RowWalk, TaskPosition, decode_position, last_definition
-from flowlog.streams.topology.definition import (
+from flowlog.streams.topology.graph.names import placement_topic
+from flowlog.streams.topology.graph.nodes import StoreNode, UserStateNode
+from flowlog.streams.topology.identity.definition import (
     Definition,
     StoreDefinition,
     is_narrowed,
     state_change,
 )
-from flowlog.streams.topology.names import placement_topic
-from flowlog.streams.topology.nodes import (
-    StoreNode,
-    UserStateNode,
-)
-from flowlog.streams.topology.state_forms import has_narrower_keys, state_form
+from flowlog.streams.topology.identity.state_forms import has_narrower_keys, state_form
 from flowlog.streams.topology.topology import TaskId
 
 from .first_stores import adopt_first_store

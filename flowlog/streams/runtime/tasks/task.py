@@ -24,12 +24,12 @@ from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.steps.task_calls import may_query
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.nodes import Node, StoreNode
-from flowlog.streams.topology.progress import plan_input, plan_progress
-from flowlog.streams.topology.routing import checks_key_order
-from flowlog.streams.topology.row_paths import compile_rows
+from flowlog.streams.topology.analysis.progress import plan_input, plan_progress
+from flowlog.streams.topology.graph.nodes import Node, StoreNode
+from flowlog.streams.topology.passes.routing import checks_key_order
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId
+from flowlog.streams.topology.upkeep.row_paths import compile_rows
 
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck

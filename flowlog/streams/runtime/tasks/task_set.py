@@ -25,11 +25,9 @@ from flowlog.streams.state.indexing import attach_indexes
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.start_position import start_position
-from flowlog.streams.topology.indexers import indexers_of
-from flowlog.streams.topology.nodes import (
-    StoreNode,
-)
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import TaskId
+from flowlog.streams.topology.upkeep.indexers import indexers_of
 
 from .copartitioning import PlacementCheck
 from .shares import JoinJobs

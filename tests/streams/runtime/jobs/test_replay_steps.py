@@ -16,9 +16,9 @@ from flowlog.streams.stored.dead_letters import INPUT_HEADER, SinkRecord
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.versions import DeferredRecord, Versions
-from flowlog.streams.topology.names import replay_topic
+from flowlog.streams.topology.graph.names import replay_topic
+from flowlog.streams.topology.passes.routing import with_placement
 from flowlog.streams.topology.placement import Placement
-from flowlog.streams.topology.routing import with_placement
 from tests.streams.control.bench import letter as make_letter
 from tests.streams.runtime.jobs.bench import always, away, job_of, never, set_role
 from tests.streams.runtime.small_apps import FIRST, SECOND

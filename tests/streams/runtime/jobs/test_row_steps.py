@@ -28,7 +28,7 @@ from flowlog.streams.stored.positions import (
     TaskPosition,
 )
 from flowlog.streams.stored.resyncs import EarlierTable, Resync
-from flowlog.streams.topology.row_paths import target_name
+from flowlog.streams.topology.upkeep.row_paths import target_name
 from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.runtime.jobs.bench import always, away, job_of, never, next_pass, set_role
 from tests.streams.runtime.small_apps import FIRST, SECOND

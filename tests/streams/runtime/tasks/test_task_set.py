@@ -27,7 +27,7 @@ from flowlog.streams.state.store import StorePosition
 from flowlog.streams.stored.changelog import start_over
 from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.stored.positions import TaskPosition, encode_position
-from flowlog.streams.topology.definition import Definition, StoreDefinition, define
+from flowlog.streams.topology.identity.definition import Definition, StoreDefinition, define
 from flowlog.streams.topology.topology import TaskId
 from flowlog.streams.transports.memory.log import Message
 

@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from flowlog.streams.stored.positions import TaskPosition, decode_position, encode_position
-from flowlog.streams.topology.definition import Definition, StoreDefinition
+from flowlog.streams.topology.identity.definition import Definition, StoreDefinition
 
 
 def test_a_position_survives_the_metadata_of_a_commit() -> None:

@@ -17,9 +17,9 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.erasures import Erasure, ErasureProgress
 from flowlog.streams.stored.versions import role_of
-from flowlog.streams.topology.names import DEFINITION_SUFFIX, name_and_version
-from flowlog.streams.topology.nodes.decider import ERASABLE
-from flowlog.streams.topology.patterns import pattern_of
+from flowlog.streams.topology.graph.names import DEFINITION_SUFFIX, name_and_version
+from flowlog.streams.topology.graph.nodes.decider import ERASABLE
+from flowlog.streams.topology.passes.patterns import pattern_of
 from flowlog.streams.topology.topology import Topology
 
 from .forget_plan import ForgetPlan

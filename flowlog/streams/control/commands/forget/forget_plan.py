@@ -11,12 +11,12 @@ from flowlog.errors import ConfigError
 from flowlog.streams.errors import StateError
 from flowlog.streams.stored.erased_keys import key_in_sink
 from flowlog.streams.stored.erasures import Erasure
-from flowlog.streams.topology import key_lineage as lineage
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.nodes import Node, StoreNode
-from flowlog.streams.topology.nodes.sources import source_topics
-from flowlog.streams.topology.row_paths import output_topics
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.nodes import Node, StoreNode
+from flowlog.streams.topology.graph.nodes.sources import source_topics
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep import key_lineage as lineage
+from flowlog.streams.topology.upkeep.row_paths import output_topics
 
 EncodeKey = Callable[[StoreNode | DeclaredSink], bytes]
 """Returns the key as a store or a sink has it. Raises ConfigError if their keys have another type."""

@@ -13,12 +13,12 @@ from flowlog.streams.operators.event_sourcing.sealed_events import ERA
 from flowlog.streams.ports import Admin
 from flowlog.streams.state.layout import Retention
 from flowlog.streams.stored.erasures import Erasure
-from flowlog.streams.topology.connectors import DeclaredSink
-from flowlog.streams.topology.key_lineage import steps_before
-from flowlog.streams.topology.names import erasure_topic, failure_topic, replay_topic
-from flowlog.streams.topology.row_paths import output_topics
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.names import erasure_topic, failure_topic, replay_topic
+from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.view_names import ViewNames
+from flowlog.streams.topology.upkeep.key_lineage import steps_before
+from flowlog.streams.topology.upkeep.row_paths import output_topics
 
 from .forget_plan import ForgetStep, is_affected
 

@@ -15,8 +15,8 @@ from flowlog.streams.control.resources.sink_starts import run_of
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import switch_blocked
-from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource, sink_topic
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource, sink_topic
+from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.topology import Topology
 
 

@@ -11,7 +11,7 @@ from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.control.resources.changelog_pair import ChangelogPair
 from flowlog.streams.control.resources.changelog_reading import changelog_messages
 from flowlog.streams.ports import Admin, OutRow
-from flowlog.streams.topology.names import changelog_topic
+from flowlog.streams.topology.graph.names import changelog_topic
 from flowlog.streams.topology.topology import DELETES_KEPT_MS
 
 TRANSACTION_ROWS: Final = 200_000

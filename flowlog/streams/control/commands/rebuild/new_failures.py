@@ -27,8 +27,8 @@ from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.versions import FailedStep, Versions
 from flowlog.streams.topology.compile import all_steps
-from flowlog.streams.topology.names import application_id, failure_topic, name_and_version
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.graph.names import application_id, failure_topic, name_and_version
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import Topology
 
 log: Final = logging.getLogger("flowlog.streams.topics")

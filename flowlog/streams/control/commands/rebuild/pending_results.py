@@ -14,9 +14,9 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.serdes.windowed import session_serde
 from flowlog.streams.stored.changelog import INPUTS_KEY
-from flowlog.streams.topology.names import changelog_topic
-from flowlog.streams.topology.replay import may_send
+from flowlog.streams.topology.graph.names import changelog_topic
 from flowlog.streams.topology.topology import Stage, Topology
+from flowlog.streams.topology.upkeep.replay import may_send
 from flowlog.streams.windows.kinds import SessionWindow
 
 

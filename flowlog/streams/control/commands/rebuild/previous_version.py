@@ -25,7 +25,7 @@ from flowlog.streams.state.rocks_folders import delete_stores
 from flowlog.streams.stored.positions import last_definition
 from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.stored.versions import Versions
-from flowlog.streams.topology.names import application_id, reset_topic
+from flowlog.streams.topology.graph.names import application_id, reset_topic
 
 from .new_failures import release_letters
 

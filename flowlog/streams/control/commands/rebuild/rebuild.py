@@ -43,11 +43,7 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import RESET, switch_blocked
 from flowlog.streams.stored.positions import NOTHING_READ
 from flowlog.streams.stored.versions import PreviousVersion, Versions
-from flowlog.streams.topology.names import (
-    application_id,
-    cron_topic,
-    name_and_version,
-)
+from flowlog.streams.topology.graph.names import application_id, cron_topic, name_and_version
 from flowlog.streams.topology.topology import Topology
 
 from .connector_checks import check_connectors

@@ -18,7 +18,7 @@ from flowlog.streams.control.resources.inventory import Inventory, version_inven
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import switch_blocked
 from flowlog.streams.stored.versions import HeldCut, PreviousVersion, Versions
-from flowlog.streams.topology.names import application_id, changelog_topic, cron_topic
+from flowlog.streams.topology.graph.names import application_id, changelog_topic, cron_topic
 from flowlog.streams.topology.topology import Topology
 
 from .connector_checks import check_connectors, sinks_behind

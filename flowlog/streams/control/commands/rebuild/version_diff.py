@@ -24,8 +24,8 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.records import Windowed
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.versions import FailedStep, HeldCut, Step, Versions
-from flowlog.streams.topology.names import application_id, changelog_topic
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.names import application_id, changelog_topic
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.windows.keys import UNREADABLE, changelog_key_of_store, store_key_of_changelog
 from flowlog.streams.windows.panes import CURSOR_KEY

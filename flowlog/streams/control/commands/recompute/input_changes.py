@@ -10,9 +10,9 @@ from flowlog.base.text_values import listed
 from flowlog.streams.connectors.corrections import CorrectedSource, SourceChange
 from flowlog.streams.control.resources.connector_runs import outside_errors, source_run
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.file_inputs import FileInputs
-from flowlog.streams.topology.nodes import Node
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.file_inputs import FileInputs
 
 
 @dataclass(frozen=True, slots=True)

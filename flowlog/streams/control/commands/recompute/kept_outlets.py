@@ -19,13 +19,13 @@ from flowlog.streams.control.resources.letters import open_letters
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.kept_results import KeptResults
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.build_scope import steps_from, steps_left_out
+from flowlog.streams.topology.analysis.rekeying import has_state
 from flowlog.streams.topology.compile import all_steps
-from flowlog.streams.topology.nodes import Node
-from flowlog.streams.topology.rekeying import has_state
-from flowlog.streams.topology.step_digests import WHOLE_APP, StepDigests, part_of, parts_of
+from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.identity.step_digests import WHOLE_APP, StepDigests, part_of, parts_of
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upstream import Upstream, topics_read_by, written_by
+from flowlog.streams.topology.upkeep.build_scope import steps_from, steps_left_out
+from flowlog.streams.topology.upkeep.upstream import Upstream, topics_read_by, written_by
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,11 +38,11 @@ from flowlog.streams.control.resources.sink_starts import sink_id
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.kept_results import KeptResults
-from flowlog.streams.topology.build_scope import steps_left_out
-from flowlog.streams.topology.connectors import DeclaredSink, DeclaredSource
-from flowlog.streams.topology.names import application_id, name_and_version
-from flowlog.streams.topology.step_digests import StepDigests, parts_of
+from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
+from flowlog.streams.topology.graph.names import application_id, name_and_version
+from flowlog.streams.topology.identity.step_digests import StepDigests, parts_of
 from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.build_scope import steps_left_out
 
 from .code_record import CodeRecord, RecordFile
 from .input_changes import late_steps, survey_changes

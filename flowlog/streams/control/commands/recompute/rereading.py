@@ -14,7 +14,7 @@ from flowlog.streams.control.resources.connector_runs import outside_errors, sou
 from flowlog.streams.on_error import STOP
 from flowlog.streams.ports import Admin, OutRow
 from flowlog.streams.records import UNSET, Rec, Tombstone
-from flowlog.streams.topology.connectors import DeclaredSource
+from flowlog.streams.topology.graph.connectors import DeclaredSource
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from flowlog.streams.ports import Admin, AdminTransaction, OutRow
 from flowlog.streams.records import Headers
 from flowlog.streams.state.layout import PARTITION, Packing
 from flowlog.streams.stored.changelog import INPUTS_KEY, SPLIT_HEADER, encode_inputs
-from flowlog.streams.topology.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.topology import Topology
 
 

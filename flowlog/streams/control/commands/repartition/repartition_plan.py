@@ -16,9 +16,13 @@ from flowlog.streams.partitioner import KeyPartitioner, partition_of
 from flowlog.streams.progress.routed_input import RECENT_KEYS
 from flowlog.streams.refusals import RESET, unfinished_reset
 from flowlog.streams.stored.versions import Versions, role_of
-from flowlog.streams.topology.names import name_and_version
+from flowlog.streams.topology.graph.names import name_and_version
+from flowlog.streams.topology.passes.routing import (
+    checks_key_order,
+    routable_inputs,
+    with_placement,
+)
 from flowlog.streams.topology.placement import Placement
-from flowlog.streams.topology.routing import checks_key_order, routable_inputs, with_placement
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 

@@ -1,0 +1,1 @@
+"""Questions about a graph or a compiled app. Nothing here changes either."""

@@ -1,0 +1,250 @@
+"""Works out a task's place in the app, as far as its progress depends on it."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from flowlog.base.logs import RARELY
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.progress.input_plan import InputKind, InputPlan
+from flowlog.streams.progress.marks import EVERYTHING
+from flowlog.streams.progress.plan import Backdating, IdleClose, Plan, ReadTopic, WrittenTopic
+from flowlog.streams.progress.timing import Timing
+from flowlog.streams.progress.writers import SORTED_WRITERS_MAX, WRITERS_MAX
+from flowlog.streams.serdes.stand_ins import partial_decoder
+from flowlog.streams.topology.graph.nodes import Node, StatefulNode, TableSourceNode
+from flowlog.streams.topology.topology import (
+    NO_TASK,
+    Repartition,
+    Source,
+    SubTopology,
+    TaskId,
+    Topology,
+)
+
+from .delays import backdated_ms, holders, is_awaited, reaches
+from .loops import inputs_behind, waiting_pairs
+from .used_fields import time_fields
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+_TOO_MANY: Final = (
+    "%d tasks write %s, and only the records of %d can be sorted by time: on a backlog, joins and"
+    " folds get them out of order. Read fewer partitions"
+)
+
+
+class WatchedWriter(NamedTuple):
+    """A task that writes a repartition topic, its number there, and the inputs that it waits for."""
+
+    number: int
+    task: TaskId
+    inputs: Sequence[str]
+
+
+def plan_progress(
+    topology: Topology,
+    task_id: TaskId,
+    topics: Collection[str],
+    counts: Mapping[str, int],
+    timing: Timing,
+) -> Plan:
+    """The plan of a task that is assigned these topics; `counts`: of all topics' partitions.
+
+    Raises:
+        TopologyError: too many tasks write one of them.
+    """
+    sub_topology = topology.sub_topologies[task_id.sub_topology]
+    sources = [source for source in sub_topology.sources if source.is_repartition]
+    reads = {s.topic.name: _read(topology, s, topics, counts) for s in sources}
+    follows_marks = topology.needs_marks(sub_topology, counts)
+    for read in reads.values():
+        if follows_marks and len(read.writers) > WRITERS_MAX:
+            raise TopologyError(
+                f"{len(read.writers)} tasks write {read.name}; the maximum is {WRITERS_MAX}",
+                hint="read topics with fewer partitions, or send them through one that has fewer",
+            )
+    return Plan(
+        task=task_id,
+        reads=reads,
+        writes=[_written(topology, task_id, one, counts) for one in sub_topology.writes],
+        partition_counts=counts,
+        follows_marks=follows_marks,
+        needs_time=any(is_awaited(source.node) for source in sub_topology.sources),
+        streams=[
+            source.topic.name
+            for source in sub_topology.sources
+            if source.moves_time and not source.is_repartition and source.topic.name in topics
+            if sub_topology.shares_time
+        ],
+        plain_writes=[
+            one.topic.name
+            for one in sub_topology.writes
+            if len(topics) == 1 and not (sources or one.holders or one.delay_ms)
+            if topology.is_merged_by_time(one.topic.name)
+        ],
+        tables={
+            source.topic.name
+            for source in sub_topology.sources
+            if not source.moves_time and not any(node.replays for node in source.node.children)
+        },
+        lookups=sub_topology.topics_only_looked_up([one.node for one in sub_topology.writes]),
+        idle_close=_idle_close(topology, sub_topology),
+        timing=timing,
+    )
+
+
+def watched_writers(
+    topology: Topology, counts: Mapping[str, int]
+) -> dict[str, list[WatchedWriter]]:
+    """The writers of the repartition topics that lead to a step which goes by time or order.
+
+    A topic comes after those that its writers wait for.
+    """
+    found: dict[str, list[WatchedWriter]] = {}
+
+    def add(topic: str) -> None:
+        inputs = _writer_inputs(topology, topic)
+        for name in {name for names in inputs.values() for name in names}:
+            if name not in found and topology.writers_of(name):
+                add(name)
+        found[topic] = [
+            WatchedWriter(
+                n, task, [t for t in inputs[task.sub_topology] if task.partition < counts[t]]
+            )
+            for n, task in enumerate(topology.writer_tasks(topic, counts))
+            if task != NO_TASK
+        ]
+
+    for part in topology.sub_topologies:
+        follows_clock = any(stage.node.has_wall_timers for stage in part.stages)
+        is_timed = follows_clock or any(is_awaited(source.node) for source in part.sources)
+        for name in (source.topic.name for source in part.sources if source.is_repartition):
+            is_needed = is_timed or topology.is_merged_by_time(name) or topology.is_in_loop(name)
+            if is_needed and name not in found:
+                add(name)
+    return found
+
+
+def _writer_inputs(topology: Topology, topic: str) -> dict[int, list[str]]:
+    """By sub-topology that writes a topic, its inputs except those that wait for that topic."""
+    return {
+        part.number: [t for t in part.topics if t not in inputs_behind(topology, part, written)]
+        for part in topology.writers_of(topic)
+        for written in part.writes
+        if written.topic.name == topic
+    }
+
+
+def _read(
+    topology: Topology, source: Source, topics: Collection[str], counts: Mapping[str, int]
+) -> ReadTopic:
+    name = source.topic.name
+    writers = topology.writer_tasks(name, counts)
+    return ReadTopic(
+        name=name,
+        writers=writers,
+        absent={number for number, task in enumerate(writers) if task == NO_TASK},
+        writer_inputs=_writer_inputs(topology, name),
+        is_sorted=name in topics and topology.is_merged_by_time(name),
+        has_equal_writers=len(topology.writers_of(name)) == 1,
+        is_in_loop=topology.is_in_loop(name),
+        backdating=_backdating(topology, name),
+    )
+
+
+def _backdating(topology: Topology, topic: str) -> Backdating | None:
+    writes = [w for one in topology.writers_of(topic) for w in one.writes if w.topic.name == topic]
+    if not (records_ms := max((backdated_ms(one.node, max) for one in writes), default=0)):
+        return None
+    marks_ms = min(max(backdated_ms(one.node, min), one.delay_ms or 0) for one in writes)
+    return Backdating(records_ms=records_ms, marks_ms=min(marks_ms, records_ms))
+
+
+def _written(
+    topology: Topology, task_id: TaskId, written: Repartition, counts: Mapping[str, int]
+) -> WrittenTopic:
+    name = written.topic.name
+    writers = topology.writer_tasks(name, counts)
+    grace_ms = written.grace_ms if len(writers) > 1 else None
+    sub_topology = topology.sub_topologies[task_id.sub_topology]
+    return WrittenTopic(
+        name=name,
+        number=writers.index(task_id),
+        is_signed=_needs_signature(topology, name, len(writers)),
+        grace_ms=EVERYTHING if grace_ms is None else grace_ms,
+        delay_ms=written.delay_ms or 0,
+        holders=written.holders,
+        is_awaited=written.is_awaited,
+        reports_progress=topology.reports_progress(name),
+        loop_inputs=inputs_behind(topology, sub_topology, written),
+        has_own_clock=bool(waiting_pairs(topology, sub_topology, written)),
+        is_in_loop=topology.is_in_loop(name),
+    )
+
+
+def _needs_signature(topology: Topology, topic: str, writer_count: int) -> bool:
+    """Whether the topic's readers tell its writers apart; their commits have limited room."""
+    if not topology.is_merged_by_time(topic):
+        return False
+    sources = topology.sub_topology_of(topic).sources
+    most = SORTED_WRITERS_MAX // sum(source.is_repartition for source in sources)
+    if writer_count > most:
+        log.warning(_TOO_MANY, writer_count, topic, most, extra=RARELY)
+    return 1 < writer_count <= most
+
+
+def _idle_close(topology: Topology, sub_topology: SubTopology) -> IdleClose:
+    waits = _idle_waits_ms(sub_topology)
+    holding = {}
+    for node in waits:
+        read = {source.topic.name for source in sub_topology.sources if reaches(source.node, node)}
+        holding[node.name] = _holding_writers(topology, read)
+    return IdleClose(
+        waits_ms={node.name: wait_ms for node, wait_ms in waits.items()},
+        lookups=frozenset(sub_topology.topics_only_looked_up(waits)),
+        holders=holding,
+        total_ms=sum(sum(_idle_waits_ms(one).values()) for one in topology.sub_topologies),
+        own_clocks=frozenset(
+            first.name
+            for written in sub_topology.writes
+            for first, _ in waiting_pairs(topology, sub_topology, written)
+        ),
+    )
+
+
+def _idle_waits_ms(sub_topology: SubTopology) -> dict[Node, int]:
+    stores = sub_topology.stores
+    return {node: node.idle_close_ms for node in stores if node.idle_close_ms is not None}
+
+
+def _holding_writers(topology: Topology, topics: Collection[str]) -> dict[str, str]:
+    """See `IdleClose.holders`. Timers do not count: they hold no records."""
+    found = {}
+    for sub_topology in topology.sub_topologies:
+        for written in sub_topology.writes:
+            steps = [one for one in holders(written.node, ()) if not isinstance(one, StatefulNode)]
+            if steps and written.topic.name in topics:
+                endless = (one.name for one in steps if not one.idle_close_ms)
+                found[written.topic.name] = min(endless, default="")
+    return found
+
+
+def plan_input(topology: Topology, source: Source) -> InputPlan:
+    """How a task orders the records of one of its topics."""
+    node, topic = source.node, source.topic
+    kind: InputKind = "plain"
+    if node.owner is not None:
+        has_commands = any(topic.name == one.commands for one in topology.aggregate_topics())
+        kind = "commands" if has_commands else "events"
+    elif node.mirrors_topic and not source.moves_time:
+        kind = "timeless table"
+    elif source.is_looked_up and not node.mirrors_topic and not source.is_repartition:
+        kind = "plain" if all(child.sorted_by for child in node.children) else "folded"
+    is_plain_table = isinstance(node, TableSourceNode) and not node.as_of_joins
+    timestamp_of = None if is_plain_table else topic.timestamp_of
+    is_table = node.mirrors_topic or source.is_looked_up
+    decode = partial_decoder(topic.value_serde, time_fields(topic) if timestamp_of else None)
+    return InputPlan(topic.name, kind, decode, timestamp_of, is_table)

@@ -1,0 +1,172 @@
+"""Decides whether a task can take its topic's batches as columns; `runtime/steps/batch_ways` does it.
+
+It can if the records go only to one step on frames. It also can if they pass only simple filters
+and key functions (see `column_functions`), and end in repartition topics or in steps that have a
+`group_fold`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from flowlog.records.native import codec
+from flowlog.streams.column_functions import (
+    SCALARS,
+    WHOLE,
+    ColumnFunction,
+    Fields,
+    column_function,
+)
+from flowlog.streams.serdes.field_reader import field_reader
+from flowlog.streams.serdes.serde import Converted
+from flowlog.streams.serdes.typed_json import json_serde, may_hold_datetimes
+from flowlog.streams.topology.analysis.rekeying import leads_to_state
+from flowlog.streams.topology.graph.nodes import Node, OperatorNode
+from flowlog.streams.topology.graph.topics import declared_ts
+from flowlog.streams.topology.topology import Repartition, Source, SubTopology, Topology
+
+ReadFields = Callable[[list[Any]], Fields]
+"""Reads fields from encoded values. It raises unless all values surely fit their type."""
+
+
+@dataclass(frozen=True, slots=True)
+class BatchStep:
+    """A filter, a change of keys or a fold.
+
+    selector: see `Node.selector`.
+    written: the repartition topic that takes its records.
+    sole_reader: the table behind that topic, if it needs only the records with extreme values.
+    """
+
+    node: Node
+    selector: ColumnFunction | None = None
+    children: Sequence[BatchStep] = ()
+    written: Repartition | None = None
+    sole_reader: Node | None = None
+
+    def functions(self) -> Iterator[ColumnFunction]:
+        """All that it and its children compute from columns."""
+        if self.selector is not None:
+            yield self.selector
+        if fold := (self.sole_reader or self.node).group_fold:
+            yield from (one.function for one in fold.inputs)
+        for child in self.children:
+            yield from child.functions()
+
+
+@dataclass(frozen=True, slots=True)
+class BatchPlan:
+    """It has either a `frame_step` or `steps`. `time` is None if the messages' timestamps count."""
+
+    source: Source
+    frame_step: OperatorNode | None = None
+    steps: Sequence[BatchStep] = ()
+    time: ColumnFunction | None = None
+    read: ReadFields | None = None
+
+    @property
+    def folds_input(self) -> bool:
+        """Whether a table takes an external topic directly. Only then do large polls pay off."""
+        return not self.source.is_repartition and any(step.node.folds for step in self.steps)
+
+
+class _NeedsRecordsError(Exception):
+    """A step, a function or a type needs the records one by one."""
+
+
+def plan_batches(topology: Topology, sub_topology: SubTopology) -> BatchPlan | None:
+    """None if its tasks must take every batch record by record."""
+    if len(sub_topology.sources) != 1 or not _is_plain(source := sub_topology.sources[0]):
+        return None
+    match source.node.children:
+        case [OperatorNode(takes_frames=True) as step] if not source.is_repartition:
+            return BatchPlan(source, frame_step=step)
+    # A batch is processed in pieces, and no step may wait or look at a table between them.
+    has_calls = any(stage.node.concurrency for stage in sub_topology.stages)
+    if codec is None or has_calls or source.is_looked_up or not source.moves_time:
+        return None
+    try:
+        return _Planner(topology, sub_topology).plan()
+    except _NeedsRecordsError:
+        return None
+
+
+def _is_plain(source: Source) -> bool:
+    """Whether its segment only decodes the records before the steps get them."""
+    root, topic = source.node, source.topic
+    is_converted = any(isinstance(one, Converted) for one in (topic.key_serde, topic.value_serde))
+    is_special = root.owner or root.is_router or source.route or source.is_partial or is_converted
+    return root.decodes_stream and bool(root.children) and not (is_special or root.changes_key)
+
+
+class _Planner:
+    def __init__(self, topology: Topology, sub_topology: SubTopology) -> None:
+        self._topology = topology
+        [self._source] = sub_topology.sources
+        self._serde = self._source.topic.value_serde
+        self._writes = {one.node: one for one in sub_topology.writes}
+
+    def plan(self) -> BatchPlan:
+        source = self._source
+        steps = [self._step(node) for node in source.node.children]
+        reader = source.topic.timestamp_of
+        time = None if reader is None else self._function(declared_ts(reader))
+        # A count alone decodes nothing, so it also takes values that do not fit their type.
+        if time is None and not any(step.node.reads_values for step in steps):
+            return BatchPlan(source, steps=steps)
+        functions = [time, *(one for step in steps for one in step.functions())]
+        names = sorted({name for one in functions if one for name in one.fields})
+        return BatchPlan(source, steps=steps, time=time, read=_reader(source, names))
+
+    def _step(self, node: Node) -> BatchStep:
+        if node.group_fold is not None and not node.window_bytes:
+            return BatchStep(node)
+        selector = self._function(node.selector)
+        if not node.changes_key:
+            return BatchStep(node, selector, [self._step(child) for child in node.children])
+        written = self._writes.get(node)
+        if written is None or self._source.is_repartition:
+            raise _NeedsRecordsError
+        if written.topic.value_serde != self._serde or not all(map(leads_to_state, node.children)):
+            raise _NeedsRecordsError
+        return BatchStep(node, selector, written=written, sole_reader=self._sole_reader(written))
+
+    def _sole_reader(self, written: Repartition) -> Node | None:
+        """The topic of a `by=` belongs to its table, so later code adds no other reader to it."""
+        table, *others = written.node.children
+        fold, name = table.group_fold, written.topic.name
+        if others or not written.node.is_by or not (fold and fold.keeps_extremes):
+            return None
+        is_alone = len(self._topology.sub_topology_of(name).sources) == 1
+        return table if is_alone and table.late_topic is None else None
+
+    def _function(self, function: Any) -> ColumnFunction:
+        if (found := column_function(function, self._serde.type)) is None:
+            raise _NeedsRecordsError
+        return found
+
+
+def _reader(source: Source, names: Sequence[str]) -> ReadFields:
+    serde = source.topic.value_serde
+    # See `with_round_trips`: a value in a repartition topic may have its time zones as padding.
+    may_be_padded = (
+        source.is_repartition and serde.format == "json" and may_hold_datetimes(serde.type)
+    )
+    if may_be_padded:
+        serde = json_serde(serde.type)
+    if serde.type in SCALARS and serde.format != "other" and set(names) <= {WHOLE}:
+        return lambda values: {WHOLE: list(map(serde.decode, values))}
+    # A dict, or None, raises for a missing field, where a column has None.
+    reader = field_reader(serde, [(name,) for name in names])
+    if reader is None or not reader.has_attributes:
+        raise _NeedsRecordsError
+
+    def read(values: list[Any]) -> Fields:
+        is_padded = may_be_padded and any(value[-1:] == b"\t" for value in values)
+        if is_padded or (columns := reader.lists(values)) is None:
+            raise ValueError("a value is bad or unusual")
+        return dict(zip(names, columns, strict=True))
+
+    return read

@@ -1,0 +1,1 @@
+"""What the user has declared: steps, topics, connectors and their names."""

@@ -1,0 +1,281 @@
+"""The steps over changing rows that have no store; `api/row_steps.py` says how they are chained."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any
+
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.operators.changing_rows.row_changes import CHANGES, NO_KEY, RowChange, pack
+from flowlog.streams.serdes.round_trip import with_round_trips
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.graph.table_rows import moved_rows, repeatable
+
+from .base import Node
+from .joins import JoinInputNode
+from .stateless import MergeNode
+
+Changer = Callable[[Any, Any], Iterable[tuple[Any, RowChange]]]
+"""From a record's key and value to the keys and changes that a step emits. It raises only for a new
+row, and only after it has yielded the retraction of the old one."""
+
+
+@dataclass(eq=False, kw_only=True)
+class ChangesNode(Node):
+    """Emits `RowChange`s of rows that have this serde.
+
+    facts: what its results depend on, beyond its functions' code. They join the next store's `wiring`.
+    """
+
+    row_serde: Serde[Any]
+    value_serde: Serde[Any] | None = CHANGES
+    facts: tuple[str, ...] = ()
+
+    emits_changes = takes_changes = True
+
+    @property
+    def only_grows(self) -> bool:
+        """Whether it never retracts a row."""
+        return all(isinstance(one, ChangesNode) and one.only_grows for one in self.parents)
+
+    @property
+    def public_name(self) -> str:
+        is_part = self.in_view is None and len(self.children) == 1
+        return self.children[0].public_name if is_part else super().public_name
+
+    def check(self) -> None:
+        for child in (one for one in self.children if not one.takes_changes):
+            raise TopologyError(f"{self.name} emits changing rows: {child.name} cannot follow it")
+
+
+@dataclass(eq=False, kw_only=True)
+class ChangeStepNode(ChangesNode):
+    """The generated code calls its `changer` for each record."""
+
+    def changer(self) -> Changer:
+        raise NotImplementedError
+
+
+@dataclass(eq=False, kw_only=True)
+class StreamRowsNode(ChangeStepNode):
+    """Adds each value of a stream as a row. Without `identity_of`, the identity is the row's bytes."""
+
+    identity_of: Callable[[Any], bytes] | None = None
+
+    kind = "rows"
+    only_grows = keeps_records = True
+    takes_changes = False
+
+    def changer(self) -> Changer:
+        encode = with_round_trips(self.row_serde, "value", self.name).encode
+        identity_of = self.identity_of
+
+        def add(key: bytes | None, value: Any) -> Iterable[tuple[Any, RowChange]]:
+            row = encode(value)
+            return ((key, (None, row, row if identity_of is None else identity_of(value), 1)),)
+
+        return add
+
+
+@dataclass(eq=False, kw_only=True)
+class RowKeyNode(ChangeStepNode):
+    """Gives each row a key: by `key_of` the row, by `key_of_identity`, or else the one that it has.
+
+    keeps_keyless: a row whose key is None goes on under `NO_KEY`, for a join to show it unmatched.
+    has_sql_nulls: a tuple that holds None counts as None, and equal values have the same bytes.
+    key_fields: the fields that `key_of` reads, if its code does not show them; see `origins_of`.
+    """
+
+    key_of: Callable[[Any], Any] | None = None
+    key_of_identity: Callable[[bytes], bytes] | None = None
+    keeps_keyless: bool = False
+    has_sql_nulls: bool = False
+    partitions: int | None = None
+    key_fields: str = ""
+
+    kind = "group by"
+    changes_key = True
+
+    @property
+    def reads_old_rows(self) -> bool:
+        return self.key_of is not None or any(one.reads_old_rows for one in self.children)
+
+    @property
+    def repeated_functions(self) -> list[Callable[..., Any]]:
+        return [] if self.key_of is None else [self.key_of]
+
+    def changer(self) -> Changer:
+        if (of_identity := self.key_of_identity) is not None:
+            return lambda _, change: _by_identity(of_identity, change)
+        assert self.key_serde is not None, self.name
+        if self.key_of is None:
+            spell = _respeller(self.key_serde) if self.has_sql_nulls else lambda key: key
+            return lambda key, one: () if one[0] is one[1] is None else ((spell(key), one),)
+        key_of, encode = repeatable(self.name, self.key_of), self.key_serde.encode
+        decode, keyless = self.row_serde.decode, NO_KEY if self.keeps_keyless else None
+        has_sql_nulls = self.has_sql_nulls
+
+        def group_of(row: bytes) -> bytes | None:
+            key = key_of(decode(row))
+            is_null = key is None or (has_sql_nulls and isinstance(key, tuple) and None in key)
+            return keyless if is_null else encode(one_spelling(key) if has_sql_nulls else key)
+
+        def rekey(_key: Any, change: RowChange) -> Iterator[tuple[Any, RowChange]]:
+            before, now, identity, count = change
+            for key, (old, new) in moved_rows(group_of, now, before):
+                yield key + identity if key is NO_KEY else key, (old, new, identity, count)
+
+        return rekey
+
+
+def one_spelling(value: Any) -> Any:
+    """An equal value, which is encoded as all equal ones are: 1.50 as 1.5, and an instant in UTC."""
+    kind = type(value)
+    if kind is tuple:
+        return tuple(map(one_spelling, value))
+    if kind is Decimal and value.is_finite():
+        text = f"{value:f}"
+        return (
+            Decimal(text.rstrip("0").rstrip(".") if "." in text else text) if value else Decimal(0)
+        )
+    if kind is datetime and value.tzinfo is not None:
+        return value.astimezone(UTC)
+    return value + 0.0 if kind is float else value
+
+
+def _respeller(serde: Serde[Any]) -> Callable[[bytes], bytes]:
+    """For the keys of a table. One that cannot be read stays as it is."""
+
+    def spell(key: bytes) -> bytes:
+        with suppress(Exception):  # A serde may raise anything.
+            return serde.encode(one_spelling(serde.decode(key)))
+        return key
+
+    return (lambda key: key) if serde.type in (str, int, bytes) else spell
+
+
+def _by_identity(
+    key_of: Callable[[bytes], bytes], change: RowChange
+) -> Iterable[tuple[bytes, RowChange]]:
+    try:
+        return ((key_of(change[2]), change),)
+    except Exception:
+        if change[1] is None:
+            return ()  # It was reported when it was new.
+        raise
+
+
+@dataclass(eq=False, kw_only=True)
+class TableRowsNode(RowKeyNode):
+    """Directly follows a table. A row's identity is its key there.
+
+    window_bytes_in_key: so many last bytes of that key follow the new one, so each window has its groups.
+    """
+
+    window_bytes_in_key: int = 0
+
+    carries_rows = True
+    reads_values = takes_changes = only_grows = False
+
+    def changer(self) -> Changer:
+        rekey, size = super().changer(), self.window_bytes_in_key
+        if not size:
+            return rekey
+        return lambda key, change: ((new + key[-size:], one) for new, one in rekey(key, change))
+
+
+@dataclass(eq=False, kw_only=True)
+class RowMapNode(ChangeStepNode):
+    """Applies a function to each row, and leaves the row out if the result is None.
+
+    tag: it is put before each identity, to tell the inputs of a merge apart.
+    takes_key: the function also gets the row's decoded key.
+    """
+
+    function: Callable[..., Any] | None = None
+    takes_key: bool = False
+    tag: int | None = None
+
+    kind = "map"
+
+    @property
+    def reads_old_rows(self) -> bool:
+        """If no later step does, the function is not called again, and need not be repeatable."""
+        return any(one.reads_old_rows for one in self.children)
+
+    @property
+    def repeated_functions(self) -> list[Callable[..., Any]]:
+        return [self.function] if self.function is not None and self.reads_old_rows else []
+
+    def changer(self) -> Changer:
+        [parent] = self.parents
+        assert isinstance(parent, ChangesNode), parent.name
+        if self.function is None:
+            tag = pack(self.tag)
+            return lambda key, change: ((key, (*change[:2], tag + change[2], change[3])),)
+        reads_old, decode = self.reads_old_rows, parent.row_serde.decode
+        function = repeatable(self.name, self.function) if reads_old else self.function
+        encode = with_round_trips(self.row_serde, "value", self.name).encode
+
+        decode_key = self.key_serde.decode if self.takes_key and self.key_serde else None
+
+        def mapped(key: bytes, row: bytes) -> bytes | None:
+            value = decode(row)
+            result = function(value) if decode_key is None else function(value, decode_key(key))
+            return None if result is None else encode(result)
+
+        def map_change(key: Any, change: RowChange) -> Iterator[tuple[Any, RowChange]]:
+            old, new, identity, count = change
+            if old is not None:
+                try:
+                    old = mapped(key, old) if reads_old else b""
+                except Exception:
+                    old = None  # It was reported when it was new, and has not gone on.
+            try:
+                new = None if new is None else mapped(key, new)
+            except Exception:
+                if old is not None:
+                    yield key, (old, None, identity, count)
+                raise
+            if old != new or (new is not None and not reads_old):
+                yield key, (old, new, identity, count)
+
+        return map_change
+
+
+@dataclass(eq=False, kw_only=True)
+class AddedRowsNode(ChangeStepNode):
+    """Emits each row of a step that only grows as a record without a key."""
+
+    kind = "records"
+    changes_key = True
+    emits_changes = reads_old_rows = False
+
+    def check(self) -> None:
+        assert self.only_grows, self.name
+
+    def changer(self) -> Changer:
+        decode = self.row_serde.decode
+        return lambda _, change: ((None, decode(change[1])) for _ in range(change[3]))
+
+
+@dataclass(eq=False, kw_only=True)
+class RowMergeNode(ChangesNode, MergeNode):
+    """Emits the rows of several steps, whose identities differ."""
+
+
+@dataclass(eq=False, kw_only=True)
+class RowSideNode(ChangesNode, JoinInputNode):
+    """One side of a join of rows."""
+
+
+def steps_since_stores(node: Node) -> Iterator[ChangesNode]:
+    """The steps over changing rows that lead to this one, back to the stores or streams before them."""
+    for parent in node.parents:
+        if isinstance(parent, ChangesNode) and not parent.has_store:
+            yield parent
+            yield from steps_since_stores(parent)

@@ -1,0 +1,164 @@
+"""The step behind `app.aggregate`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+
+from flowlog.schema.model import DataField, DataType
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.operators.event_sourcing.decider import SNAPSHOTS, Decider, Model, Outlet
+from flowlog.streams.operators.steps.state_maps import StateMaps
+from flowlog.streams.records import Headers
+from flowlog.streams.serdes.serde import BYTES, Serde
+from flowlog.streams.serdes.shapes import without_shape
+from flowlog.streams.state.entry import leading_key
+from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout, row_per_key
+from flowlog.streams.topology.graph.topics import Topic
+
+from .base import SideStoreNode, UserStateNode
+from .step_context import StepContext
+
+ERASABLE: Final = "erasable=True"
+"""A text of `wiring`."""
+_ROW: Final = re.compile(rb'\{"version":(\d+),"state":(.*)\}', re.DOTALL)
+
+
+@dataclass(eq=False, kw_only=True)
+class CommandIdsNode(SideStoreNode):
+    """Keeps the outcomes of the commands that had an id."""
+
+    def declare_rows(self) -> StoreLayout:
+        """An old outcome goes only with its key's next command."""
+        return StoreLayout(RowKind("note of an aggregate", leading_key, Expiry.NEVER))
+
+    def build(self, context: StepContext) -> StateMaps:
+        return StateMaps(context.stores[self.name], BYTES)
+
+
+@dataclass(eq=False, kw_only=True)
+class DeciderNode(UserStateNode):
+    """Decides commands and emits events; `state_serde` is that of the user's state.
+
+    Its one parent reads the events topic. The sources of commands and outcomes have it as their
+    child too, but no later step gets their records.
+
+    emitted: the classes that its commands say they return, with a command for each.
+    """
+
+    model: Model
+    ids: CommandIdsNode
+    skips_failures: bool
+    emitted: dict[type, str] = field(default_factory=dict)
+
+    kind = "aggregate"
+    emits_results = True
+    replays = True
+    changes_values = False
+    own_delay_ms = None
+    keyless_advice = "a command needs the key of its aggregate"
+
+    @property
+    def side_stores(self) -> list[SideStoreNode]:
+        return [self.ids]
+
+    @property
+    def events_topic(self) -> str:
+        return self.model.topics.events
+
+    @property
+    def secrets_topic(self) -> str:
+        return self.model.secrets_topic
+
+    @property
+    def result_serde(self) -> Serde[Any]:
+        """A version and a state."""
+        decode_state = self.state_serde.decode
+
+        def decode(row: bytes) -> tuple[int, Any]:
+            match = _ROW.fullmatch(row)
+            assert match is not None, "see `result_of`"
+            return int(match[1]), decode_state(match[2])
+
+        def row_type() -> DataType:
+            state = DataField("state", self.state_serde.data_type())
+            return DataType("record", fields=(DataField("version", DataType("int")), state))
+
+        name = f"rows of {self.name}"
+        return replace(self.state_serde, name=name, type=Any, decode=decode, schema_type=row_type)
+
+    def result_of(self, state: bytes) -> bytes:
+        snapshot = SNAPSHOTS.decode(state)
+        return b'{"version":%d,"state":%s}' % (snapshot.version, without_shape(snapshot.state))
+
+    def version_of(self, row: bytes) -> int:
+        """The version in a result of `result_of`."""
+        return int(row[row.index(b":") + 1 : row.index(b",")])
+
+    def user_serde(self, app: str) -> Serde[Any]:
+        """For the state in a snapshot or an outcome."""
+        return super().stored_serde(app)
+
+    def stored_serde(self, app: str) -> Serde[Any]:
+        """Reads the state in a snapshot; for the check of its type."""
+        inner = self.user_serde(app)
+        return replace(inner, decode=lambda stored: inner.decode(SNAPSHOTS.decode(stored).state))
+
+    def check(self) -> None:
+        super().check()
+        for kind, command in self.emitted.items():
+            if kind not in self.model.events:
+                raise TopologyError(
+                    f"{command} returns {kind.__name__}, which no function of {self.name} applies",
+                    code="TYPE_MISMATCH",
+                    hint=f"add one under @{self.name}.event",
+                )
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield "events"
+        if self.model.secrets_topic:
+            yield ERASABLE
+
+    def declare_rows(self) -> StoreLayout:
+        return row_per_key(Expiry.NEVER)
+
+    def build(self, context: StepContext) -> Decider:
+        raw = {n: Topic[Any, Any](n, key_serde=BYTES, value_serde=BYTES) for n in self.model.topics}
+        if secrets := self.model.secrets_topic:
+            raw[secrets] = Topic(
+                secrets, key_serde=BYTES, value_serde=BYTES, partitioner=lambda *_: 0
+            )
+
+        def send(
+            topic: str, key: bytes, value: bytes, at_ms: int, headers: Headers | None, message: Any
+        ) -> None:
+            context.send(raw[topic], key, value, at_ms, headers, message)
+
+        def is_own_key(key: bytes) -> bool:
+            return context.partition_of(self.model.topics.events, key) == context.partition
+
+        def has_moved(key: bytes) -> bool:
+            events = self.model.topics.events
+            return (
+                context.is_repartitioned and context.partition_of(events, key) > context.partition
+            )
+
+        return Decider(
+            self.model,
+            context.stores[self.name],
+            context.pulse.before_serde(self.user_serde(context.app)),
+            context.operator_of(self.ids, StateMaps),
+            Outlet(
+                send,
+                is_own_key,
+                context.wall_clock,
+                context.on_failure,
+                context.partition,
+                has_moved,
+            ),
+            skips_failures=self.skips_failures,
+            cache_entries=context.cache_entries,
+            keyring=context.keyring(self.name, secrets) if secrets else None,
+        )

@@ -1,0 +1,586 @@
+"""The steps that fold records, or the rows of a table, into a state."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
+from itertools import chain, repeat
+from operator import add, contains, itemgetter
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from flowlog.base.logs import RARELY
+from flowlog.streams.aggregates.aggregation import NO_COLUMNS, ReadyAggregation
+from flowlog.streams.column_functions import fields_read
+from flowlog.streams.durations import to_text
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.functions.context import Ctx
+from flowlog.streams.operators.fold import Bind, Fold, Result, count
+from flowlog.streams.operators.group_fold import COUNT_GROUPS, GroupFold
+from flowlog.streams.operators.late_warning import AFTER_EXPIRY, LateWarning
+from flowlog.streams.operators.operator import Operator, Results, Table
+from flowlog.streams.operators.schedule import Schedule
+from flowlog.streams.operators.tables.expiring_table import ExpiringTable
+from flowlog.streams.operators.tables.keyed_table import CountTable, KeyedTable
+from flowlog.streams.operators.tables.rate_limit import RateLimit
+from flowlog.streams.operators.windows.window_choice import make_window_table
+from flowlog.streams.operators.windows.window_rows import ExpiredRows
+from flowlog.streams.records import Tombstone
+from flowlog.streams.serdes.serde import INT, Serde
+from flowlog.streams.serdes.shapes import without_shape
+from flowlog.streams.state.layout import StoreLayout, row_per_key
+from flowlog.streams.state.store import Store
+from flowlog.streams.topology.graph.table_rows import repeatable
+from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
+from flowlog.streams.windows.keys import WAITING, flagged
+from flowlog.streams.windows.kinds import (
+    HoppingWindow,
+    SessionWindow,
+    SlidingWindow,
+    TumblingWindow,
+    WindowKind,
+    window_text,
+)
+from flowlog.streams.windows.layout import rows_layout, window_layout
+from flowlog.streams.windows.panes import HOPS_MIN, Panes
+from flowlog.streams.windows.stored import is_closed
+
+from .base import SORT_FIRST, Node, StoreNode, UserStateNode
+from .sources import key_origins
+from .step_context import StepContext
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+CLOSES_AFTER: Final = 'emit="close" and '
+"""The beginning of a text of `wiring`."""
+
+
+@dataclass(eq=False, kw_only=True)
+class FoldNode(UserStateNode):
+    """Folds values into states: with a function, with an `fl.agg`, or else by counting.
+
+    merge: the user's function that merges two states; sessions need it.
+    folds_rows: the input is a table's rows, which may be retracted; `undo` subtracts them.
+    keeps_latest: each row is the value of a record, as in `to_table`.
+    takes_windows: its records are hopping windows like its own; see `regrouped_windows`.
+    """
+
+    input_value_serde: Serde[Any] | None
+    function: Callable[..., Any] | None = None
+    init: Callable[[], Any] = int
+    takes_context: bool = False
+    aggregation: ReadyAggregation | None = None
+    merge: Callable[[Any, Any], Any] | None = None
+    emit: Emit = ON_UPDATE
+    folds_rows: bool = False
+    keeps_latest: bool = False
+    takes_windows: bool = False
+    undo: Callable[..., Any] | None = None
+    undo_takes_context: bool = False
+
+    remedy = SORT_FIRST
+    """Its `order_remedy`, if it has a function."""
+    keyless_advice = "set a key in the producer, or fold by something else, with by="
+    reuses_results = True
+
+    folds = has_user_keys = True
+
+    @property
+    def groups_own_hops(self) -> bool:
+        return self.takes_windows
+
+    @property
+    def is_count(self) -> bool:
+        """Whether it only counts records, and so needs no value."""
+        return self.function is None and self.aggregation is None and not self.folds_rows
+
+    @property
+    def emits_on_close(self) -> bool:
+        """Whether windows are emitted once, when they close."""
+        return self.emit.when is When.CLOSE
+
+    @property
+    def result_serde(self) -> Serde[Any]:
+        return self.state_serde if self.aggregation is None else self.aggregation.result_serde
+
+    def result_of(self, state: bytes) -> bytes:
+        if self.aggregation is None:
+            return super().result_of(state)
+        value = self.aggregation.result(self.state_serde.decode(state))
+        return self.aggregation.result_serde.encode(value)
+
+    @property
+    def kind(self) -> str:
+        if self.aggregation is not None:
+            return "aggregate"
+        return "count" if self.function is None else "fold"
+
+    @property
+    def input_serdes(self) -> Sequence[Serde[Any] | None]:
+        return (self.input_value_serde,)
+
+    @property
+    def reads_values(self) -> bool:
+        return not self.is_count
+
+    @property
+    def used_fields(self) -> set[str] | None:
+        if self.aggregation is not None or self.folds_rows:
+            return None
+        return set() if self.function is None else fields_read(self.function, 1)
+
+    @property
+    def changes_values(self) -> bool:
+        return self.function is not None
+
+    @property
+    def emits_deletes(self) -> bool:
+        return not self.emits_on_close
+
+    @property
+    def senders(self) -> list[Callable[..., Any]]:
+        both = (self.function, self.takes_context), (self.undo, self.undo_takes_context)
+        return [function for function, takes_context in both if function and takes_context]
+
+    @property
+    def needs_order(self) -> bool:
+        if self.folds_rows:
+            return False
+        return (
+            self.function is not None if self.aggregation is None else self.aggregation.needs_order
+        )
+
+    @property
+    def refuses_ahead(self) -> bool:
+        keeps_latest = self.aggregation is not None and self.aggregation.keeps_latest
+        return self.depends_on_time or (keeps_latest and not self.folds_rows)
+
+    @property
+    def order_remedy(self) -> str:
+        if self.aggregation is not None and self.aggregation.needs_order:
+            return f"use fl.earliest and fl.latest for fl.first and fl.last, or {SORT_FIRST}"
+        return "" if self.function is None else self.remedy
+
+    @property
+    def group_fold(self) -> GroupFold | None:
+        if self.function is not None or self.folds_rows or self.measures_gaps:
+            return None
+        if any(child.keeps_versions for child in self.children):
+            return None
+        return COUNT_GROUPS if self.aggregation is None else self.aggregation.in_groups
+
+    @property
+    def holds_results(self) -> bool:
+        return self.waits_for_time and self.emit.when not in (When.COMMIT, When.CHANGE)
+
+    @property
+    def own_delay_ms(self) -> int | None:
+        return self.emit.every_ms
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield from super().wiring(delay_ms)
+        yield from key_origins(self)
+        if not self.folds_rows:
+            yield "stream input"
+        if self.emit.when is When.TIME:
+            yield "emit=fl.every()"
+
+    def columns_not_in(self, state: bytes) -> list[str]:
+        if self.aggregation is None:
+            return []
+        known = msgspec.msgpack.decode(state)
+        names = [field.encode_name for field in msgspec.structs.fields(self.state_serde.type)]
+        return [name for name in names if name not in known and not name.startswith(NO_COLUMNS)]
+
+    def emitter(self, then: Callable[[Results], None]) -> Callable[[Results], None]:
+        return _without_shapes(then) if self.may_have_shapes else then
+
+    def row_fold(self) -> Callable[[Any, tuple[Any, Any]], Any]:
+        """Applies a row's change to a state, outside of a task. Its functions must take no `ctx`."""
+        return _row_fold(self, None)
+
+    def _fold(self, context: StepContext) -> Fold:
+        fold = self._unchecked_fold(context)
+        if context.goes_on and self.function is not None:
+            return replace(fold, function=_with_check(fold.function, self.running_serde(context)))
+        return fold
+
+    def _unchecked_fold(self, context: StepContext) -> Fold:
+        ready = self.aggregation
+        result = (
+            None
+            if ready is None
+            else Result(ready.result, ready.result_serde.encode, ready.key_field)
+        )
+        if self.folds_rows:
+            guard = self.needs_guard(context)
+            init = self.init if ready is None else ready.init
+            ctx = context.new_ctx(self.state_key_serde)
+            bind = ctx.bind if self.takes_context or self.undo_takes_context else None
+            fold = context.pulse.before(_row_fold(self, ctx))
+            return Fold(
+                self.name, fold, init, needs_guard=guard, bind=bind, result=result, folds_rows=True
+            )
+        if ready is not None:
+            check = self.running_serde(context).encode
+            update = ready.checked_update(check) if context.goes_on else ready.update
+            update, note_time = _with_time(update) if ready.needs_time else (update, None)
+            return Fold(
+                self.name,
+                update,
+                ready.init,
+                bind=note_time,
+                merge=ready.merge,
+                merges_exactly=ready.merges_exactly,
+                result=result,
+            )
+        if self.function is None:
+            return count(self.name)
+        function, bind = self.function, None
+        if self.takes_context:
+            ctx = context.new_ctx(self.state_key_serde)
+            function, bind = _with_context(function, ctx), ctx.bind
+        if self.input_value_serde in (None, self.state_serde) and not self.state_serde.is_immutable:
+            function = _with_own_state(function, self.running_serde(context))
+        function, guard = context.pulse.before(function), self.needs_guard(context)
+        return Fold(self.name, function, self.init, needs_guard=guard, bind=bind, merge=self.merge)
+
+    @property
+    def takes_replays(self) -> bool:
+        return not self.parents[0].carries_rows
+
+    @property
+    def pending_store(self) -> str:
+        return self.name if self.emits_on_close and isinstance(self.window, SessionWindow) else ""
+
+
+@dataclass(eq=False, kw_only=True)
+class KeyedFoldNode(FoldNode):
+    """A state per key. With `emit=fl.every()` its `schedule` keeps the updates that wait."""
+
+    def declare_rows(self) -> StoreLayout:
+        return row_per_key(self.ttl_expiry)
+
+    def build(self, context: StepContext) -> Table:
+        table = self._table(
+            context,
+            context.stores[self.name],
+            self.running_serde(context),
+            self._fold(context),
+            on_failure=context.on_failure,
+            cache_entries=context.cache_entries,
+            keeps_old=self.emits_old_values,
+        )
+        if self.schedule is not None:
+            schedule = context.operator_of(self.schedule, Schedule)
+            limit = RateLimit(schedule, self.result_serde, self.emit.every_ms, context.now_ms)
+            table.after_flush = limit.exchange
+        return table
+
+    def _table(self, context: StepContext, *arguments: Any, **options: Any) -> Table:
+        return (CountTable if self.is_count else KeyedTable)(*arguments, **options)
+
+
+@dataclass(eq=False, kw_only=True)
+class ExpiringFoldNode(KeyedFoldNode):
+    """A state per key, until the key has not changed for `ttl_ms`."""
+
+    ttl_ms: int
+
+    measures_gaps = True
+    needs_order = True
+
+    def lookup(self, context: StepContext) -> Callable[..., Any]:
+        return context.operator_of(self, ExpiringTable).lookup_at
+
+    def _table(self, context: StepContext, *arguments: Any, **options: Any) -> Table:
+        table = ExpiringTable(
+            *arguments, ttl_ms=self.ttl_ms, stream_time_ms=context.now_ms, **options
+        )
+        table.on_late = LateWarning(self.name, context.partition, AFTER_EXPIRY)
+        return table
+
+
+@dataclass(eq=False, kw_only=True)
+class WindowRowsNode(KeyedFoldNode):
+    """A row for each key and window of its parent, which expires with the window."""
+
+    @property
+    def window_of_rows(self) -> WindowKind | None:
+        return self.parents[0].window
+
+    @property
+    def tables_of_rows(self) -> list[StoreNode]:
+        return [table for table in self.parents if isinstance(table, StoreNode)]
+
+    def declare_rows(self) -> StoreLayout:
+        return rows_layout(self.window_of_rows)
+
+    def build(self, context: StepContext) -> Table:
+        return without_expired_rows(self, super().build(context), context)
+
+
+@dataclass(eq=False, kw_only=True)
+class WindowedFoldNode(FoldNode):
+    """A state per key and window."""
+
+    window: WindowKind
+
+    @property
+    def own_delay_ms(self) -> int | None:
+        if isinstance(self.window, SlidingWindow):
+            return self.window.size_ms + self.window.grace_ms
+        return self.window.wait_ms
+
+    @property
+    def group_fold(self) -> GroupFold | None:
+        merges_exactly = self.aggregation is None or self.aggregation.merges_exactly
+        has_panes = isinstance(self.window, TumblingWindow) or (
+            isinstance(self.window, HoppingWindow) and merges_exactly
+        )
+        is_quiet = self.emit.when in (When.COMMIT, When.CLOSE)
+        return super().group_fold if has_panes and is_quiet and not self.takes_windows else None
+
+    def check(self) -> None:
+        if (
+            isinstance(self.window, SessionWindow)
+            and self.function is not None
+            and self.merge is None
+        ):
+            name = self.name.replace("-", "_")
+            raise TopologyError(
+                f"{self.name} has no function to merge two sessions",
+                code="MERGE_MISSING",
+                hint=f"@{name}.merge on a function of the earlier and the later state",
+            )
+        super().check()
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield from super().wiring(delay_ms)
+        if self.emits_on_close:  # With another wait, windows would close twice or never.
+            grace = to_text(self.window.grace_ms + delay_ms)
+            yield f"{CLOSES_AFTER}{window_text(self.window)} with a total grace of {grace}"
+
+    def declare_rows(self) -> StoreLayout:
+        return window_layout(self.window, self.state_serde.format)
+
+    @cached_property
+    def panes(self) -> Panes | None:
+        """A count may become a function, and a column that is not exact may be added."""
+        window, ready = self.window, self.aggregation
+        if not (isinstance(window, HoppingWindow) and self.emits_on_close):
+            return None
+        if window.size_ms < HOPS_MIN * window.every_ms:
+            return None
+        if ready is None:
+            return Panes(window, int, add, INT.encode, INT.decode)
+        return Panes(
+            window, ready.init, ready.merge, ready.state_serde.encode, ready.state_serde.decode
+        )
+
+    @property
+    def can_use_panes(self) -> bool:
+        is_exact = self.is_count or (
+            self.aggregation is not None and self.aggregation.merges_exactly
+        )
+        return self.panes is not None and is_exact and not (self.folds_rows or self.takes_windows)
+
+    def holds_back(self, store: Store, row_key: bytes, time_ms: int) -> bool:
+        if self.emits_on_close:
+            return not is_closed(self.window, row_key, time_ms)
+        # When a session grows, its table deletes only the keys that it has emitted itself.
+        is_session = isinstance(self.window, SessionWindow)
+        return is_session and store.get(flagged(row_key, WAITING)) is not None
+
+    def build(self, context: StepContext) -> Operator:
+        return make_window_table(
+            context.stores[self.name],
+            self.running_serde(context),
+            self._fold(context),
+            self.window,
+            emit=self.emit,
+            takes_windows=self.takes_windows,
+            panes=self.panes if self.uses_panes else None,
+            stream_time_ms=context.now_ms,
+            on_failure=context.on_failure,
+            cache_entries=context.cache_entries,
+        )
+
+
+@dataclass(eq=False, kw_only=True)
+class TableKeyNode(Node):
+    """Groups the rows of a table by a new key, emitting both the old and the new row."""
+
+    key_of: Callable[[Any], Any]
+    row_serde: Serde[Any]
+    partitions: int | None = None
+
+    kind = "group by"
+    changes_key = True
+    carries_rows = True
+    reads_values = False
+
+    def check(self) -> None:
+        """Check that every step after it can subtract a row."""
+        for child in self.children:
+            if not isinstance(child, FoldNode):
+                raise TopologyError(
+                    f"{self.name} groups the rows of a table: {child.name} cannot follow it",
+                    hint="count them or fold them with @app.table; for a stream of changes,"
+                    " begin with @app.stream(table)",
+                )
+            check_undo(child)
+
+    def detach_if_unused(self) -> None:
+        """For a step that groups the rows itself. It comes back if another step follows it."""
+        if not self.children and self in self.parents[0].children:
+            self.parents[0].children.remove(self)
+
+    def add(self, child: Node) -> None:
+        if self not in self.parents[0].children:
+            self.parents[0].children.append(self)
+        super().add(child)
+
+
+def check_undo(fold: FoldNode) -> None:
+    """Raises TopologyError if a fold of rows cannot subtract one."""
+    if fold.function is not None and fold.undo is None:
+        raise TopologyError(
+            f"{fold.name} folds the rows of a table, which may be updated or deleted",
+            code="UNDO_MISSING",
+            hint=f"define how to retract a row: @{fold.name.replace('-', '_')}.undo over"
+            " a function of state and row",
+        )
+
+
+def without_expired_rows(node: StoreNode, table: Table, context: StepContext) -> Table:
+    """If the table's rows are windows, have it forget those that have expired."""
+    if (window := node.window_of_rows) is not None:
+        # The longest in the task: a row must stay while its partner in a join may change.
+        delays_ms = (
+            (delay_ms or 0) + step.emit.every_ms
+            for step, delay_ms in context.delays_ms.items()
+            if isinstance(step, FoldNode)
+        )
+        delay_ms = max(delays_ms, default=0)
+        table.after_flush = ExpiredRows(context.stores[node.name], window, delay_ms=delay_ms).delete
+    return table
+
+
+def _without_shapes(then: Callable[[Results], None]) -> Callable[[Results], None]:
+    """Updates carry the stored bytes of the new and the old state, which topics get as they are."""
+
+    def emit(updates: Results) -> None:
+        both = chain(map(itemgetter(3), updates), map(itemgetter(4), updates))
+        if any(map(contains, filter(None, both), repeat(0))):
+            updates = [
+                (*row[:3], *(one and without_shape(one) for one in row[3:])) for row in updates
+            ]
+        then(updates)
+
+    return emit
+
+
+def _with_check(
+    function: Callable[[Any, Any], Any], serde: Serde[Any]
+) -> Callable[[Any, Any], Any]:
+    """Fail the record that makes a state which cannot be stored. A commit could only stop the worker."""
+
+    def call(state: Any, value: Any) -> Any:
+        state = function(state, value)
+        if state is not None and state is not Tombstone:
+            serde.encode(state)
+        return state
+
+    return call
+
+
+def _with_time(update: Callable[..., Any]) -> tuple[Callable[[Any, Any], Any], Bind]:
+    """An aggregation's update that gets each record's time, and the function that notes that time."""
+    time_ms = 0
+
+    def bind(_message: Any, _key: bytes, timestamp_ms: int) -> None:
+        nonlocal time_ms
+        time_ms = timestamp_ms
+
+    return lambda state, value: update(state, value, time_ms), bind
+
+
+def _with_own_state(function: Callable[..., Any], serde: Serde[Any]) -> Callable[[Any, Any], Any]:
+    """Copy the state when a fold returns its input, which other windows and steps share."""
+
+    def call(state: Any, value: Any) -> Any:
+        state = function(state, value)
+        return serde.decode(serde.encode(state)) if state is value is not None else state
+
+    return call
+
+
+def _with_context(function: Callable[..., Any], context: Ctx) -> Callable[[Any, Any], Any]:
+    def call(state: Any, value: Any) -> Any:
+        try:
+            return function(state, value, context)
+        except Exception:
+            context.take_back()
+            raise
+
+    return call
+
+
+def _row_fold(node: FoldNode, context: Ctx | None) -> Callable[[Any, tuple[Any, Any]], Any]:
+    """A fold that subtracts the old row from the state and adds the new one."""
+    function, undo, init = node.function, node.undo, node.init
+    if node.aggregation is not None:
+        undo = node.aggregation.undo(node.name)
+        function, init = node.aggregation.update, node.aggregation.init
+    if function is None:
+        return partial(_count_rows, node.name)
+    assert undo is not None, "checked when the topology was compiled"
+    if context is not None and node.takes_context:
+        function = _with_context(function, context)
+    if context is not None and node.undo_takes_context:
+        undo = _with_context(undo, context)
+
+    def fold(state: Any, change: tuple[Any, Any]) -> Any:
+        old, new = change
+        if old is not None:
+            state = undo(state, old)
+        if new is None:
+            return state
+        return function(init() if state is Tombstone else state, new)
+
+    return repeatable(node.name, fold)
+
+
+def _count_rows(table: str, count: int, change: tuple[Any, Any]) -> int:
+    old, new = change
+    if old is not None and count == 0:
+        log.error(
+            "%s is wrong: it subtracts a row that it never counted. Was its key function changed?"
+            " Recompute it with flowlog app rebuild or reset",
+            table,
+            extra=RARELY,
+        )
+    return count + (new is not None) - (old is not None)
+
+
+class Regrouping(NamedTuple):
+    """A stored table, the step that groups its rows by a new key, and the fold of those groups."""
+
+    table: StoreNode
+    by: TableKeyNode
+    fold: FoldNode
+
+
+def regrouping_of(node: Node) -> Regrouping | None:
+    """None unless the node folds the rows of a table that has a store."""
+    if not (isinstance(node, FoldNode) and node.folds_rows):
+        return None
+    [by] = node.parents
+    table = by.parents[0]
+    if isinstance(by, TableKeyNode) and isinstance(table, StoreNode):
+        return Regrouping(table, by, node)
+    return None

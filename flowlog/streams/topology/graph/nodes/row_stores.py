@@ -1,0 +1,331 @@
+"""The steps over changing rows that have a store; `api/row_steps.py` says how they are chained."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+from flowlog.streams.operators.changing_rows.group_table import GroupTable, SortedColumn
+from flowlog.streams.operators.changing_rows.row_changes import CHANGES, pair_serde
+from flowlog.streams.operators.changing_rows.row_copies import RowCopies
+from flowlog.streams.operators.changing_rows.row_join import (
+    ROW_JOIN_LAYOUT,
+    JoinRules,
+    RowHow,
+    RowJoin,
+)
+from flowlog.streams.operators.changing_rows.row_table import RowTable
+from flowlog.streams.operators.changing_rows.sorted_rows import SortedRows
+from flowlog.streams.operators.changing_rows.top_rows import TopRows, TopRules
+from flowlog.streams.operators.operator import Table
+from flowlog.streams.operators.windows.window_rows import ExpiredRows
+from flowlog.streams.serdes.serde import BYTES, Serde
+from flowlog.streams.serdes.windowed import START_BYTES
+from flowlog.streams.state.entry import leading_key
+from flowlog.streams.state.layout import Expiry, Retention, RowKind, StoreLayout
+from flowlog.streams.topology.graph.table_rows import repeatable
+from flowlog.streams.windows.kinds import WindowKind
+from flowlog.streams.windows.layout import rows_layout
+
+from .base import Node, SideStoreNode, StoreNode
+from .changes import ChangesNode, steps_since_stores
+from .folds import KeyedFoldNode, check_undo
+from .step_context import StepContext
+
+
+@dataclass(eq=False, kw_only=True)
+class RowStoreNode(StoreNode):
+    """Takes `RowChange`s into a store."""
+
+    takes_changes = True
+
+    @property
+    def own_functions(self) -> list[Callable[..., Any]]:
+        """Those that it calls again for a retraction."""
+        return []
+
+    @property
+    def repeated_functions(self) -> list[Callable[..., Any]]:
+        earlier = (one for step in steps_since_stores(self) for one in step.repeated_functions)
+        return [*self.own_functions, *earlier]
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield from super().wiring(delay_ms)
+        for step in self, *steps_since_stores(self):
+            yield from step.facts if isinstance(step, ChangesNode) else ()
+
+
+@dataclass(eq=False, kw_only=True)
+class SortedRowsNode(SideStoreNode):
+    """The sorted lists of another step. `expires_with`: each entry's name ends with such a window's start."""
+
+    expires_with: WindowKind | None = None
+
+    def declare_rows(self) -> StoreLayout:
+        return _lists_layout(self.expires_with)
+
+    @cached_property
+    def layout(self) -> StoreLayout:
+        """The keys of its lists have no windows, even if those of its step have."""
+        return self.declare_rows()
+
+    def build(self, context: StepContext) -> SortedRows:
+        lists = SortedRows(context.stores[self.name], context.cache_entries)
+        lists.after_flush = _sweep(self, self.expires_with, context)
+        return lists
+
+
+def _lists_layout(window: WindowKind | None) -> StoreLayout:
+    if window is None:
+        return StoreLayout(RowKind("sorted entry", leading_key, Expiry.NEVER))
+    expiry = Retention(window.retention_ms, lambda at: int.from_bytes(at[-START_BYTES:]))
+    return StoreLayout(RowKind("sorted entry", leading_key, expiry))
+
+
+def _sweep(node: Node, window: WindowKind | None, context: StepContext) -> Any:
+    """The `after_flush` that forgets expired windows. The task's time waits for their last changes."""
+    if window is None:
+        return None
+    return ExpiredRows(context.stores[node.name], window, delay_ms=0).delete
+
+
+@dataclass(eq=False, kw_only=True)
+class PrivateRowsNode(ChangesNode, RowStoreNode):
+    """Keeps rows, and emits the changes of other rows under the same keys."""
+
+    state_serde: Serde[Any] = BYTES
+
+    is_table = emits_deletes = False
+
+    @property
+    def growing_sides(self) -> tuple[int, ...]:
+        parents = enumerate(self.parents)
+        return tuple(side for side, x in parents if isinstance(x, ChangesNode) and x.only_grows)
+
+
+@dataclass(eq=False, kw_only=True)
+class TopRowsNode(PrivateRowsNode):
+    """The first rows of each key.
+
+    order_of: a row's sort values, as bytes of `index_values`; None leaves the row out.
+    order_functions: the user's functions that it calls, if its code does not show them.
+    expires_with: each identity ends with the start of such a window, and is forgotten with it.
+    """
+
+    order_of: Callable[[Any], bytes | None]
+    rules: TopRules
+    order_functions: tuple[Callable[..., Any], ...] = ()
+    expires_with: WindowKind | None = None
+
+    kind = "top"
+    only_grows = False
+
+    @property
+    def record_sides(self) -> tuple[int, ...]:
+        return self.growing_sides
+
+    @property
+    def depends_on_time(self) -> bool:
+        return self.expires_with is not None
+
+    @property
+    def own_functions(self) -> list[Callable[..., Any]]:
+        return [self.order_of, *self.order_functions]
+
+    @property
+    def _input(self) -> ChangesNode:
+        [parent] = self.parents
+        assert isinstance(parent, ChangesNode), parent.name
+        return parent
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield from super().wiring(delay_ms)
+        rules = self.rules
+        ties, ranks = (
+            "greatest" if rules.ties_descend else "least",
+            " and ranks" * rules.is_numbered,
+        )
+        yield f"{rules.size} rows{ranks}, among equals the {ties} key first"
+        if self._input.only_grows:
+            yield "input that only grows"
+
+    def declare_rows(self) -> StoreLayout:
+        return _lists_layout(self.expires_with)
+
+    def build(self, context: StepContext) -> TopRows:
+        order_of, decode = repeatable(self.name, self.order_of), self._input.row_serde.decode
+        top = TopRows(
+            self.name,
+            context.stores[self.name],
+            lambda row: order_of(decode(row)),
+            self.rules,
+            only_grows=self._input.only_grows,
+            retention_ms=None if self.expires_with is None else self.expires_with.retention_ms,
+            on_failure=context.on_failure,
+            cache_entries=context.cache_entries,
+        )
+        top.after_flush = _sweep(self, self.expires_with, context)
+        return top
+
+
+@dataclass(eq=False, kw_only=True)
+class RowCopiesNode(PrivateRowsNode):
+    """Gives each copy of a row an identity of its own."""
+
+    kind = "copies"
+
+    def declare_rows(self) -> StoreLayout:
+        return _lists_layout(None)
+
+    def build(self, context: StepContext) -> RowCopies:
+        return RowCopies(context.stores[self.name], context.cache_entries)
+
+
+@dataclass(eq=False, kw_only=True)
+class RowJoinNode(PrivateRowsNode):
+    """Joins the rows that have the same key, and for which the `condition` is true."""
+
+    how: RowHow
+    condition: Callable[[Any, Any], object] | None = None
+
+    kind = "join"
+
+    @property
+    def only_grows(self) -> bool:
+        return self.how in ("inner", "semi") and super().only_grows
+
+    @property
+    def record_sides(self) -> tuple[int, ...]:
+        return self.growing_sides
+
+    @property
+    def compared_serde(self) -> Serde[Any]:
+        """For the pairs that its condition gets."""
+        return pair_serde(*(one.row_serde for one in self.parents if isinstance(one, ChangesNode)))
+
+    @property
+    def input_serdes(self) -> Sequence[Serde[Any] | None]:
+        return CHANGES, CHANGES
+
+    @property
+    def own_functions(self) -> list[Callable[..., Any]]:
+        return [] if self.condition is None else [self.condition]
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield from super().wiring(delay_ms)
+        yield f'how="{self.how}"' + " and a condition" * (self.condition is not None)
+        for side, parent in zip(("left", "right"), self.parents, strict=True):
+            yield from (f"{table.name} on the {side}" for table in parent.tables_of_rows)
+
+    def declare_rows(self) -> StoreLayout:
+        return ROW_JOIN_LAYOUT
+
+    def build(self, context: StepContext) -> RowJoin:
+        return RowJoin(
+            self.name,
+            context.stores[self.name],
+            JoinRules(
+                self.how, self._encoded_condition(context), self.record_sides, self.only_grows
+            ),
+            on_failure=context.on_failure,
+            cache_entries=context.cache_entries,
+        )
+
+    def _encoded_condition(self, context: StepContext) -> Callable[[bytes, bytes], object] | None:
+        if self.condition is None:
+            return None
+        condition = repeatable(self.name, self.condition)
+        left, right = (one.row_serde.decode for one in self.parents if isinstance(one, ChangesNode))
+        return context.pulse.before(lambda one, other: condition(left(one), right(other)))
+
+
+@dataclass(eq=False, kw_only=True)
+class RowTableNode(RowStoreNode):
+    """The table of the rows that it gets, by their keys.
+
+    expires_with: each identity ends with the start of such a window, and so do the table's keys.
+    """
+
+    expires_with: WindowKind | None = None
+
+    kind = "table"
+    reads_old_rows = False
+
+    @cached_property
+    def identities(self) -> SortedRowsNode:
+        return SortedRowsNode(name=f"{self.name}-identities", expires_with=self.expires_with)
+
+    @property
+    def side_stores(self) -> list[SideStoreNode]:
+        return [self.identities]
+
+    @property
+    def window_of_rows(self) -> WindowKind | None:
+        return self.expires_with
+
+    @cached_property
+    def window_bytes(self) -> int:
+        return 0 if self.expires_with is None else START_BYTES
+
+    def declare_rows(self) -> StoreLayout:
+        return rows_layout(self.expires_with)
+
+    def build(self, context: StepContext) -> RowTable:
+        table = RowTable(
+            context.stores[self.name],
+            self.state_serde,
+            context.operator_of(self.identities, SortedRows),
+            window_bytes=self.window_bytes,
+            cache_entries=context.cache_entries,
+        )
+        table.after_flush = _sweep(self, self.expires_with, context)
+        return table
+
+
+@dataclass(eq=False, kw_only=True)
+class GroupFoldNode(KeyedFoldNode, RowStoreNode):
+    """A fold of changing rows. With `drops_empty`, a group is deleted with its last row."""
+
+    drops_empty: bool = False
+    is_total: bool = False
+
+    takes_replays = False
+
+    @cached_property
+    def lists(self) -> SortedRowsNode:
+        return SortedRowsNode(name=f"{self.name}-groups")
+
+    @property
+    def side_stores(self) -> list[SideStoreNode]:
+        return [*super().side_stores, self.lists]
+
+    @property
+    def columns(self) -> Sequence[SortedColumn]:
+        return () if self.aggregation is None else self.aggregation.sorted_columns
+
+    @property
+    def own_functions(self) -> list[Callable[..., Any]]:
+        return [] if self.aggregation is None else list(self.aggregation.readers)
+
+    def check(self) -> None:
+        check_undo(self)
+        super().check()
+
+    def wiring(self, delay_ms: int) -> Iterator[str]:
+        yield from super().wiring(delay_ms)
+        yield f"drop_empty={self.drops_empty}"
+        yield from (f"a sorted list for {column.name}" for column in self.columns)
+
+    def _table(self, context: StepContext, *arguments: Any, **options: Any) -> Table:
+        [parent] = self.parents
+        assert isinstance(parent, ChangesNode), parent.name
+        return GroupTable(
+            *arguments,
+            lists=context.operator_of(self.lists, SortedRows),
+            decode_row=parent.row_serde.decode,
+            columns=self.columns,
+            drops_empty=self.drops_empty,
+            **options,
+        )

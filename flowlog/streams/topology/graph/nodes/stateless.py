@@ -1,0 +1,207 @@
+"""The steps without a store. `fuse` writes their code; a `MapNode` that uses the pool has a stage."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from flowlog.streams.column_functions import fields_read
+from flowlog.streams.functions.call_options import CallOptions
+from flowlog.streams.functions.signatures import Form, Function
+from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.graph.topics import Topic
+
+from .base import FunctionNode, Node, StoreNode
+from .sources import GlobalTableNode
+
+CONCURRENCY: Final = 16
+
+_KINDS: Final = {Form.PLAIN: "map", Form.GENERATOR: "flat-map", Form.COROUTINE: "async map"}
+
+
+@dataclass(eq=False, kw_only=True)
+class MapNode(FunctionNode):
+    """Calls a function per record.
+
+    table: the function also gets the value that the record's key has there.
+    history: the earlier rows of that table, where the compiler finds that they are needed.
+    global_table: like `table`, for a global table; `global_key` returns the encoded key.
+    is_as_of: it gets the global table's row as of the record's time; without `global_key`, all rows.
+    is_inner: records without such a value are left out.
+    keeps_order: its function is known to set no key and no time.
+    backdates_ms: its function is known to date a result up to so much before its input.
+    """
+
+    input_key_serde: Serde[Any] | None
+    options: CallOptions = field(default_factory=CallOptions)
+    table: StoreNode | None = None
+    history: StoreNode | None = None
+    global_table: GlobalTableNode | None = None
+    global_key: Callable[[Any], bytes | None] | None = None
+    is_as_of: bool = False
+    is_inner: bool = False
+    keeps_order: bool = False
+    backdates_ms: int = 0
+
+    takes_replays = True
+
+    @property
+    def sorted_by(self) -> Node | None:
+        return self.parents[0].sorted_by if self.keeps_order else None
+
+    @property
+    def kind(self) -> str:
+        if self.options.batch is not None:
+            return "batch map"
+        return _KINDS[self.function.form] if self.table is None else "join"
+
+    @property
+    def buffers(self) -> bool:
+        """Whether its calls go to the pool; those of a plain function then run in threads."""
+        is_async, options = self.function.form is Form.COROUTINE, self.options
+        return is_async or options.concurrency is not None or bool(options.needing_pool)
+
+    @property
+    def concurrency(self) -> int:
+        """A plain function need not be safe in threads, unless it says `concurrency=`."""
+        is_async = self.function.form is Form.COROUTINE
+        return self.options.concurrency or (CONCURRENCY if is_async else 1)
+
+    @property
+    def ordered(self) -> str:
+        """Which of its calls must not overlap."""
+        return self.options.ordered or "key"
+
+    @property
+    def reuses_results(self) -> bool:
+        return super().reuses_results or self.options.batch is not None
+
+    @property
+    def senders(self) -> list[Callable[..., Any]]:
+        return super().senders if self.options.batch is None else [self.function.call]
+
+    @property
+    def given_key_serde(self) -> Serde[Any] | None:
+        return self.input_key_serde
+
+    @property
+    def tables_read(self) -> tuple[StoreNode, ...]:
+        return () if self.table is None else (self.table,)
+
+    @property
+    def right_side(self) -> Node | None:
+        return self.table
+
+    @property
+    def record_function(self) -> Function:
+        return self.function
+
+    @property
+    def used_fields(self) -> set[str] | None:
+        is_plain = not (self.buffers or self.global_key or self.function.resources)
+        return fields_read(self.function.call) if is_plain else None
+
+    @property
+    def passes_on(self) -> bool:
+        return self.function.form is not Form.GENERATOR
+
+    @property
+    def runs_ahead(self) -> bool:
+        is_join = self.table is not None or self.global_table is not None
+        return not is_join and (
+            self.buffers or (self.passes_on and not self.function.takes_context)
+        )
+
+
+@dataclass(eq=False, kw_only=True)
+class FilterNode(Node):
+    """Emits the records for whose value the function is true."""
+
+    function: Callable[[Any], Any]
+
+    kind = replay_role = "filter"
+    keeps_values = passes_on = takes_replays = True
+
+    @property
+    def sorted_by(self) -> Node | None:
+        return self.parents[0].sorted_by
+
+    @property
+    def selector(self) -> Callable[[Any], Any] | None:
+        return self.function
+
+    @property
+    def used_fields(self) -> set[str] | None:
+        return fields_read(self.function)
+
+    def preview(self, key: Any, value: Any) -> tuple[Any, bool, Any]:
+        is_kept = bool(self.function(value))
+        return is_kept, is_kept, key
+
+
+@dataclass(eq=False, kw_only=True)
+class MergeNode(Node):
+    """Emits the records of several steps."""
+
+    kind = "merge"
+    keeps_values = True
+
+    @property
+    def used_fields(self) -> set[str] | None:
+        return set()
+
+
+@dataclass(eq=False, kw_only=True)
+class KeyNode(Node):
+    """Gives records a new key; without a function they keep theirs and are only repartitioned.
+
+    moves_to_window_start: its records are windows, and get their start as their time.
+    key_fields: the fields that `key_of` reads, if its code does not show them; see `origins_of`.
+    """
+
+    key_of: Callable[[Any], Any] | None
+    partitions: int | None = None
+    moves_to_window_start: bool = False
+    key_fields: str = ""
+
+    replay_role = "key"
+    changes_key = keeps_values = passes_on = takes_replays = True
+
+    @property
+    def kind(self) -> str:
+        return "repartition" if self.key_of is None else "group by"
+
+    @property
+    def selector(self) -> Callable[[Any], Any] | None:
+        return self.key_of
+
+    @property
+    def used_fields(self) -> set[str] | None:
+        return set() if self.key_of is None else fields_read(self.key_of)
+
+    def preview(self, key: Any, value: Any) -> tuple[Any, bool, Any]:
+        if self.key_of is None or self.key_serde is None:
+            return UNSET, True, key
+        key = self.key_of(value)
+        return key, key is not None, None if key is None else self.key_serde.encode(key)
+
+
+@dataclass(eq=False, kw_only=True)
+class SinkNode(Node):
+    """Writes a topic.
+
+    backfill: if it is added to an app that has run, it first gets the earlier results.
+    """
+
+    topic: Topic[Any, Any]
+    backfill: bool = False
+
+    kind = "sink"
+    feeds_table_sink = False
+    """Whether only a table's sink reads the topic, and so the app may add headers of its own."""
+
+    @property
+    def written_topic(self) -> Topic[Any, Any]:
+        return self.topic

@@ -1,0 +1,82 @@
+"""What a node gets from its task to build its operator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from flowlog.streams.functions.context import Ctx, Send
+from flowlog.streams.functions.signatures import Parameter
+from flowlog.streams.operators.event_sourcing.sealed_events import Keyring
+from flowlog.streams.operators.operator import Operator
+from flowlog.streams.operators.rows import OnFailure
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.store import Store
+
+if TYPE_CHECKING:
+    from .base import Node, OperatorNode
+
+T = TypeVar("T")
+OperatorT = TypeVar("OperatorT", bound=Operator)
+
+
+class Pulse(Protocol):
+    """Lets the worker act between two calls of the app's functions; see `runtime.tasks.pulse`."""
+
+    is_due: bool
+
+    def beat(self) -> None: ...
+
+    def before(self, function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]: ...
+
+    def before_each(self, results: Iterable[T]) -> Iterator[T]: ...
+
+    def before_serde(self, serde: Serde[T]) -> Serde[T]: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StepContext:
+    """One step in one task.
+
+    now_ms: the step's time as of the last commit; -1 before any record.
+    goes_on: whether the step goes on after a record has failed.
+    expects_records: whether records in flight may still need the current rows of the task's tables.
+    may_split_causes: whether a commit may come between the results of one record; `ctx.id` may count them.
+    time_before_loop: the time that its records have reached, if the task's time waits for its
+        results; else -1. See `topology.analysis.loops`.
+    partition_of: returns the partition of a key in a topic.
+    is_repartitioned: whether `flowlog app repartition` may have moved keys.
+    new_ctx: makes an `fl.Ctx` that shows keys of this serde.
+    resource: returns the object for a parameter `fl.Resource[T]`.
+    keyring: returns the secrets of an erasable aggregate, given its name and their topic.
+    stores: the task's, by name.
+    delays_ms: `Stage.delay_ms` of each of the task's stages.
+    """
+
+    app: str
+    partition: int
+    now_ms: int
+    cache_entries: int
+    goes_on: bool
+    on_failure: OnFailure
+    send: Send
+    new_ctx: Callable[[Serde[Any]], Ctx]
+    resource: Callable[[Parameter], Any]
+    pulse: Pulse
+    wall_clock: Callable[[], int]
+    expects_records: Callable[[], bool]
+    partition_of: Callable[[str, bytes], int]
+    stores: Mapping[str, Store]
+    delays_ms: Mapping[Node, int | None]
+    keyring: Callable[[str, str], Keyring]
+    operators: Callable[[OperatorNode], Operator]
+    is_repartitioned: bool = False
+    time_before_loop: Callable[[], int] = lambda: -1
+    may_split_causes: Callable[[], bool] = lambda: True
+
+    def operator_of(self, node: OperatorNode, kind: type[OperatorT]) -> OperatorT:
+        """The operator of another step or store of the task, which must be of this kind."""
+        operator = self.operators(node)
+        assert isinstance(operator, kind), node.name
+        return operator

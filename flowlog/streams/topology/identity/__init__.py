@@ -1,0 +1,1 @@
+"""What stored state depends on, and whether new code still fits it."""

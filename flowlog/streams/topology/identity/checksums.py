@@ -1,0 +1,167 @@
+"""Facts about a step that its stored state depends on, such as the two sides of a join.
+
+They are part of the app's `Definition`. A later version of the app may add facts, but does not start if one is gone.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from operator import attrgetter, itemgetter
+from types import CodeType, FunctionType
+from typing import Final
+from zlib import crc32
+
+from flowlog.streams.functions.signatures import Function
+from flowlog.streams.topology.graph.nodes import (
+    Node,
+    SinkNode,
+    SourceNode,
+    StoreNode,
+    TableSourceNode,
+)
+from flowlog.streams.topology.graph.topics import before_all_records, ts_as_written
+from flowlog.streams.topology.topology import SubTopology
+
+KEY_FUNCTION: Final = "key function"
+KEY_FIELD: Final = "key field"
+
+
+def wiring(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
+    """By store. These texts are stored, and appear in errors."""
+    facts = {
+        stage.node.name: tuple(sorted(_facts(stage.node, stage.delay_ms or 0)))
+        for stage in sub_topology.stages
+        if isinstance(stage.node, StoreNode)
+    }
+    return {name: found for name, found in facts.items() if found}
+
+
+def _facts(node: StoreNode, delay_ms: int) -> set[str]:
+    return {*node.wiring(delay_ms), *([] if node.in_view is None else [node.in_view.fact])}
+
+
+def code_checksums(sub_topology: SubTopology) -> dict[str, list[str]]:
+    """By store, checksums of its steps back to the previous stores.
+
+    The first includes its output topics, as the only checksum of 02b56778 does. The others leave out one
+    topic or all, so that the same steps with other outputs have a checksum in common.
+    """
+    checksums = {}
+    for node in sub_topology.stores:
+        sinks = sorted(child.topic.name for child in node.children if isinstance(child, SinkNode))
+        steps = list(_definition(node))
+        choices = [sinks, *([one for one in sinks if one != other] for other in sinks), []]
+        texts = dict.fromkeys(repr((topics, steps)).encode() for topics in choices)
+        checksums[node.name] = [f"{sys.version_info.minor}:{crc32(text):x}" for text in texts]
+    return checksums
+
+
+def _definition(node: Node) -> Iterator[str]:
+    function = getattr(node, "key_of", None) or getattr(node, "function", None)
+    if isinstance(function, Function):
+        function = function.call
+    if node.in_view is not None:
+        function = None
+        yield from (node.in_view.fact, *_user_code(node.in_view.functions))
+    cells = getattr(function, "__closure__", None) or ()  # A table's filter is wrapped.
+    with suppress(ValueError):  # An empty cell.
+        for one in (function, *(cell.cell_contents for cell in cells), *node.more_code):
+            if isinstance(one, FunctionType):
+                yield code_text(one.__code__)
+    for parent in node.parents:
+        if isinstance(parent, SourceNode | StoreNode):
+            yield parent.name
+        else:
+            yield from _definition(parent)
+
+
+def row_functions(node: StoreNode) -> dict[str, str]:
+    """For a regrouped table or an `fk` join, checksums of the user's functions, by their role.
+
+    A difference may stop the app. So they leave out flowlog's own code, and name the exact Python.
+    The fields of an `attrgetter` or `itemgetter` are compared under any Python.
+    """
+    python = f"{sys.hexversion:x}.{sys.flags.optimize}"
+    own = [getattr(node, name, None) for name in ("function", "undo")]
+    if node.takes_changes and node.in_view is not None:
+        code = repr(list(_user_code(node.in_view.functions))).encode()
+        return {"function": f"{python}:{crc32(code):x}"}
+    if node.takes_changes:
+        repeated = node.repeated_functions
+        fields = [x.__reduce__()[1] for x in repeated if isinstance(x, attrgetter | itemgetter)]
+        code = repr(list(_user_code(repeated))).encode()
+        return {
+            KEY_FUNCTION: f"{python}:{crc32(code):x}",
+            KEY_FIELD: f"any:{fields}",
+            "function": f"{python}:{crc32(repr(list(_user_code(own))).encode()):x}",
+        }
+    keys = [getattr(parent, "key_of", None) for parent in node.parents if parent.carries_rows]
+    checksums = {
+        role: f"{python}:{crc32(repr(list(_user_code(functions))).encode()):x}"
+        for role, functions in ((KEY_FUNCTION, keys), ("function", own))
+        if keys
+    }
+    # A getter has no code. The field of `fk="field"` is part of the wiring.
+    is_wired = any(getattr(parent, "key_field", None) for parent in node.parents)
+    getters = [one for one in keys if isinstance(one, attrgetter | itemgetter)]
+    if getters and not is_wired:
+        checksums[KEY_FIELD] = f"any:{[one.__reduce__()[1] for one in getters]}"
+    return checksums
+
+
+def time_origins(node: Node) -> dict[str, str]:
+    """For each topic that a step gets records from, the `origin_of` its `ts=`."""
+    if not isinstance(node, SourceNode | TableSourceNode):
+        return {name: ts for one in node.parents for name, ts in time_origins(one).items()}
+    reader = node.topic.timestamp_of
+    written = "" if reader is None or reader is before_all_records else ts_as_written(reader)
+    return {node.topic.name: origin_of(written)}
+
+
+def topics_with_keys_of(node: Node) -> set[str]:
+    """The topics whose records reach a step without being grouped by another key."""
+    if isinstance(node, SourceNode | TableSourceNode):
+        return {node.topic.name}
+    parents = () if getattr(node, "key_of", None) else node.parents
+    return {name for one in parents for name in topics_with_keys_of(one)}
+
+
+def origin_of(choice: object) -> str:
+    """What a `ts=` or a `key=` is: a field's name, or the checksum of a function."""
+    if isinstance(choice, str):
+        return f"any:{choice}"
+    if isinstance(choice, attrgetter | itemgetter):
+        return f"any:{','.join(map(str, choice.__reduce__()[1]))}"
+    checksum = crc32(repr(list(_user_code([choice]))).encode())
+    return f"{sys.version_info.minor}:{checksum:x}"
+
+
+def is_other_origin(before: str, now: str) -> bool:
+    """Whether two results of `origin_of` differ. Functions of two Python versions cannot be compared."""
+    has_field = "any:" in (before[:4], now[:4])
+    return before != now if has_field else is_other_code(before, now)
+
+
+def _user_code(functions: Iterable[object], depth: int = 3) -> Iterator[str]:
+    for one in (one.call if isinstance(one, Function) else one for one in functions):
+        if isinstance(one, FunctionType):
+            if not one.__globals__.get("__name__", "flowlog.").startswith("flowlog."):
+                yield code_text(one.__code__)
+            elif depth:
+                with suppress(ValueError):  # An empty cell.
+                    wrapped = [cell.cell_contents for cell in one.__closure__ or ()]
+                    yield from _user_code(wrapped, depth - 1)
+
+
+def is_other_code(before: str, now: str) -> bool:
+    """Whether two checksums differ. Those of different Python versions cannot be compared."""
+    return before != now and before.partition(":")[0] == now.partition(":")[0]
+
+
+def code_text(code: object) -> str:
+    """Bytecode or a constant as text, without line numbers and the names of local variables."""
+    if isinstance(code, CodeType):
+        return repr((code.co_code, code.co_names, [*map(code_text, code.co_consts)]))
+    return repr(sorted(map(repr, code)) if isinstance(code, frozenset) else code)

@@ -1,0 +1,271 @@
+"""An app's definition: what its stored state depends on, and how two definitions differ.
+
+Workers store it in the app's definition log, and each commit has its id. Rationale and alternatives:
+docs/decisions/0010-changing-a-running-app.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Final, Literal
+from zlib import crc32
+
+import msgspec
+from msgspec.structs import replace
+
+from flowlog.client.topics import known_id
+from flowlog.streams.topology.graph.nodes import DeciderNode, FoldNode, StoreNode
+from flowlog.streams.topology.graph.type_forms import TypeForm, retyped_fields
+from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.row_paths import output_topics
+
+from .checksums import (
+    code_checksums,
+    is_other_code,
+    is_other_origin,
+    origin_of,
+    row_functions,
+    time_origins,
+    topics_with_keys_of,
+    wiring,
+)
+from .state_forms import form_change, have_same_values, state_form
+
+MIGRATED_AWAY: Final = "rows were migrated from the type that this code has"
+
+
+class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An empty field is unknown, or does not apply.
+
+    form: see `state_form`.
+    wiring: see `wiring`.
+    code, other_codes: see `code_checksums`.
+    subtracts: it is a fold that undoes old rows.
+    outputs: see `output_topics`; None if they are unknown.
+    columns: a hash of how an `fl.agg` makes a row from its state.
+    type: of its states or rows.
+    events: of an aggregate, with the classes that only upcasts take.
+    migrations: by id, the `form` that each of its migrations takes, oldest first.
+    retired: the ids of the types that it has been migrated from, also by earlier code.
+    row_functions: see `row_functions`.
+    times: see `time_origins`; only for a store that depends on time.
+    keys: by source whose keys the store has, the `origin_of` that source's `key=`.
+    """
+
+    form: str = ""
+    wiring: tuple[str, ...] = ()
+    code: str = ""
+    subtracts: bool = False
+    outputs: tuple[str, ...] | None = None
+    columns: str = ""
+    other_codes: tuple[str, ...] = ()
+    type: TypeForm | None = None
+    events: TypeForm | None = None
+    migrations: dict[str, str] = {}
+    retired: tuple[str, ...] = ()
+    row_functions: dict[str, str] = {}
+    times: dict[str, str] = {}
+    keys: dict[str, str] = {}
+
+    @property
+    def type_id(self) -> str:
+        return "" if self.type is None else self.type.id
+
+
+class Staleness(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Why a store's rows may differ from those of a fresh run; see `control/checks/stale_tables`.
+
+    computed_by, progress: the code that computed the rows, and how far it had come. If that code is
+        back before the store has come any further, the store is right again.
+    """
+
+    reason: str
+    computed_by: StoreDefinition | None = None
+    progress: int = 0
+
+
+class Definition(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One version of an app's code, on one set of topics.
+
+    stores: by name.
+    topics: by `topic_checksum`, the start of each topic's id: the internal topics, and the inputs of the
+        tasks that write repartition topics.
+    id: "STATE.ALL", a hash of what the stored state must fit and a hash of everything.
+    inputs: by topic, the type that the app declares for its values.
+    stale: by store. It is no part of the id, and only the log's last entry counts. None in the
+        entries of releases up to 0.2.0.
+    """
+
+    stores: dict[str, StoreDefinition] = {}
+    topics: dict[str, str] = {}
+    id: str = ""
+    inputs: dict[str, TypeForm] = {}
+    stale: dict[str, Staleness] | None = None
+
+    def is_same_topic(self, topic: str, topic_id: str) -> bool | None:
+        """Whether the topic had this id; None if either id is unknown."""
+        known = known_id(self.topics.get(topic_checksum(topic), ""))
+        return known == topic_id[:8] if known and topic_id else None
+
+    def fits_state_of(self, other_id: str) -> bool:
+        """Whether the definition with that id differs at most in its functions and its inputs."""
+        return self.id.partition(".")[0] == other_id.partition(".")[0]
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """A difference in one store. Its state cannot follow a change of form, wiring or row function.
+
+    detail: the change of the form, the fact of the wiring that is gone, the function's role, the
+        topic whose `ts=` or `key=` differs, or a new output topic ("" if it is unknown which one is new).
+    """
+
+    store: str
+    kind: Literal["form", "wiring", "row function", "time", "key", "code", "output"]
+    detail: str = ""
+
+
+def define(
+    topology: Topology, topic_ids: Mapping[str, str], before: Definition | None = None
+) -> Definition:
+    """The definition of a compiled app. It is empty, and has no id, if the app has no internal topics.
+
+    `before`: what the stored state was made with. The result remembers its fields and types.
+    """
+    own = sorted(topic.name for topic in topology.internal_topics)
+    if not own:
+        return Definition()
+    stores, inputs, watched = {}, {}, set(own)
+    keys = {
+        one.name: origin_of(one.info.keyed_by)
+        for one in topology.connectors
+        if one.kind == "source" and one.info.keyed_by is not None
+    }
+    for sub_topology in topology.sub_topologies:
+        facts, code = wiring(sub_topology), code_checksums(sub_topology)
+        watched |= topology.topics_before(sub_topology)
+        for node in sub_topology.stores:
+            store = _define_store(node, facts.get(node.name, ()), code[node.name], keys)
+            old = None if before is None else before.stores.get(node.name)
+            stores[node.name] = store if old is None else _remembering(old, store)
+            if store.events is not None:
+                inputs[node.events_topic] = TypeForm(store.events.fields)
+        for source in sub_topology.sources:
+            is_match = sub_topology.pattern is not None and bool(sub_topology.topics)
+            if not (source.is_repartition or source.node.owner or is_match):
+                inputs[source.topic.name] = TypeForm.of(source.topic.value_serde)
+    topics = {topic_checksum(name): topic_ids.get(name, "")[:8] for name in sorted(watched)}
+    state = {name: (store.form, store.wiring) for name, store in stores.items()}
+    own_ids = {name: topic_ids.get(name, "") for name in own}
+    return Definition(
+        stores, topics, f"{_hash(state, own_ids)}.{_hash(stores, topics, inputs)}", inputs
+    )
+
+
+def _define_store(
+    node: StoreNode, facts: tuple[str, ...], codes: list[str], keys: Mapping[str, str]
+) -> StoreDefinition:
+    form, aggregation = state_form(node), node.aggregation if isinstance(node, FoldNode) else None
+    has_type = (form or node.is_table) and aggregation is None
+    migrations = {one.id: state_form(node, one.old) for one in node.migrations if form}
+    return StoreDefinition(
+        form,
+        facts,
+        codes[0],
+        subtracts=isinstance(node, FoldNode) and node.folds_rows,
+        outputs=output_topics(node),
+        columns=_hash(aggregation.formula) if aggregation else "",
+        other_codes=tuple(codes[1:]),
+        type=TypeForm.of(node.state_serde) if has_type else None,
+        events=TypeForm.of_type(node.model.events.data_type())
+        if isinstance(node, DeciderNode)
+        else None,
+        migrations=migrations,
+        retired=tuple(sorted(migrations)),
+        row_functions=row_functions(node),
+        times=time_origins(node) if node.depends_on_time else {},
+        keys={name: keys[name] for name in sorted(topics_with_keys_of(node) & keys.keys())},
+    )
+
+
+def _remembering(old: StoreDefinition, new: StoreDefinition) -> StoreDefinition:
+    """A migration writes every row, so no removed field is left after it."""
+    keeps_rows = new.form and not first_migration(old, new)
+    return replace(
+        new,
+        type=new.type and new.type.after(old.type if keeps_rows else None),
+        events=new.events and new.events.after(old.events),
+        retired=tuple(sorted({*old.retired, *new.retired} - {new.type_id})),
+    )
+
+
+def first_migration(old: StoreDefinition, new: StoreDefinition) -> str:
+    """The id of the migration that takes the stored type; "" if there is none."""
+    if old.type is None:  # Releases up to 02b56778 recorded only the names of fields.
+        return next(
+            (id_ for id_, form in new.migrations.items() if have_same_values(old.form, form)), ""
+        )
+    return old.type_id if new.migrations and old.type_id in new.migrations else ""
+
+
+def state_change(old: StoreDefinition, new: StoreDefinition) -> str:
+    """Why the new code cannot use the stored state, even with its migrations; "" if it can."""
+    if first := first_migration(old, new):
+        return form_change(old.form, new.migrations[first])
+    if old.retired and new.type_id in old.retired:
+        return MIGRATED_AWAY
+    if new.migrations and list(new.migrations)[-1] not in old.retired:
+        is_current = (
+            old.type_id == new.type_id if old.type else have_same_values(old.form, new.form)
+        )
+        if not is_current:
+            stored = old.type or old.form.rpartition(" ")[2]
+            return f"migrations take other types than the stored one ({stored})"
+    change = form_change(old.form, new.form, subtracts=new.subtracts)
+    if change or not (old.form and new.form and old.type and new.type):
+        return change
+    return next(retyped_fields(old.type, new.type, may_narrow=True), "")
+
+
+def is_narrowed(old: StoreDefinition, new: StoreDefinition) -> bool:
+    """Whether only the stored rows can show that they fit the new type."""
+    return bool(old.form and old.type and new.type and any(retyped_fields(old.type, new.type)))
+
+
+def compare(before: Definition, now: Definition) -> Iterator[Change]:
+    """The changes in the stores that both have. A new fact in the wiring is not a change."""
+    for name, new in now.stores.items():
+        if (old := before.stores.get(name)) is None:
+            continue
+        if change := state_change(old, new):
+            yield Change(name, "form", change)
+        yield from (Change(name, "wiring", fact) for fact in old.wiring if fact not in new.wiring)
+        for role, checksum in old.row_functions.items():
+            if is_other_code(checksum, new.row_functions.get(role, checksum)):
+                yield Change(name, "row function", role)
+        for topic, origin in old.times.items():
+            if is_other_origin(origin, new.times.get(topic, origin)):
+                yield Change(name, "time", topic)
+        for topic, origin in old.keys.items():
+            if is_other_origin(origin, new.keys.get(topic, origin)):
+                yield Change(name, "key", topic)
+        is_other = is_other_code(old.code, new.code)
+        if is_other and {old.code, *old.other_codes}.isdisjoint((new.code, *new.other_codes)):
+            yield Change(name, "code")
+        elif is_other and old.outputs is None and new.outputs:
+            yield Change(name, "output")
+        if old.outputs is not None:
+            yield from (
+                Change(name, "output", x) for x in new.outputs or () if x not in old.outputs
+            )
+
+
+def topic_checksum(topic: str) -> str:
+    """Eight characters that stand for a topic's name."""
+    return f"{crc32(topic.encode()):08x}"
+
+
+def _hash(*values: object) -> str:
+    return sha256(msgspec.json.encode(values, order="sorted")).hexdigest()[:12]

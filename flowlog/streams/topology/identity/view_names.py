@@ -1,0 +1,44 @@
+"""Which view a step or a store is a part of. Listings for users name the view once, and not its parts."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+
+from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.graph.nodes.base import ViewPart
+from flowlog.streams.topology.topology import Topology
+
+from .definition import StoreDefinition
+
+
+class ViewNames:
+    """`earlier`: the stores of earlier code, whose views may have had other parts."""
+
+    def __init__(
+        self, topology: Topology, earlier: Mapping[str, StoreDefinition] | None = None
+    ) -> None:
+        facts = ((name, fact) for name, one in (earlier or {}).items() for fact in one.wiring)
+        old = {name: fact for name, fact in facts if ViewPart.view_in(fact)}
+        self._views = {name: ViewPart.view_in(fact) for name, fact in old.items()}
+        self.edited: set[str] = set()
+        """The views whose plan is not the earlier one."""
+        was = {ViewPart.view_in(fact): fact for fact in old.values()}
+        steps = list(all_steps(topology))
+        for step in steps:
+            if (part := step.in_view) is not None:
+                self._views |= {one.name: part.view for one in (step, *step.side_stores)}
+                self.edited |= {part.view} if was.get(part.view, part.fact) != part.fact else set()
+        self._known = {one.name for one in steps}
+
+    def view_of(self, name: str) -> str:
+        """ "" if it is no part of a view. A part that the code no longer has is known by its name."""
+        if name in self._views or name in self._known:
+            return self._views.get(name, "")
+        parts = r"(-[a-z]+)+-\d+(-.+)?|-(key|copies|identities|groups)"
+        views = sorted({*self._views.values()}, key=len, reverse=True)
+        return next((x for x in views if re.fullmatch(f"{re.escape(x)}({parts})", name)), "")
+
+    def shown(self, names: Iterable[str]) -> list[str]:
+        """With the parts of each view replaced by its name."""
+        return list(dict.fromkeys(self.view_of(one) or one for one in names))

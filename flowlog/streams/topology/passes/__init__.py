@@ -1,0 +1,1 @@
+"""The compiler's passes. `compile.PASSES` gives their order."""

@@ -1,0 +1,94 @@
+"""Decides which stores a rebuild recomputes, and which steps have to run for that. Pure.
+
+The other stores are kept: the new version gets a copy of them. The other steps are switched off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+
+from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.graph.nodes import HistoryNode, Node, StoreNode
+from flowlog.streams.topology.topology import SubTopology, Topology
+
+
+def kept_stores(topology: Topology, recomputed: Collection[str]) -> frozenset[str]:
+    """The stores that keep their state when these are recomputed.
+
+    Not kept are the stores after a recomputed one, the stores before those, which have to emit their
+    history again, and the tables that are derived from the rows of any of them.
+    """
+    steps, stores = all_steps(topology), [node for _, node in topology.stores()]
+
+    def readers(node: Node) -> list[Node]:
+        return [*node.children, *(one for one in steps if node in one.tables_read)]
+
+    changed = {
+        node for node in stores if any(one.name in recomputed for one in (node, *node.side_stores))
+    }
+    while True:
+        running = _needed_for(topology, reachable(changed, readers))
+        derived = {one for one in stores if not running.isdisjoint(one.derived_from)} - running
+        if not derived:
+            return frozenset(node.name for node in stores if node not in running)
+        changed |= derived
+
+
+def steps_off(topology: Topology, kept: Collection[str]) -> frozenset[Node]:
+    """The steps and side stores that do not run while a version is being built."""
+    stores = [node for _, node in topology.stores()]
+    running = _needed_for(topology, [node for node in stores if node.name not in kept])
+    return frozenset({*all_steps(topology), *stores} - running)
+
+
+def steps_left_out(topology: Topology, calling: Collection[str]) -> frozenset[Node]:
+    """The steps that do not run while a recompute leaves out these calls; see `KeptResults`."""
+    found = (one for one in all_steps(topology) if one.record_function and one.name in calling)
+    return frozenset(steps_from(*found))
+
+
+def reachable(start: Iterable[Node], neighbours: Callable[[Node], Iterable[Node]]) -> set[Node]:
+    """These steps, their neighbours, the neighbours of those, and so on."""
+    left, found = list(start), set[Node]()
+    while left:
+        if (node := left.pop()) not in found:
+            found.add(node)
+            left += neighbours(node)
+    return found
+
+
+def steps_from(*steps: Node) -> set[Node]:
+    """These steps and all that get their records, in any task."""
+    return reachable(steps, lambda node: node.children)
+
+
+def steps_behind(sub_topology: SubTopology) -> set[Node]:
+    """The steps whose time a task of this sub-topology moves."""
+    return steps_from(*(source.node for source in sub_topology.sources))
+
+
+def _needed_for(topology: Topology, targets: Iterable[Node]) -> set[Node]:
+    """The stores among the targets, and all steps that give them records, rows or their time."""
+    steps = all_steps(topology)
+    histories = [node for _, node in topology.stores() if isinstance(node, HistoryNode)]
+    writers = {
+        source.node: written.node
+        for sub in topology.sub_topologies
+        for written in sub.writes
+        for source in topology.sub_topology_of(written.topic.name).sources
+        if source.topic.name == written.topic.name
+    }
+    behind = [(sub, steps_behind(sub)) for sub in topology.sub_topologies]
+
+    def needs(node: Node) -> Iterator[Node]:
+        yield from (one for one in steps if node in one.children)
+        yield from (*node.tables_read, *node.side_stores)
+        yield from (one for one in histories if one.table is node)
+        yield from (writer for reader, writer in writers.items() if reader is node)
+        if isinstance(node, HistoryNode):
+            yield node.table
+        for sub, later in behind if node.depends_on_time else ():
+            if node in later:
+                yield from (source.node for source in sub.sources if source.moves_time)
+
+    return reachable((one for one in targets if isinstance(one, StoreNode)), needs)

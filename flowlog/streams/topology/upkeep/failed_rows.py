@@ -1,0 +1,111 @@
+"""How a failed row of a view, or of another step over changing rows, is shown to the user.
+
+Such rows travel packed, and under keys that the app has not chosen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, get_origin
+
+from flowlog.streams.operators.changing_rows.row_changes import (
+    CHANGES,
+    NO_KEY,
+    RowChange,
+    joined_identities,
+    pack,
+    ranked_identity,
+    row_json,
+)
+from flowlog.streams.serdes.serde import BYTES, Serde
+from flowlog.streams.topology.graph.nodes import Node, TableJoinNode
+from flowlog.streams.topology.graph.nodes.changes import (
+    ChangesNode,
+    RowKeyNode,
+    RowMapNode,
+    TableRowsNode,
+)
+from flowlog.streams.topology.graph.nodes.row_stores import RowJoinNode, TopRowsNode
+from flowlog.streams.topology.segment import Given
+from flowlog.streams.topology.topology import SubTopology
+
+from .key_lineage import origins_of
+
+
+def is_packed_row(serde: Serde[Any]) -> bool:
+    """Whether its values are the tuples that a view's steps compute."""
+    return serde.to_json is not None and get_origin(serde.type) is tuple
+
+
+def packed_topics(sub_topology: SubTopology) -> dict[str, Serde[Any]]:
+    """The serdes of its repartition topics whose values are such tuples."""
+    topics = (source.topic for source in sub_topology.sources if source.is_repartition)
+    return {one.name: one.value_serde for one in topics if is_packed_row(one.value_serde)}
+
+
+def readable_row(step: Node, given: Given, message: Any) -> tuple[bytes | None, bytes, int] | None:
+    """The key, the row as JSON and the time; None if the source record or the row is readable as it is."""
+    with suppress(Exception):  # The row may have failed because it cannot be read.
+        if step.takes_changes:
+            return _of_change(step, given, message)
+        if step.in_view and message is None and (serde := step.parents[0].value_serde):
+            value = serde.decode(given.raw) if given.value is None and given.raw else given.value
+            value = (
+                value[0] if isinstance(step, TableJoinNode) else value
+            )  # It has one table twice.
+            return given.key, row_json(serde, value), given.time_ms
+    return None
+
+
+def row_keys(step: Node, given: Given, message: Any) -> tuple[tuple[str, bytes], ...]:
+    """The keys of the table rows that a failed changing row is made of, each with an `origins_of` its table."""
+    if isinstance(step, TableRowsNode):
+        return tuple(_keys_in(given.key, step))
+    with suppress(Exception):  # The row may have failed because it cannot be read.
+        if step.takes_changes:
+            rows = step if isinstance(step, RowJoinNode) else step.parents[0]
+            return tuple(_keys_in(_change(given, message)[2], rows))
+    return ()
+
+
+def _keys_in(identity: bytes | None, rows: Node) -> Iterator[tuple[str, bytes]]:
+    if identity is None or not rows.emits_changes:
+        return
+    if isinstance(rows, TableRowsNode):
+        yield from ((origin, identity) for origin in sorted(origins_of(rows.parents[0])))
+        return
+    parts: tuple[bytes | None, ...] = (identity,) * len(rows.parents)
+    if isinstance(rows, RowJoinNode):
+        parts = joined_identities(identity)
+    elif isinstance(rows, TopRowsNode):
+        parts = (ranked_identity(identity),)
+    elif isinstance(rows, RowMapNode) and rows.tag is not None:
+        tag = pack(rows.tag)
+        parts = (identity[len(tag) :] if identity.startswith(tag) else None,)
+    for part, parent in zip(parts, rows.parents, strict=True):
+        yield from _keys_in(part, parent)
+
+
+def _change(given: Given, message: Any) -> RowChange:
+    return given.value or CHANGES.decode(given.raw or message.value())
+
+
+def _of_change(step: Node, given: Given, message: Any) -> tuple[bytes | None, bytes, int]:
+    _, row, identity, _ = _change(given, message)
+    parent = step.parents[0]
+    assert isinstance(parent, ChangesNode), parent.name
+    assert row is not None, "only new rows are reported"
+    serde = step.compared_serde if isinstance(step, RowJoinNode) else parent.row_serde
+    return _key(step, given.key, identity), row_json(serde, serde.decode(row)), given.time_ms
+
+
+def _key(step: Node, key: bytes, identity: bytes) -> bytes | None:
+    """For a join's function, the key of its result, which names the two rows."""
+    if step.in_view is not None:
+        return None if step.parents[0].key_serde == BYTES or key.startswith(NO_KEY) else key
+    for child in step.children:
+        if isinstance(child, RowKeyNode) and child.key_of_identity is not None:
+            with suppress(Exception):  # A serde may raise anything.
+                return child.key_of_identity(identity)
+    return key

@@ -1,0 +1,124 @@
+"""What an app does with the sources that can be read again, and so what a change of their files means."""
+
+from __future__ import annotations
+
+from functools import cache
+
+from flowlog.streams.connectors.corrections import CorrectedSource, SourceChange
+from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.graph.connectors import DeclaredSource
+from flowlog.streams.topology.graph.nodes import FoldNode, GlobalTableNode, Node
+from flowlog.streams.topology.graph.nodes.ordering import LatestNode
+from flowlog.streams.topology.topology import Topology
+
+from .build_scope import steps_from
+from .upstream import Upstream, looked_up_by, topics_read_by
+
+
+class FileInputs:
+    """For one topology. The sets hold the names of sources.
+
+    tables: those of which the app needs only the last row of each of the source's own keys.
+    looked_up: those in whose rows the records of other input are looked up.
+    held: the steps that wait for stream time, and that get all of it from files. No row of a backlog is
+        late for them. Timers and `ttl` need the time between the records, so the steps that lead to
+        them are not among these.
+    """
+
+    def __init__(self, topology: Topology) -> None:
+        self.sources = {
+            one.name: one
+            for one in topology.connectors
+            if isinstance(one, DeclaredSource) and isinstance(one.source, CorrectedSource)
+        }
+        self.tables, self.looked_up, self._ordered = set[str](), set[str](), set[str]()
+        self.held = set[Node]()
+        if self.sources:
+            self._steps, self._upstream = all_steps(topology), Upstream(topology)
+            self._find_tables(topology)
+            self._find_lookups()
+            self._find_held(topology)
+
+    def needs_recompute(self, source: str, change: SourceChange) -> bool:
+        """Whether the source would give other results than a fresh run if it only went on reading."""
+        if change.kind in ("gone", "renamed"):
+            return False
+        if source in self.looked_up or not self.can_apply(source, change):
+            return True
+        if change.kind == "earlier":
+            return change.is_whole and self.needs_order(source)
+        return change.kind == "corrected" and (source in self._ordered or not change.is_whole)
+
+    def can_apply(self, source: str, change: SourceChange) -> bool:
+        """Whether a worker can go on with the change. It cannot take back the rows of a stream."""
+        return change.kind != "corrected" or source in self.tables
+
+    def needs_order(self, source: str) -> bool:
+        """Whether results depend on the order of its files."""
+        return source in self._ordered or source in self.tables
+
+    def _find_tables(self, topology: Topology) -> None:
+        sinks = [one for one in topology.connectors if one.kind == "sink" and not one.is_table]
+        appending = {one.node for one in sinks}
+        streams = {one.topic.name for one in sinks if not one.owns_topic}
+        for root in (*self._steps, *topology.global_tables):
+            if not (names := topics_read_by([root]) & self.sources.keys()):
+                continue
+            latest = [x for x in root.children if _keeps_last_row(x)]
+            is_table = root.mirrors_topic or isinstance(root, GlobalTableNode)
+            is_table = is_table or (
+                bool(latest) and latest == root.children and not root.changes_key
+            )
+            if is_table and not any(map(_has_history, (root, *latest))):
+                self.tables |= {one for one in names if self.sources[one].info.keyed_by}
+            else:
+                streams |= names
+            behind = steps_from(root)
+            shows_updates = is_table and not appending.isdisjoint(behind)
+            if (
+                shows_updates
+                or any(one.needs_order for one in behind - {*latest})
+                or ((latest or is_table) and not names <= self.tables)
+            ):
+                self._ordered |= names
+        self.tables -= streams
+        self._ordered |= {x for x in self.tables if self.sources[x].topic.timestamp_of is not None}
+
+    def _find_lookups(self) -> None:
+        for join in (one for one in self._steps if not one.has_store):
+            if tables := looked_up_by(join):
+                rows = topics_read_by(self._upstream.of(tables)) & self.sources.keys()
+                records = topics_read_by(self._upstream.of(join.parents))
+                self.looked_up |= rows - records
+                self._ordered |= rows & records
+
+    def _find_held(self, topology: Topology) -> None:
+        streams = topology.stream_topics()
+        with_gaps = self._upstream.of(one for one in self._steps if one.measures_gaps)
+        for node in (one for one in self._steps if one.depends_on_time and one not in with_gaps):
+            before = self._upstream.of([node])
+            read = topics_read_by(before) & streams
+            if read and read <= self.sources.keys() and not any(one.replays for one in before):
+                self.held.add(node)
+
+
+def _keeps_last_row(node: Node) -> bool:
+    return isinstance(node, FoldNode) and node.keeps_latest and not isinstance(node, LatestNode)
+
+
+def _has_history(table: Node) -> bool:
+    """Whether joins look up its earlier rows, so that each row of a key counts."""
+    if isinstance(table, GlobalTableNode):
+        return table.history_ms is not None
+    return any(one.keeps_versions for one in table.children)
+
+
+def ranks_of(upstream: Upstream, steps: set[Node]) -> dict[Node, int]:
+    """For each of these steps, the length of the longest chain of them that leads to it, loops aside."""
+    before = {node: upstream.of([node]) & steps for node in steps}
+
+    @cache
+    def rank(node: Node) -> int:
+        return max((rank(one) + 1 for one in before[node] if node not in before[one]), default=0)
+
+    return {node: rank(node) for node in steps}

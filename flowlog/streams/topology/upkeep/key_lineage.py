@@ -1,0 +1,177 @@
+"""Where the keys of a step come from, and which stores have the same keys."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator
+
+from flowlog.streams.serdes.serde import BYTES
+from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.graph.connectors import DeclaredSink
+from flowlog.streams.topology.graph.nodes import (
+    FoldNode,
+    ForeignKeyJoinNode,
+    KeyNode,
+    Node,
+    SourceNode,
+    StoreNode,
+    StreamJoinNode,
+    TableSourceNode,
+)
+from flowlog.streams.topology.graph.nodes.changes import ChangesNode, RowKeyNode
+from flowlog.streams.topology.graph.nodes.sources import source_topics
+from flowlog.streams.topology.graph.sends import sent_topics
+from flowlog.streams.topology.topology import Topology
+
+
+def keyed_stores(topology: Topology) -> list[StoreNode]:
+    """The steps that keep state by key, each after the steps that feed it."""
+    steps = all_steps(topology)
+    return [node for node in steps if isinstance(node, StoreNode) and not node.is_clock]
+
+
+def follows_tables(node: Node) -> bool:
+    """Whether its rows are computed from the current rows of other tables, and go when those go."""
+    if isinstance(node, FoldNode):
+        return node.folds_rows
+    if node.takes_changes:
+        return node.has_store and not node.record_sides
+    return isinstance(node, ForeignKeyJoinNode) or (
+        isinstance(node, StoreNode) and node.follows_rows
+    )
+
+
+def unerasable_records(node: Node) -> Node | None:
+    """A step that gives this store the records of a stream, as rows that no erasure can find."""
+    for side, parent in enumerate(node.parents if node.takes_changes else ()):
+        if side in node.record_sides or not isinstance(parent, ChangesNode):
+            continue
+        if parent.only_grows:
+            return parent
+        if not parent.has_store and (found := unerasable_records(parent)):
+            return found
+    return None
+
+
+def has_packed_keys(node: StoreNode) -> bool:
+    """Whether a view has made its keys of several values."""
+    joins_by_time = any(isinstance(one, StreamJoinNode) for one in (node, *node.children))
+    is_packed = node.record_sides or (node.in_view and joins_by_time)
+    return bool(is_packed) and node.state_key_serde == BYTES
+
+
+def record_parents(node: Node) -> list[Node]:
+    """Its parents, except those that give a store of records the rows of tables."""
+    return [node.parents[side] for side in node.record_sides] or node.parents
+
+
+def origins_of(node: Node) -> set[str]:
+    """What the keys that a step gets stand for: a topic's name, or a text like "orders by customer".
+
+    The erasure log stores these texts, to recognize the same keys in tables that are added later.
+    """
+    if isinstance(node, SourceNode | TableSourceNode):
+        return {node.topic.name}
+    origins = set()
+    for parent in record_parents(node):
+        if _sets_keys(parent):
+            origins |= {f"{topic} by {_key_name(parent)}" for topic in source_topics(parent)}
+        else:
+            origins |= origins_of(parent)
+    return origins
+
+
+def stream_sinks(topology: Topology) -> list[DeclaredSink]:
+    """The sinks of streams and of topics."""
+    return [x for x in topology.connectors if isinstance(x, DeclaredSink) and not x.is_table]
+
+
+def origins_of_sink(sink: DeclaredSink) -> set[str]:
+    """See `origins_of`."""
+    return origins_of(sink.node) if sink.node else {sink.topic.name}
+
+
+def rekeyed_for_sinks(topology: Topology) -> set[str]:
+    """The names of the steps whose results get other keys on their way to a stream's sink."""
+    steps = {
+        step for sink in stream_sinks(topology) if sink.node for step in steps_before(sink.node)
+    }
+    return {earlier.name for step in steps if _sets_keys(step) for earlier in steps_before(step)}
+
+
+def stores_before(node: Node, *, keeping_keys: bool) -> Iterator[StoreNode]:
+    """The nearest earlier stores that take records, and do not only follow tables."""
+    for parent in node.parents:
+        if keeping_keys and _sets_keys(parent):
+            continue
+        if isinstance(parent, StoreNode) and not follows_tables(parent):
+            yield parent
+            if parent.record_sides and not keeping_keys:
+                yield from followed_stores(parent)
+        else:
+            yield from stores_before(parent, keeping_keys=keeping_keys)
+
+
+def followed_stores(node: Node) -> Iterator[StoreNode]:
+    """The stores whose deletes take rows out of this one."""
+    if follows_tables(node):
+        yield from stores_before(node, keeping_keys=False)
+    for side, parent in enumerate(node.parents if node.record_sides else ()):
+        if side not in node.record_sides:
+            yield from stores_before(parent, keeping_keys=False)
+
+
+def steps_before(node: Node) -> set[Node]:
+    """All steps whose records or rows go into a step's results."""
+    nearest = {*node.parents, *node.tables_read}
+    return nearest.union(*map(steps_before, nearest))
+
+
+def rewritten_topics(topology: Topology) -> set[str]:
+    """The inputs that the app writes itself. There an old record may get a new offset."""
+    functions = (function for node in all_steps(topology) for function in node.senders)
+    sent = {topic for function in functions for topic in sent_topics(function) if topic}
+    return topology.own_inputs() | sent
+
+
+def is_traceable(node: Node, erased: Container[str], rewritten: Container[str]) -> bool:
+    """Whether each record that reaches the step can be traced to an offset of an input.
+
+    `erased`: the stores that lose the key. All that they emit for the key afterwards is new.
+    """
+    if isinstance(node, SourceNode | TableSourceNode):
+        return node.topic.name not in rewritten
+    for parent in record_parents(node):
+        same_key = () if _sets_keys(parent) else erased
+        if parent.has_store and parent.name in same_key:
+            continue
+        gives_versions = parent.has_store and node.keeps_versions
+        if _emits_without_record(parent) and not gives_versions:
+            return False
+        if not is_traceable(parent, same_key, rewritten):
+            return False
+    return True
+
+
+def _emits_without_record(node: Node) -> bool:
+    if isinstance(node, StreamJoinNode):
+        return node.grace_ms > 0 if node.keeps_versions else node.how != "inner"
+    emits_rows = node.has_store and not node.emits_results and not follows_tables(node)
+    return emits_rows or node.takes_frames or node.has_wall_timers or node.schedule is not None
+
+
+def _sets_keys(node: Node) -> bool:
+    if isinstance(node, KeyNode):
+        return node.key_of is not None
+    return node.changes_key and not isinstance(node, SourceNode)
+
+
+def _key_name(node: Node) -> str:
+    """The fields that a `by=` function reads; else the name of the step."""
+    if isinstance(node, KeyNode | RowKeyNode) and node.key_fields:
+        return node.key_fields
+    code = getattr(node.key_of, "__code__", None) if isinstance(node, KeyNode) else None
+    if code is None or code.co_freevars:
+        return node.name
+    fields = [one for one in code.co_consts if isinstance(one, str) and one.isidentifier()]
+    is_indexed = any(isinstance(one, int) for one in code.co_consts)
+    return ("" if is_indexed else ".".join([*code.co_names, *fields])) or node.name

@@ -1,0 +1,79 @@
+"""Which steps the results of a step depend on, and which steps write an app's outputs."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+
+from flowlog.streams.topology.compile import all_steps
+from flowlog.streams.topology.graph.nodes import (
+    GlobalTableNode,
+    MapNode,
+    Node,
+    SourceNode,
+    TableSourceNode,
+)
+from flowlog.streams.topology.graph.sends import sent_topics
+from flowlog.streams.topology.topology import Topology
+
+from .build_scope import reachable, steps_behind
+
+
+class Upstream:
+    """For one topology.
+
+    writers: by topic, the steps that write it. None stands for those that only a running function knows.
+    """
+
+    def __init__(self, topology: Topology) -> None:
+        self.writers = defaultdict[str | None, list[Node]](list)
+        for node in all_steps(topology):
+            for name in written_by(node):
+                self.writers[name].append(node)
+        self._repartitions: dict[Node, str] = {}
+        self._time_givers = defaultdict[Node, list[Node]](list)
+        for part in topology.sub_topologies:
+            for written in part.writes:
+                self.writers[written.topic.name].append(written.node)
+                self._repartitions[written.node] = written.topic.name
+            for node in (one for one in steps_behind(part) if one.depends_on_time):
+                self._time_givers[node] += (one.node for one in part.sources if one.moves_time)
+
+    def of(
+        self, steps: Iterable[Node], more: Callable[[Node], Iterable[Node]] = lambda node: ()
+    ) -> set[Node]:
+        """These steps, and all that give them records, rows or their time. `more` names further ones."""
+        return reachable(steps, lambda node: [*self._before(node), *more(node)])
+
+    def topics_between(self, steps: set[Node]) -> set[str]:
+        """The topics that these steps read, and the repartition topics that they write."""
+        return topics_read_by(steps) | {
+            self._repartitions[x] for x in steps & {*self._repartitions}
+        }
+
+    def _before(self, node: Node) -> Iterator[Node]:
+        yield from (*node.parents, *node.side_stores, *looked_up_by(node))
+        yield from self._time_givers.get(node, ())
+        for topic in topics_read_by([node]):
+            yield from self.writers.get(topic, ())
+
+
+def written_by(node: Node) -> set[str | None]:
+    """The topics that a step writes, except repartition topics; None as in `Upstream.writers`."""
+    names: set[str | None] = {one.name for one in (node.written_topic, node.late_topic) if one}
+    return names.union(*map(sent_topics, node.senders))
+
+
+def looked_up_by(node: Node) -> list[Node]:
+    """The tables, global ones too, in which a step looks up rows."""
+    found = node.global_table if isinstance(node, MapNode) else None
+    return [*node.tables_read, *([found] if found else [])]
+
+
+def topics_read_by(steps: Iterable[Node]) -> set[str]:
+    """The topics that these steps read themselves."""
+    return {
+        one.topic.name
+        for one in steps
+        if isinstance(one, SourceNode | TableSourceNode | GlobalTableNode)
+    }
