@@ -62,7 +62,6 @@ from flowlog.broker.controller.records import (
 )
 from flowlog.broker.controller.snapshot import SnapshotFolder, partition_record
 from flowlog.broker.controller.tiered_topics import check_needs_no_store, supported_features
-from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
 from flowlog.broker.peers import Address
 from flowlog.broker.replication.log_config import log_config
 from flowlog.broker.replication.partitions import Partitions, reconcile_logs
@@ -91,6 +90,8 @@ from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import PartitionLog
 from flowlog.broker.storage.reserve import FREE_BYTES_MIN, Reserve
 from flowlog.errors import ConfigError, FlowlogError, StorageError
+
+from .coordinator_topics import COORDINATOR_TOPICS
 
 if TYPE_CHECKING:
     from flowlog.broker.raft.quorum import Quorum

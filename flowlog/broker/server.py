@@ -43,7 +43,6 @@ from flowlog.broker.controller.records import (
     RemoveUserScramCredentialRecord,
     UserScramCredentialRecord,
 )
-from flowlog.broker.coordinators.internal_topics import shrink_former_segments
 from flowlog.broker.coordinators.lifecycle import Coordinators
 from flowlog.broker.handlers.common.context import Services
 from flowlog.broker.maintenance.housekeeping import Housekeeping
@@ -62,6 +61,7 @@ from flowlog.broker.storage.files.file_system import FileSystem
 
 from .acls.authorizer import Authorizer
 from .apis import load_apis
+from .coordinator_topics import shrink_former_segments
 from .storage.unfinished_restore import check_restore_finished
 
 if TYPE_CHECKING:

@@ -11,9 +11,8 @@ from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.group_keys import parse_together
 from flowlog.broker.config.keys import ConfigValue
 from flowlog.broker.controller.image import MetadataImage
+from flowlog.broker.coordinator_topics import OFFSETS
 from flowlog.broker.groups.context import GroupConfig, GroupSettings, MigrationPolicy, Topic
-
-from .internal_topics import OFFSETS
 
 GroupValues: TypeAlias = Mapping[str, ConfigValue]
 

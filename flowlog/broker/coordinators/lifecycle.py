@@ -22,6 +22,7 @@ from flowlog.broker.admin.topics import (
 )
 from flowlog.broker.cluster.transactions import ClusterMarkers
 from flowlog.broker.config.broker_config import BrokerConfig
+from flowlog.broker.coordinator_topics import OFFSETS, TRANSACTIONS
 from flowlog.broker.groups.coordinator import GroupCoordinator
 from flowlog.broker.node import Node
 from flowlog.broker.shard_runtime.shards import Coordinator
@@ -30,7 +31,6 @@ from flowlog.broker.transactions.coordinator import TransactionCoordinator
 from flowlog.broker.transactions.markers import MarkerPort
 
 from .groups import ImageTopics, SettingsCache, group_config, group_settings
-from .internal_topics import OFFSETS, TRANSACTIONS
 from .open_transactions import abort_open_transactions
 from .share import partition_exists, share_partitions, share_state_coordinator
 from .transactions import (

@@ -17,6 +17,7 @@ from flowlog.broker.admin.topics import SHARE_STATE_TOPIC, TopicAdmin
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.group_keys import parse_share_reset
 from flowlog.broker.controller.image import MetadataImage
+from flowlog.broker.coordinator_topics import SHARE_STATES
 from flowlog.broker.replication.partition import READ_COMMITTED
 from flowlog.broker.replication.partitions import Partitions
 from flowlog.broker.share_partitions.delivery.requests import Limits
@@ -30,7 +31,6 @@ from flowlog.errors import KafkaError
 from flowlog.records.batch import RecordBatchView
 
 from .groups import GroupValues, SettingsCache, integer
-from .internal_topics import SHARE_STATES
 
 logger = logging.getLogger(__name__)
 

@@ -11,6 +11,7 @@ from flowlog.base.clock import Clock
 from flowlog.broker.admin.topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.controller.image import TRANSACTION_VERSION, MetadataImage, level
+from flowlog.broker.coordinator_topics import TRANSACTIONS
 from flowlog.broker.groups.coordinator import GroupCoordinator
 from flowlog.broker.replication.partition import Partition
 from flowlog.broker.replication.partitions import Partitions
@@ -20,8 +21,6 @@ from flowlog.broker.transactions.markers import Marker
 from flowlog.broker.transactions.markers import Partitions as MarkedPartitions
 from flowlog.broker.transactions.transaction import TopicPartition, TransactionConfig
 from flowlog.errors import KafkaError
-
-from .internal_topics import TRANSACTIONS
 
 Outcomes = dict[TopicPartition, ErrorCode]
 Waiting = Coroutine[Any, Any, ErrorCode]

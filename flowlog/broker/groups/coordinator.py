@@ -20,7 +20,6 @@ from flowlog.broker.admin.topics import OFFSETS_TOPIC
 from flowlog.broker.groups.classic.group import ClassicGroup
 from flowlog.broker.groups.consumer.group import ConsumerGroup
 from flowlog.broker.groups.consumer.heartbeat import ConsumerHeartbeat
-from flowlog.broker.groups.share.coordinator import ShareGroupCoordinator
 from flowlog.broker.shard_runtime.machine import (
     CommitLog,
     CoordinatorMarker,
@@ -64,6 +63,7 @@ from .requests import (
     WantedOffsets,
 )
 from .shard import GroupShard
+from .share_coordinator import ShareGroupCoordinator
 from .views import ConsumerGroupView, GroupView
 
 logger = logging.getLogger(__name__)

@@ -16,12 +16,7 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin.topics import NewTopic
-from flowlog.broker.coordinators.internal_topics import (
-    OFFSETS,
-    SHARE_STATES,
-    TRANSACTIONS,
-    CoordinatorTopic,
-)
+from flowlog.broker.coordinator_topics import OFFSETS, SHARE_STATES, TRANSACTIONS, CoordinatorTopic
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.broker.shard_runtime.machine import partition_for
 from flowlog.broker.share_partitions.state.coordinator import is_coordinator_key

@@ -26,7 +26,7 @@ from flowlog.broker.controller.image import (
 from flowlog.broker.controller.producer_ids import next_block
 from flowlog.broker.controller.records import PartitionRecord, RegisterBrokerRecord
 from flowlog.broker.controller.snapshot import Snapshot, SnapshotId, image_records
-from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
+from flowlog.broker.coordinator_topics import COORDINATOR_TOPICS
 from flowlog.broker.node import SILENT_PRODUCERS
 from flowlog.broker.raft.succession import successor_id
 from flowlog.broker.storage.directory_files import VOTERS

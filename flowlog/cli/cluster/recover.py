@@ -175,7 +175,7 @@ def _take_over(plan: Plan, place: str, *, only_check: bool) -> None:
 def _settings(properties: Sequence[str]) -> dict[str, str]:
     """Only those of internal topics are accepted, so that no secret gets into a survey."""
     from flowlog.broker.config.broker_config import BrokerConfig
-    from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
+    from flowlog.broker.coordinator_topics import COORDINATOR_TOPICS
     from flowlog.client.settings import parse_property
 
     settings = dict(map(parse_property, properties))

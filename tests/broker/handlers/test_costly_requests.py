@@ -11,7 +11,7 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.admin import topics
-from flowlog.broker.groups.share.coordinator import gather_results
+from flowlog.broker.groups.share_coordinator import gather_results
 from flowlog.broker.handlers.common.context import Api
 from flowlog.broker.replication.partition import Partition
 from flowlog.records.builder import build_batch

@@ -12,7 +12,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.controller.control_records import KRaftVersion, control_batch
 from flowlog.broker.controller.records import FeatureLevelRecord, encode_record
-from flowlog.broker.coordinators.internal_topics import COORDINATOR_TOPICS
+from flowlog.broker.coordinator_topics import COORDINATOR_TOPICS
 from flowlog.broker.shard_runtime.machine import CoordinatorRecord
 from flowlog.broker.shard_runtime.partition_commit_log import PartitionCommitLog
 from flowlog.broker.storage.producer_snapshots import encode_snapshot

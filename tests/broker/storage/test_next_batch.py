@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from flowlog.broker.storage import next_batch
-from flowlog.broker.storage.next_batch import Next, NextBatch
+from flowlog.broker.storage.segment import next_batch
+from flowlog.broker.storage.segment.next_batch import Next, NextBatch
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 

@@ -10,7 +10,11 @@ BUGS = {
     ),
     "an index is kept although its function has changed": (
         "backfill_derived_table",
-        Bug("topology.identity.code_digest:CodeDigest._function_text", "code_text(function.__code__)", "''"),
+        Bug(
+            "topology.identity.code_digest:CodeDigest._function_text",
+            "code_text(function.__code__)",
+            "''",
+        ),
     ),
     "a derived table's backfill skips a row": (
         "backfill_derived_table",

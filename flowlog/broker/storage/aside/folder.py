@@ -24,9 +24,9 @@ from flowlog.broker.storage.files.text_formats import (
     decode_properties,
     encode_properties,
 )
-from flowlog.broker.storage.inspect.scan import ScannedBatch, scan, whole_batch
-from flowlog.broker.storage.next_batch import NextBatch
+from flowlog.broker.storage.lenient_scan import ScannedBatch, scan, whole_batch
 from flowlog.broker.storage.segment.index import RELATIVE_OFFSET_MAX
+from flowlog.broker.storage.segment.next_batch import NextBatch
 from flowlog.records.batch import RecordBatchView
 
 NOTE: Final = "aside.properties"

@@ -9,6 +9,7 @@ from flowlog.broker.storage.epoch_cache import UNDEFINED_EPOCH, LeaderEpochCache
 from flowlog.broker.storage.files.file_system import ReadableFile
 from flowlog.broker.storage.inspect.findings import Finding, PartitionContext
 from flowlog.broker.storage.inspect.small_files import AbortedEntry, aborted_entries
+from flowlog.broker.storage.lenient_scan import ScannedBatch, whole_batch
 from flowlog.broker.storage.segment.index import RELATIVE_OFFSET_MAX
 from flowlog.records.batch import (
     CODEC_MASK,
@@ -20,8 +21,6 @@ from flowlog.records.batch import (
 )
 from flowlog.records.markers import ControlType, read_end_marker
 from flowlog.records.record import iter_records
-
-from .scan import ScannedBatch, whole_batch
 
 MAX_DECOMPRESSED_BYTES: Final = 1 << 30
 

@@ -16,11 +16,11 @@ from flowlog.broker.storage.files.names import (
     file_name,
 )
 from flowlog.broker.storage.inspect.findings import Finding, LostOffsets, PartitionContext
-from flowlog.broker.storage.next_batch import NextBatch
+from flowlog.broker.storage.lenient_scan import ScannedBatch, Unreadable, scan
+from flowlog.broker.storage.segment.next_batch import NextBatch
 from flowlog.records.batch import NO_TIMESTAMP, CorruptBatchError
 
 from .batch_check import EpochCheck, OffsetCheck, TransactionCheck, check_content
-from .scan import ScannedBatch, Unreadable, scan
 
 OFFSET_ENTRY: Final = Struct(">ii")
 TIME_ENTRY: Final = Struct(">qi")

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from flowlog.broker.storage.epoch_cache import LeaderEpochCache
 from flowlog.broker.storage.files.file_system import Readable
-from flowlog.broker.storage.next_batch import NextBatch
 from flowlog.records.batch import CorruptBatchError
 
 from .batch_scan import Located, scan_batches
 from .damage import DamagedRange
 from .index import RELATIVE_OFFSET_MAX, OffsetIndex, TimeIndex
+from .next_batch import NextBatch
 
 if TYPE_CHECKING:
     from .segment import LogSegment

@@ -65,7 +65,7 @@ def export_command(folder: str, undecided: bool) -> None:
     producer may have sent them again.
     """
     from flowlog.broker.storage.aside.committed import CommittedBatches
-    from flowlog.broker.storage.inspect.scan import ReadOnlyFiles
+    from flowlog.broker.storage.lenient_scan import ReadOnlyFiles
     from flowlog.cli.common.output import utf8_stdout
     from flowlog.cli.common.record_text import record_json
     from flowlog.client.records import ReceivedRecord
@@ -135,7 +135,7 @@ def discard_command(folders: tuple[str, ...], execute: bool) -> None:
 def _in_directory(path: str) -> list[Aside]:
     from flowlog.broker.storage.aside.folder import find_aside
     from flowlog.broker.storage.inspect.directory_facts import is_data_directory
-    from flowlog.broker.storage.inspect.scan import ReadOnlyFiles
+    from flowlog.broker.storage.lenient_scan import ReadOnlyFiles
 
     files, real = ReadOnlyFiles(), os.path.realpath(user_path(path))
     found = find_aside(files, real) if os.path.isdir(real) else []
@@ -147,7 +147,7 @@ def _in_directory(path: str) -> list[Aside]:
 def _folder(path: str) -> Aside:
     from flowlog.broker.storage.aside.folder import read_aside
     from flowlog.broker.storage.files.names import parse_aside_name
-    from flowlog.broker.storage.inspect.scan import ReadOnlyFiles
+    from flowlog.broker.storage.lenient_scan import ReadOnlyFiles
 
     real = os.path.realpath(user_path(path))
     if not (os.path.isdir(real) and parse_aside_name(os.path.basename(real))):

@@ -44,7 +44,7 @@ def dump_command(paths: tuple[str, ...], records: bool, offsets: bool, metadata:
     PATH is a file, a partition's folder (all its files) or a data directory (a row for each
     partition). Changes nothing, and checks nothing but checksums: see verify.
     """
-    from flowlog.broker.storage.inspect.scan import ReadOnlyFiles
+    from flowlog.broker.storage.lenient_scan import ReadOnlyFiles
 
     from .dump import section_printer, sections
     from .records import decode_metadata, decode_offsets

@@ -19,7 +19,7 @@ from flowlog.broker.shard_runtime.machine import CoordinatorRecord
 from flowlog.broker.storage.files.file_system import ReadableFile, ReadableFiles, read_file
 from flowlog.broker.storage.files.names import LOG, directory_name
 from flowlog.broker.storage.inspect.findings import TopicFacts
-from flowlog.broker.storage.inspect.scan import ScannedBatch, scan, whole_batch
+from flowlog.broker.storage.lenient_scan import ScannedBatch, scan, whole_batch
 from flowlog.cli.common.record_text import json_bytes
 from flowlog.cli.common.text import printable
 from flowlog.client.positions import format_time

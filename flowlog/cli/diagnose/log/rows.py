@@ -20,9 +20,9 @@ from flowlog.broker.storage.files.text_formats import (
     decode_properties,
 )
 from flowlog.broker.storage.inspect.directory_facts import CHECKPOINTS
-from flowlog.broker.storage.inspect.scan import ScannedBatch, Unreadable, scan, whole_batch
 from flowlog.broker.storage.inspect.segment_check import offset_entries, time_entries
 from flowlog.broker.storage.inspect.small_files import aborted_entries, snapshot_entries
+from flowlog.broker.storage.lenient_scan import ScannedBatch, Unreadable, scan, whole_batch
 from flowlog.cli.common.output import Column
 from flowlog.errors import FlowlogError
 from flowlog.records.batch import CODEC_MASK, Codec

@@ -18,8 +18,8 @@ from flowlog.broker.storage.files.names import (
 )
 from flowlog.broker.storage.inspect.directory_facts import read_facts
 from flowlog.broker.storage.inspect.findings import Finding, PartitionContext, Tally
-from flowlog.broker.storage.inspect.scan import ReadOnlyFiles
 from flowlog.broker.storage.inspect.verify import data_directory_of, verify_path
+from flowlog.broker.storage.lenient_scan import ReadOnlyFiles
 from flowlog.cli.common.options import Options
 from flowlog.cli.common.output import Column, render
 from flowlog.cli.common.text import printable, to_json

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from flowlog.broker.storage import lenient_scan as scan
 from flowlog.broker.storage.files.file_system import read_file
-from flowlog.broker.storage.inspect import scan
 from flowlog.broker.storage.inspect.findings import PartitionContext, Tally
 from flowlog.broker.storage.inspect.partition_check import PartitionCheck
 from flowlog.broker.storage.inspect.segment_check import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flowlog.broker.storage.inspect.batch_check import TransactionCheck
-from flowlog.broker.storage.inspect.scan import ScannedBatch, scan
+from flowlog.broker.storage.lenient_scan import ScannedBatch, scan
 from flowlog.broker.storage.log_directory import LogDirectory
 from flowlog.broker.storage.segment.aborted_transactions import ENTRY
 from tests.broker.storage.conftest import LogHome

@@ -36,10 +36,10 @@ from flowlog.broker.share_partitions.persister import (
 )
 from flowlog.errors import KafkaError
 
-from . import draft as states
-from .draft import ShareDraft
-from .group import ShareGroup, missing
-from .heartbeat import (
+from .share import draft as states
+from .share.draft import ShareDraft
+from .share.group import ShareGroup, missing
+from .share.heartbeat import (
     Altered,
     DeletedOffsets,
     DeletedTopic,
