@@ -10,7 +10,6 @@ import logging
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass, field
 from math import inf
 from typing import Any, Final, Protocol
 
@@ -18,6 +17,7 @@ from flowlog.base.logs import RARELY
 
 from .errors import TIMED_OUT, UNSUPPORTED, ClientError, is_transient
 from .offsets import OffsetRange, Partition
+from .polling import PartitionReader, Polled
 from .records import ReceivedRecord
 from .settings import ClientSettings
 
@@ -29,41 +29,7 @@ NO_END: Final = 2**63 - 1
 POLL_S: Final = 0.02
 POLL_RECORDS: Final = 5_000
 
-TopicPart = tuple[str, int]
 OnDeleted = Callable[[Partition, OffsetRange], object]
-
-
-@dataclass(slots=True)
-class Polled:
-    """Messages by partition, and the end offsets of the partitions that were read to their end.
-
-    A message has the methods of confluent-kafka's `Message`.
-    """
-
-    batches: dict[TopicPart, list[Any]] = field(default_factory=dict)
-    ends: dict[TopicPart, int] = field(default_factory=dict)
-
-
-class PartitionReader(Protocol):
-    """Reads the committed records of some partitions, outside of any group."""
-
-    def assign(self, offsets: Mapping[TopicPart, int]) -> None:
-        """Read only these partitions, from these offsets."""
-
-    def unassign(self, part: TopicPart) -> None:
-        """Stop reading one of them."""
-
-    def poll(self, timeout_s: float, *, limit: int) -> Polled:
-        """Wait until it has `limit` messages, or the time is over.
-
-        An end is the last stable offset: an open transaction may hide later records.
-        """
-
-    def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
-        """The high watermarks as of each partition's last fetch; sends no request."""
-
-    def close(self) -> None:
-        """Close its connections."""
 
 
 class Clock(Protocol):

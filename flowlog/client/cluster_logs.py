@@ -8,12 +8,13 @@ from typing import Final
 
 from flowlog.base.clock import SystemClock
 
-from .bounded import LogAccess, PartitionReader
+from .bounded import LogAccess
 from .choice import may_go_direct
-from .cluster import Cluster
+from .cluster import Cluster, check_bootstrap
 from .direct.partition_reader import DirectPartitionReader
 from .fallback.partition_reader import KafkaPartitionReader
 from .offsets import OffsetRange, Partition, last_stable_offsets, offset_ranges
+from .polling import PartitionReader
 
 _SMALL_FETCHES: Final = {"max.partition.fetch.bytes": "32768", "fetch.wait.max.ms": "5"}
 """A broker still sends a larger batch if it is the first."""
@@ -47,4 +48,6 @@ class ClusterLogs(LogAccess):
         pinned = self._cluster.wire.settings
         if is_sparse:
             pinned = replace(pinned, properties={**_SMALL_FETCHES, **pinned.properties})
+        if not self.is_direct:
+            check_bootstrap(pinned)
         return kind(pinned, is_strict=is_strict, committed_only=self._committed_only)

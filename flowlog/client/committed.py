@@ -9,12 +9,13 @@ from flowlog.errors import FlowlogError
 from flowlog.wire import messages
 
 from .cluster import Cluster
-from .direct.brokers import GROUP, CoordinatorOf, TopicPart
+from .direct.brokers import GROUP, CoordinatorOf
 from .direct.offset_commit import OffsetEntry, entries_in, offsets_request
 from .direct.rows import grouped
 from .errors import ClientError, is_transient
 from .offsets import Partition
 from .permissions import Permission
+from .polling import TopicPart
 from .settings import Address
 from .wire_client import without_errors
 

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from .cluster import Cluster
-from .direct.brokers import TopicPart
 from .direct.rows import list_offsets_request
 from .errors import UNSUPPORTED, ClientError
+from .polling import TopicPart
 from .wire_client import without_errors
 
 EARLIEST, LATEST = -2, -1

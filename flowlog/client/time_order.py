@@ -12,8 +12,9 @@ from contextlib import closing
 from itertools import accumulate
 from typing import Any, Final
 
-from .bounded import BoundedReader, LogAccess, Polled
+from .bounded import BoundedReader, LogAccess
 from .offsets import OffsetRange, Partition
+from .polling import Polled
 from .records import parts_of
 
 BUDGET_BYTES: Final = 64 << 20

@@ -10,12 +10,13 @@ from typing import Any, TypeVar
 from flowlog.wire import messages
 
 from .cluster import Cluster
-from .direct.brokers import ANY, TopicPart
+from .direct.brokers import ANY
 from .direct.connection import Range
 from .direct.rows import topic_rows
 from .errors import TOPIC_NOT_FOUND, ClientError, topic_not_found
 from .offsets import OffsetRange, Partition, available_ranges, offset_ranges
 from .permissions import Permission
+from .polling import TopicPart
 from .wire_client import without_errors
 
 T = TypeVar("T")

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 
 from kio.schema.errors import ErrorCode
 
-from .direct.brokers import Brokers, CoordinatorOf, LeaderOf, Target, TopicPart
+from .direct.brokers import Brokers, CoordinatorOf, LeaderOf, Target
 from .direct.call import Attempt
 from .direct.connection import Range
 from .direct.rows import Check, checking, grouped, raise_worst
@@ -34,6 +34,7 @@ from .errors import (
 )
 from .permissions import Permission, for_user
 from .pin import ClusterPin
+from .polling import TopicPart
 from .remedies import has_remedy
 from .settings import Address, ClientSettings
 

@@ -31,7 +31,7 @@ from flowlog.client.time_order import read_by_time
 from flowlog.errors import ConfigError
 from flowlog.schema.model import NULL, DataType
 from flowlog.streams.api.app_core import AppCore
-from flowlog.streams.api.stream import add_sink
+from flowlog.streams.api.stream_steps import add_sink
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.queries.paging import Rows

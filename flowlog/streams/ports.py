@@ -16,11 +16,11 @@ from typing import Any, Final, Protocol, TypeVar
 
 from flowlog.client.bounded import Clock as Clock
 from flowlog.client.bounded import LogAccess
-from flowlog.client.bounded import PartitionReader as PartitionReader
-from flowlog.client.bounded import Polled as Polled
-from flowlog.client.bounded import TopicPart as TopicPart
 from flowlog.client.groups import GroupDetail, GroupMember
 from flowlog.client.offsets import Partition
+from flowlog.client.polling import PartitionReader as PartitionReader
+from flowlog.client.polling import Polled as Polled
+from flowlog.client.polling import TopicPart as TopicPart
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, TopicIdentity
 from flowlog.errors import FlowlogError

@@ -9,9 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flowlog.base.clock import SystemClock
-from flowlog.client.bounded import BoundedReader, Polled
+from flowlog.client.bounded import BoundedReader
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.polling import Polled
 from flowlog.console.scanning import Scan
 
 END = 60

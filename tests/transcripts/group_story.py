@@ -21,13 +21,8 @@ from typing import Any
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups.context import GroupConfig
-from flowlog.broker.groups.requests import (
-    CommitRow,
-    JoinResult,
-    LeavingMember,
-    MemberProtocol,
-    SyncResult,
-)
+from flowlog.broker.groups.records.types import MemberProtocol
+from flowlog.broker.groups.requests import CommitRow, JoinResult, LeavingMember, SyncResult
 from flowlog.broker.shard_runtime.machine import Reply
 
 from ..broker.groups.world import World, subscription

@@ -19,7 +19,8 @@ from typing import Any
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups.consumer_protocol import decode_assignment, encode_assignment
-from flowlog.broker.groups.requests import JoinResult, LeavingMember, MemberProtocol, SyncResult
+from flowlog.broker.groups.records.types import MemberProtocol
+from flowlog.broker.groups.requests import JoinResult, LeavingMember, SyncResult
 from flowlog.broker.shard_runtime.machine import Reply
 
 from .consumer_group_story import ConsumerGroupStory, by_name, in_words, words_for

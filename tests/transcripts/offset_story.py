@@ -22,12 +22,12 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups import offset_requests
 from flowlog.broker.groups.context import GroupConfig
+from flowlog.broker.groups.records.types import MemberProtocol
 from flowlog.broker.groups.requests import (
     NO_RETENTION,
     CommitRequest,
     CommitRow,
     LeavingMember,
-    MemberProtocol,
     WantedOffsets,
 )
 from flowlog.broker.shard_runtime.machine import CoordinatorMarker, RecordProducer

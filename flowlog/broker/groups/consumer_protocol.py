@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from flowlog.wire.record_fields import FieldReader, string
 
-from .requests import MemberProtocol
+from .records.types import MemberProtocol
 
 NEWEST_VERSION: Final = 3
 NO_USER_DATA: Final = b"\xff\xff\xff\xff"

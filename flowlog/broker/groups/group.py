@@ -7,12 +7,13 @@ replay in `shard.RULES`, and its timers in `shard.ON_TIMER`.
 
 from __future__ import annotations
 
-import enum
 from collections import deque
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from kio.schema.errors import ErrorCode
+
+from flowlog.broker.groups.records.types import GroupKind
 
 if TYPE_CHECKING:
     from flowlog.broker.groups.records.types import CommittedOffset
@@ -21,14 +22,6 @@ if TYPE_CHECKING:
 
 
 EMPTY_STATE = "Empty"
-
-
-class GroupKind(enum.Enum):
-    """Values are the names that ListGroups shows and filters by (its "group type")."""
-
-    CLASSIC = "classic"
-    CONSUMER = "consumer"
-    SHARE = "share"
 
 
 class GroupListing(NamedTuple):

@@ -14,7 +14,7 @@ from uuid import UUID
 from kio.schema.errors import ErrorCode
 
 from .context import GroupContext, Topics
-from .group import EMPTY_STATE, GroupKind, GroupListing, RebalanceHistory, new_history
+from .group import EMPTY_STATE, GroupListing, RebalanceHistory, new_history
 from .records.modern import (
     AssignmentRecord,
     EpochRecord,
@@ -24,6 +24,7 @@ from .records.modern import (
     TargetEpochRecord,
     TargetRecord,
 )
+from .records.types import GroupKind
 
 FIRST_EPOCH: Final = 1
 """The initial group epoch in Kafka since 4.1; the first member bumps it."""

@@ -8,19 +8,12 @@ from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.groups.records.types import CommittedOffset
+from flowlog.broker.groups.records.types import CommittedOffset, MemberProtocol
 from flowlog.broker.shard_runtime.machine import RecordProducer
 
 UNKNOWN_MEMBER_ID: Final = ""
 NO_GENERATION: Final = -1
 NO_RETENTION: Final = -1
-
-
-class MemberProtocol(NamedTuple):
-    """An assignment protocol that a member supports, with its metadata for the leader."""
-
-    name: str
-    metadata: bytes
 
 
 class Join(NamedTuple):

@@ -27,12 +27,13 @@ from .consumer.draft import ConsumerDraft
 from .consumer.group import ConsumerGroup
 from .consumer.heartbeat import ConsumerHeartbeat
 from .context import GroupContext
-from .group import Group, GroupKind
+from .group import Group
 from .modern_draft import HeartbeatDecision
 from .offsets import OffsetStore
 from .records import codec
 from .records.modern import EpochRecord
 from .records.types import (
+    GroupKind,
     GroupRecord,
     GroupsRecord,
     OffsetRecord,

@@ -12,7 +12,8 @@ from collections.abc import Awaitable
 from typing import Any, Final
 from uuid import uuid4
 
-from flowlog.broker.groups.requests import Join, JoinResult, MemberProtocol
+from flowlog.broker.groups.records.types import MemberProtocol
+from flowlog.broker.groups.requests import Join, JoinResult
 from flowlog.broker.handlers.common.answers import answer_when_ready
 from flowlog.broker.handlers.common.context import RequestContext
 from flowlog.wire import messages

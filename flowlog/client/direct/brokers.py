@@ -33,6 +33,7 @@ from flowlog.client.errors import (
     refusal,
 )
 from flowlog.client.permissions import Kind, Permission
+from flowlog.client.polling import TopicPart
 from flowlog.client.remedies import Remedy, remedy_for
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.wire import messages
@@ -58,8 +59,6 @@ _RESPONSIVE_S: Final = 1.0
 """So long after its answer to a lookup, a broker is taken to be alive."""
 ANY: Final = "any broker"
 """A broker that responds. After NOT_CONTROLLER, which ZooKeeper clusters answer, the controller."""
-
-TopicPart = tuple[str, int]
 
 
 class CoordinatorOf(NamedTuple):

@@ -6,9 +6,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from flowlog.client.permissions import Permission
+from flowlog.client.polling import TopicPart
 from flowlog.wire import messages
 
-from .brokers import GROUP, Brokers, CoordinatorOf, TopicPart
+from .brokers import GROUP, Brokers, CoordinatorOf
 from .call import Call
 from .rows import Check, checking, topic_rows
 

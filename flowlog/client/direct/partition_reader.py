@@ -8,9 +8,9 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
-from flowlog.client.bounded import Polled, TopicPart
 from flowlog.client.direct.fetcher import BEGINNING, Fetched, Fetcher, Jump
 from flowlog.client.errors import NOT_ALLOWED, ClientError
+from flowlog.client.polling import Polled, TopicPart
 from flowlog.client.settings import ClientSettings
 
 log: Final = logging.getLogger("flowlog.client")

@@ -23,6 +23,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.base.logs import RARELY
 from flowlog.client.errors import TIMED_OUT, UNSUPPORTED, ClientError, refusal
 from flowlog.client.permissions import Permission
+from flowlog.client.polling import TopicPart
 from flowlog.client.remedies import has_remedy
 from flowlog.records.batch import (
     HEADER,
@@ -39,7 +40,7 @@ from flowlog.records.builder import seal
 from flowlog.records.compression import compress
 from flowlog.wire import messages
 
-from .brokers import ANY, Brokers, LeaderOf, TopicPart
+from .brokers import ANY, Brokers, LeaderOf
 from .call import BACKOFF_S, Call
 from .link import Pending
 from .rows import checking, topic_rows

@@ -16,11 +16,12 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.client.errors import TIMED_OUT, UNSUPPORTED, ClientError, refusal
 from flowlog.client.permissions import Permission
+from flowlog.client.polling import TopicPart
 from flowlog.client.remedies import has_remedy
 from flowlog.records.batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID
 from flowlog.wire import messages
 
-from .brokers import GROUP, TRANSACTION, Brokers, CoordinatorOf, TopicPart
+from .brokers import GROUP, TRANSACTION, Brokers, CoordinatorOf
 from .call import Call
 from .connection import Range
 from .offset_commit import Membership, Offsets, commit_check, rows_by_topic

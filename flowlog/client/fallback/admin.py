@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 from kio.schema.errors import ErrorCode
 
 from flowlog.base.background import in_background
-from flowlog.client.direct.brokers import Target, TopicPart
+from flowlog.client.direct.brokers import Target
 from flowlog.client.direct.connection import Range
 from flowlog.client.direct.rows import checking
 from flowlog.client.direct.settings import may_administer
@@ -29,6 +29,7 @@ from flowlog.client.errors import (
 from flowlog.client.mismatch import find_mismatch, probe
 from flowlog.client.permissions import Permission, for_user
 from flowlog.client.pin import OLD_BROKER
+from flowlog.client.polling import TopicPart
 from flowlog.client.settings import Address, ClientSettings, new_client
 from flowlog.client.wire_client import WireClient
 

@@ -8,9 +8,8 @@ from itertools import groupby
 from typing import Any, Final
 
 from flowlog.base.logs import RARELY
-from flowlog.client.bounded import Polled, TopicPart
-from flowlog.client.cluster import check_bootstrap
 from flowlog.client.errors import NOT_ALLOWED, ClientError, code_of, reading_error
+from flowlog.client.polling import Polled, TopicPart
 from flowlog.client.settings import ClientSettings, new_client
 
 from .watched_consumer import WatchedConsumer
@@ -52,7 +51,6 @@ class KafkaPartitionReader:
     ) -> None:
         from confluent_kafka import Consumer
 
-        check_bootstrap(settings)
         essentials = {
             "auto.offset.reset": "earliest",
             "enable.partition.eof": True,

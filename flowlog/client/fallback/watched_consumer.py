@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from flowlog.client.bounded import TopicPart
+from flowlog.client.polling import TopicPart
 from flowlog.errors import FlowlogError
 
 from .exit_timer import ExitTimer

@@ -55,7 +55,8 @@ from .decorators import (
 from .deprecated import regroup_changes, warn_deprecated
 from .ordering import Ordered, add_latest_by_time
 from .ranked_tables import add_ranked_table
-from .stream import Stream, StreamLike, Topic, add_merge, checked_emit
+from .stream import Stream, StreamLike, Topic
+from .stream_steps import add_merge, checked_emit
 from .table import Table, WindowedTable
 
 if TYPE_CHECKING:

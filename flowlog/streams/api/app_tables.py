@@ -25,7 +25,8 @@ from .decorators import (
 )
 from .event_sourcing import Aggregate
 from .selectors import Fields, Selected, Selector
-from .stream import StreamLike, Topic, checked_emit
+from .stream import StreamLike, Topic
+from .stream_steps import checked_emit
 from .table import GlobalTable, Table, WindowedTable
 
 K = TypeVar("K")

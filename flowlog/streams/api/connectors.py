@@ -20,7 +20,8 @@ from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSour
 from flowlog.streams.topology.graph.names import checked_name
 from flowlog.streams.topology.graph.nodes import StoreNode
 
-from .stream import StreamLike, Topic, add_sink
+from .stream import StreamLike, Topic
+from .stream_steps import add_sink
 
 if TYPE_CHECKING:
     from .app_core import AppCore

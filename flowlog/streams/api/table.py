@@ -39,7 +39,8 @@ from .deprecated import open_windows_error, warn_deprecated
 from .indexes import Indexable
 from .migrating import add_migration
 from .selectors import Fields, Selected
-from .stream import Stream, StreamLike, add_row_key, checked_predicate, default_name, read_mapper
+from .stream import Stream, StreamLike
+from .stream_steps import add_row_key, checked_predicate, default_name, read_mapper
 
 if TYPE_CHECKING:
     from flowlog.streams.connection.feeds import Feed

@@ -15,10 +15,11 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from flowlog.base.background import new_future
-from flowlog.client.direct.brokers import Brokers, TopicPart
+from flowlog.client.direct.brokers import Brokers
 from flowlog.client.direct.producer import REQUEST_BYTES, STALL_S, LastingProducer
 from flowlog.client.errors import CANNOT_CONNECT, NOT_ALLOWED, TIMED_OUT, ClientError, denial
 from flowlog.client.permissions import Permission
+from flowlog.client.polling import TopicPart
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import ClientSettings
 from flowlog.records.native import codec

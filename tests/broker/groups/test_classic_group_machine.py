@@ -20,7 +20,8 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups.classic.group import GroupState
 from flowlog.broker.groups.context import GroupConfig, GroupContext
-from flowlog.broker.groups.requests import JoinResult, LeavingMember, MemberProtocol, SyncResult
+from flowlog.broker.groups.records.types import MemberProtocol
+from flowlog.broker.groups.requests import JoinResult, LeavingMember, SyncResult
 from flowlog.broker.groups.shard import GroupShard
 from flowlog.broker.shard_runtime.machine import Reply
 

@@ -9,8 +9,8 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups import offset_requests
 from flowlog.broker.groups.context import GroupConfig
-from flowlog.broker.groups.records.types import CommittedOffset
-from flowlog.broker.groups.requests import CommitRow, LeavingMember, MemberProtocol, WantedOffsets
+from flowlog.broker.groups.records.types import CommittedOffset, MemberProtocol
+from flowlog.broker.groups.requests import CommitRow, LeavingMember, WantedOffsets
 from flowlog.broker.shard_runtime.machine import CoordinatorMarker, RecordProducer
 from tests.fakes.clock import EPOCH_MS
 

@@ -8,7 +8,8 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.groups import views
 from flowlog.broker.groups.context import GroupConfig
 from flowlog.broker.groups.group import KEPT
-from flowlog.broker.groups.requests import LeavingMember, MemberProtocol
+from flowlog.broker.groups.records.types import MemberProtocol
+from flowlog.broker.groups.requests import LeavingMember
 from flowlog.broker.shard_runtime.machine import Reply
 from tests.fakes.clock import EPOCH_MS
 

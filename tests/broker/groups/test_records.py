@@ -9,7 +9,6 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from flowlog.broker.groups.group import GroupKind
 from flowlog.broker.groups.records.codec import decode, encode
 from flowlog.broker.groups.records.consumer import (
     ClassicMetadata,
@@ -22,13 +21,14 @@ from flowlog.broker.groups.records.consumer import (
 from flowlog.broker.groups.records.modern import AssignmentRecord, MemberRecord
 from flowlog.broker.groups.records.types import (
     CommittedOffset,
+    GroupKind,
     GroupRecord,
     GroupsRecord,
+    MemberProtocol,
     OffsetRecord,
     StoredGroup,
     StoredMember,
 )
-from flowlog.broker.groups.requests import MemberProtocol
 from flowlog.broker.shard_runtime.machine import CoordinatorRecord
 
 MEMBER_ID = "probe-bea53f22-44ce-4c0a-a216-b36912fe15a0"

@@ -17,6 +17,7 @@ from flowlog.broker.groups.context import (
     default_settings,
     no_topics,
 )
+from flowlog.broker.groups.records.types import MemberProtocol
 from flowlog.broker.groups.requests import (
     CommitRequest,
     CommitResult,
@@ -25,7 +26,6 @@ from flowlog.broker.groups.requests import (
     JoinResult,
     LeaveResult,
     LeavingMember,
-    MemberProtocol,
     Sync,
     SyncResult,
 )

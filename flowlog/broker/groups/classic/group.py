@@ -20,21 +20,17 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups.consumer_protocol import subscribed_topics
 from flowlog.broker.groups.context import GroupConfig
-from flowlog.broker.groups.group import GroupKind, GroupListing, RebalanceHistory, new_history
+from flowlog.broker.groups.group import GroupListing, RebalanceHistory, new_history
 from flowlog.broker.groups.records.types import (
     UNKNOWN_MS,
     CommittedOffset,
+    GroupKind,
     GroupRecord,
+    MemberProtocol,
     StoredGroup,
     StoredMember,
 )
-from flowlog.broker.groups.requests import (
-    CommitRequest,
-    JoinedMember,
-    JoinResult,
-    MemberProtocol,
-    SyncResult,
-)
+from flowlog.broker.groups.requests import CommitRequest, JoinedMember, JoinResult, SyncResult
 from flowlog.broker.shard_runtime.machine import Now, Reply
 
 

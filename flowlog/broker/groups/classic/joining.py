@@ -10,15 +10,8 @@ from typing import TypeAlias
 
 from kio.schema.errors import ErrorCode
 
-from flowlog.broker.groups.records.types import GroupRecord, GroupsRecord
-from flowlog.broker.groups.requests import (
-    UNKNOWN_MEMBER_ID,
-    Join,
-    JoinResult,
-    MemberProtocol,
-    Sync,
-    SyncResult,
-)
+from flowlog.broker.groups.records.types import GroupRecord, GroupsRecord, MemberProtocol
+from flowlog.broker.groups.requests import UNKNOWN_MEMBER_ID, Join, JoinResult, Sync, SyncResult
 from flowlog.broker.shard_runtime.machine import Decision, Now, Reply
 
 from .group import ClassicGroup, ClassicMember, GroupState, to_stored

@@ -10,7 +10,7 @@ from uuid import UUID
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups.context import GroupContext
-from flowlog.broker.groups.group import EMPTY_STATE, GroupKind
+from flowlog.broker.groups.group import EMPTY_STATE
 from flowlog.broker.groups.modern import ModernGroup, ModernState, Waiting, put
 from flowlog.broker.groups.records.consumer import (
     JOINING,
@@ -27,7 +27,7 @@ from flowlog.broker.groups.records.modern import (
     ModernRecord,
     each_partition,
 )
-from flowlog.broker.groups.records.types import CommittedOffset
+from flowlog.broker.groups.records.types import CommittedOffset, GroupKind
 from flowlog.broker.groups.requests import CommitRequest
 from flowlog.broker.regex import MatchingTopics
 from flowlog.broker.shard_runtime.machine import Now

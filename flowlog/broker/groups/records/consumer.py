@@ -21,8 +21,6 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple, TypeAlias
 from uuid import UUID
 
-from flowlog.broker.groups.group import GroupKind
-from flowlog.broker.groups.requests import MemberProtocol
 from flowlog.wire.record_fields import (
     NO_TAGS,
     VERSION_0,
@@ -55,6 +53,7 @@ from .modern import (
     encode_target,
     encode_target_epoch,
 )
+from .types import GroupKind, MemberProtocol
 
 Owned: TypeAlias = Mapping[UUID, Mapping[int, int]]
 """Partitions by topic, none of them empty, each with the epoch in which it was assigned."""

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
-from flowlog.broker.groups.group import GroupKind
 from flowlog.broker.shard_runtime.machine import CoordinatorRecord
 from flowlog.wire.record_fields import (
     NO_TAGS,
@@ -25,6 +24,8 @@ from flowlog.wire.record_fields import (
     topic_partitions,
     value_of_version_0,
 )
+
+from .types import GroupKind
 
 Target: TypeAlias = Mapping[UUID, frozenset[int]]
 """A member's target assignment: non-empty partition sets by topic id."""

@@ -18,7 +18,6 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple, TypeAlias
 from uuid import UUID
 
-from flowlog.broker.groups.group import GroupKind
 from flowlog.wire.record_fields import (
     NO_TAGS,
     VERSION_0,
@@ -51,6 +50,7 @@ from .modern import (
     encode_target,
     encode_target_epoch,
 )
+from .types import GroupKind
 
 STABLE: Final = 0  # the only state: share groups need no revocation
 

@@ -2,12 +2,28 @@
 
 from __future__ import annotations
 
+import enum
 from typing import Any, NamedTuple, TypeAlias
 from uuid import UUID
 
 from flowlog.broker.shard_runtime.machine import CoordinatorMarker, RecordProducer
 
 UNKNOWN_MS = -1
+
+
+class GroupKind(enum.Enum):
+    """Values are the names that ListGroups shows and filters by (its "group type")."""
+
+    CLASSIC = "classic"
+    CONSUMER = "consumer"
+    SHARE = "share"
+
+
+class MemberProtocol(NamedTuple):
+    """An assignment protocol that a member supports, with its metadata for the leader."""
+
+    name: str
+    metadata: bytes
 
 
 class CommittedOffset(NamedTuple):

@@ -9,7 +9,6 @@ from uuid import UUID
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups.context import GroupContext, Topics
-from flowlog.broker.groups.group import GroupKind
 from flowlog.broker.groups.modern import UNSEEN, ModernGroup, ModernState, Waiting, topic_ids
 from flowlog.broker.groups.records.modern import MemberRecord, ModernRecord
 from flowlog.broker.groups.records.share import (
@@ -21,7 +20,7 @@ from flowlog.broker.groups.records.share import (
     StatePartitionsRecord,
     TopicStates,
 )
-from flowlog.broker.groups.records.types import CommittedOffset
+from flowlog.broker.groups.records.types import CommittedOffset, GroupKind
 from flowlog.broker.groups.requests import CommitRequest
 from flowlog.broker.shard_runtime.machine import Now
 

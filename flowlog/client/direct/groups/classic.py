@@ -10,8 +10,8 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.assignors import range as by_range
 from flowlog.assignors.spec import GroupSpec, MemberSpec, TopicSpec
-from flowlog.client.direct.brokers import TopicPart
 from flowlog.client.direct.rows import grouped
+from flowlog.client.polling import TopicPart
 from flowlog.wire import codec, messages
 
 from .member import Assign, Identity, Member, Revoke

@@ -6,8 +6,9 @@ from collections.abc import Collection
 from typing import Any, Final
 from uuid import UUID, uuid4
 
-from flowlog.client.direct.brokers import RETRY_S, TopicPart
+from flowlog.client.direct.brokers import RETRY_S
 from flowlog.client.direct.rows import grouped
+from flowlog.client.polling import TopicPart
 from flowlog.wire import messages
 
 from .member import Assign, Identity, Member, Revoke

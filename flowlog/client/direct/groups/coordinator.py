@@ -6,13 +6,14 @@ import time
 from collections.abc import Callable, Collection
 from typing import Any
 
-from flowlog.client.direct.brokers import GROUP, RETRY_S, Brokers, CoordinatorOf, TopicPart
+from flowlog.client.direct.brokers import GROUP, RETRY_S, Brokers, CoordinatorOf
 from flowlog.client.direct.call import Attempt
 from flowlog.client.direct.connection import Range
 from flowlog.client.direct.offset_commit import OffsetEntry, entries_in, offsets_request
 from flowlog.client.direct.rows import Check, checking
 from flowlog.client.errors import TIMED_OUT, ClientError, is_transient
 from flowlog.client.permissions import Permission
+from flowlog.client.polling import TopicPart
 
 
 class Coordinator:

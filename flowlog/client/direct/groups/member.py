@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 from kio.schema.errors import ErrorCode
 
 from flowlog.base.logs import RARELY
-from flowlog.client.direct.brokers import RETRY_S, Brokers, TopicPart
+from flowlog.client.direct.brokers import RETRY_S, Brokers
 from flowlog.client.direct.connection import Range
 from flowlog.client.direct.rows import checking
 from flowlog.client.errors import (
@@ -31,6 +31,7 @@ from flowlog.client.errors import (
     is_transient,
 )
 from flowlog.client.permissions import Permission
+from flowlog.client.polling import TopicPart
 from flowlog.client.settings import ClientSettings
 
 from .coordinator import Coordinator

@@ -14,13 +14,8 @@ from flowlog.broker.groups.consumer_protocol import (
     decode_subscription,
     encode_assignment,
 )
-from flowlog.broker.groups.requests import (
-    JoinResult,
-    LeavingMember,
-    MemberProtocol,
-    Sync,
-    SyncResult,
-)
+from flowlog.broker.groups.records.types import MemberProtocol
+from flowlog.broker.groups.requests import JoinResult, LeavingMember, Sync, SyncResult
 from flowlog.broker.shard_runtime.machine import Decision, Reply
 from flowlog.errors import KafkaError
 

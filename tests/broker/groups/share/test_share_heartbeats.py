@@ -8,9 +8,9 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.groups.context import FixedTopics, GroupConfig, Topic
-from flowlog.broker.groups.group import GroupKind
 from flowlog.broker.groups.modern_draft import HeartbeatResult
 from flowlog.broker.groups.records.modern import TargetEpochRecord
+from flowlog.broker.groups.records.types import GroupKind
 from flowlog.broker.groups.shard import replay_modern
 from flowlog.broker.groups.share import draft as states
 from flowlog.broker.groups.share.group import ShareGroup, missing

@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.broker.groups.group import GroupKind
 from flowlog.broker.groups.records import codec
 from flowlog.broker.groups.records.modern import (
     AssignmentRecord,
@@ -24,6 +23,7 @@ from flowlog.broker.groups.records.share import (
     StatePartitions,
     StatePartitionsRecord,
 )
+from flowlog.broker.groups.records.types import GroupKind
 from flowlog.broker.groups.share.group import ShareRecord
 from flowlog.broker.shard_runtime.machine import CoordinatorRecord
 

@@ -1,0 +1,42 @@
+"""What the two readers of partitions have in common: flowlog's own, and librdkafka's."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+TopicPart = tuple[str, int]
+
+
+@dataclass(slots=True)
+class Polled:
+    """Messages by partition, and the end offsets of the partitions that were read to their end.
+
+    A message has the methods of confluent-kafka's `Message`.
+    """
+
+    batches: dict[TopicPart, list[Any]] = field(default_factory=dict)
+    ends: dict[TopicPart, int] = field(default_factory=dict)
+
+
+class PartitionReader(Protocol):
+    """Reads the committed records of some partitions, outside of any group."""
+
+    def assign(self, offsets: Mapping[TopicPart, int]) -> None:
+        """Read only these partitions, from these offsets."""
+
+    def unassign(self, part: TopicPart) -> None:
+        """Stop reading one of them."""
+
+    def poll(self, timeout_s: float, *, limit: int) -> Polled:
+        """Wait until it has `limit` messages, or the time is over.
+
+        An end is the last stable offset: an open transaction may hide later records.
+        """
+
+    def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
+        """The high watermarks as of each partition's last fetch; sends no request."""
+
+    def close(self) -> None:
+        """Close its connections."""
