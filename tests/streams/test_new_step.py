@@ -10,7 +10,8 @@ from flowlog.streams.serdes.serde import BYTES, INT
 from flowlog.streams.state.entry import Flushed, PendingWrites, unpack_value
 from flowlog.streams.state.layout import Expiry, row_per_key
 from flowlog.streams.topology.graph.nodes import OperatorNode, StoreNode
-from flowlog.streams.topology.identity.checksums import wiring
+from flowlog.streams.topology.graph.wiring import Fact
+from flowlog.streams.topology.identity.definition import wiring_of
 
 
 class Delay(Operator):
@@ -49,6 +50,12 @@ class Delay(Operator):
         return self._writes.flush()
 
 
+@dataclass(frozen=True)
+class DelayOf(Fact):
+    form = "a delay of {delay_ms} ms"
+    delay_ms: int
+
+
 @dataclass(eq=False, kw_only=True)
 class DelayNode(StoreNode):
     delay_ms: int
@@ -62,7 +69,7 @@ class DelayNode(StoreNode):
         return self.delay_ms
 
     def wiring(self, delay_ms):
-        yield f"a delay of {self.delay_ms} ms"
+        yield DelayOf(self.delay_ms)
 
     def declare_rows(self):
         return row_per_key(Expiry.WHEN_DUE)
@@ -118,7 +125,7 @@ def test_a_step_with_state_gets_a_repartition_a_changelog_late_records_and_count
         "toy-settled-changelog",
     ]
     assert topology.needs_order("toy-parity-repartition")
-    assert wiring(topology.sub_topologies[1]) == {"settled": ("a delay of 100 ms",)}
+    assert wiring_of(topology.sub_topologies[1]) == {"settled": ("a delay of 100 ms",)}
     step = topology.describe()["sub_topologies"][1]["steps"][0]
     assert (step["kind"], step["writes"], step["store"]) == ("delay", ["late"], "settled")
 

@@ -26,6 +26,7 @@ from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import BYTES, STR, Serde
 from flowlog.streams.serdes.typed_json import is_dict
+from flowlog.streams.topology.graph import wiring
 from flowlog.streams.topology.graph.names import checked_name
 from flowlog.streams.topology.graph.nodes import FoldNode, Node, StateMapNode
 from flowlog.streams.topology.graph.nodes.ordering import (
@@ -71,7 +72,7 @@ class Ordered:
             id_of = function_of(id_of, serde)
         whole = dict if is_dict(serde.type) else serde.encode  # A dict's order must not count.
         logic = FirstOfEachId(whole if id_of is None else _reader(id_of, serde), within_ms)
-        facts = [f"ids in {id_of}"] if isinstance(id_of, str) else []
+        facts = [wiring.IdsIn(id_of)] if isinstance(id_of, str) else []
         return self._step("distinct", logic.step, serde, facts, [id_of], ttl_ms=within_ms)
 
     def lag(self, distance: int) -> Node:
@@ -79,7 +80,7 @@ class Ordered:
         kind, row = self._serde.type, self._serde.row_type
         serde = _pair_serde(kind, kind | None, row and (row, row | None))
         logic = Lag(distance, with_round_trips(self._serde, "value", self.name, keeps_shapes=True))
-        return self._step("lag", logic.step, serde, [f"lag({distance})"], [])
+        return self._step("lag", logic.step, serde, [wiring.Lag(distance)], [])
 
     def rolling(
         self, agg: Aggregation[Any] | Column, over: Duration | None, rows: int | str | None
@@ -91,10 +92,14 @@ class Ordered:
         serde = _pair_serde(self._serde.type, results, row and (row, results))
         if rows is None:
             length_ms = None if over is None else to_ms(over)
-            frame = "all earlier times" if length_ms is None else f"over={to_text(length_ms)}"
+            frame = (
+                wiring.OverAllTimes()
+                if length_ms is None
+                else wiring.OverDuration(to_text(length_ms))
+            )
             span = Range(ready, states, length_ms)
             step = span.step_without_limit if length_ms is None else span.step
-            facts = [frame, ready.state_serde.name]
+            facts = [frame, wiring.Named(ready.state_serde.name)]
             return self._step(
                 "rolling", step, serde, facts, _inputs(agg), ttl_ms=length_ms, takes_peers=True
             )
@@ -102,7 +107,11 @@ class Ordered:
         if rows != "all":
             logic = LastRows(ready, states, _check_count("rows", rows))
         return self._step(
-            "rolling", logic.step, serde, [f"rows={rows}", ready.state_serde.name], _inputs(agg)
+            "rolling",
+            logic.step,
+            serde,
+            [wiring.OverRows(rows), wiring.Named(ready.state_serde.name)],
+            _inputs(agg),
         )
 
     def count_windows(self, size: int, agg: Aggregation[Any] | Column, every: int | None) -> Node:
@@ -112,7 +121,7 @@ class Ordered:
         logic: AllRows | LastRows = AllRows(ready, states, size)
         if every != size:
             logic = LastRows(ready, states, size, every)
-        facts = [f"windows of {size} records, every {every}", ready.state_serde.name]
+        facts = [wiring.CountWindows(size, every), wiring.Named(ready.state_serde.name)]
         return self._step("count windows", logic.step, ready.result_serde, facts, _inputs(agg))
 
     @property
@@ -159,7 +168,7 @@ class Ordered:
         method: str,
         function: Callable[..., Any],
         results: Serde[Any] | None,
-        facts: list[str],
+        facts: list[wiring.Fact],
         given: list[Of | None],
         *,
         ttl_ms: int | None = None,
@@ -187,7 +196,7 @@ class Ordered:
             maps=maps,
             ttl_ms=ttl_ms,
             method=method,
-            facts=tuple(facts),
+            own_wiring=tuple(facts),
             given=tuple(given),
             takes_peers=takes_peers,
         )

@@ -11,6 +11,7 @@ from flowlog.streams.operators.changing_rows.top_rows import TopRules
 from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.index_values import END, NAN, descending, encode_value, encode_values
+from flowlog.streams.topology.graph import wiring
 from flowlog.streams.topology.graph.function_checks import Given
 from flowlog.streams.topology.graph.indexes import TableIndex
 from flowlog.streams.topology.graph.names import checked_name
@@ -58,7 +59,7 @@ def add_ranked_table(
     top = row_steps.top_rows(grouped, order_of, rules, name=f"{name}-rows")
     top.order_functions, top.expires_with, top.backfill = tuple(index.functions), window, backfill
     fields = ", ".join("a function" if one is None else repr(one) for one in index.listed().fields)
-    top.facts = (f"a ranking by {fields}",)
+    top.own_wiring = (wiring.RankingBy(fields),)
     ranked: ChangesNode = top
     if row is not None and row_serde is not None:
         ranked = row_steps.map_rows(top, lambda one: row(*one), row_serde, name=f"{name}-result")

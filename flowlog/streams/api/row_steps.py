@@ -39,6 +39,7 @@ from flowlog.streams.operators.changing_rows.row_changes import numbered_serde, 
 from flowlog.streams.operators.changing_rows.row_join import JoinRules, RowHow
 from flowlog.streams.operators.changing_rows.top_rows import TopRules
 from flowlog.streams.serdes.serde import STR, Serde
+from flowlog.streams.topology.graph import wiring
 from flowlog.streams.topology.graph.names import checked_name
 from flowlog.streams.topology.graph.nodes import Node, StoreNode, TableKeyNode
 from flowlog.streams.topology.graph.nodes.changes import (
@@ -171,7 +172,9 @@ def merge_rows(inputs: Sequence[ChangesNode], *, name: str) -> RowMergeNode:
         tagged = RowMapNode(
             name=f"{name}-{number}", key_serde=rows.key_serde, row_serde=rows.row_serde, tag=number
         )
-        tagged.facts = tuple(f"{x.name} as input {number} of {name}" for x in rows.tables_of_rows)
+        tagged.own_wiring = tuple(
+            wiring.MergeInput(x.name, number, name) for x in rows.tables_of_rows
+        )
         rows.add(tagged)
         tagged.add(node)
     return node

@@ -12,8 +12,8 @@ from flowlog.streams.refusals import unfinished_walk, unknown_migration
 from flowlog.streams.stored.due_walks import due_migrations, due_walks, resumed_walk
 from flowlog.streams.stored.positions import RowWalk, TaskPosition, last_definition
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
-from flowlog.streams.topology.graph.nodes.decider import ERASABLE
 from flowlog.streams.topology.graph.type_forms import misread_fields, removed_classes
+from flowlog.streams.topology.graph.wiring import Erasable
 from flowlog.streams.topology.identity.definition import Definition, define
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.row_paths import (
@@ -137,11 +137,11 @@ def event_problems(topology: Topology, before: Definition) -> Iterator[StateErro
     stores = define(topology, {}).stores if topology.aggregate_topics() else {}
     for name, new in stores.items():
         old = before.stores.get(name, new)
-        if ERASABLE in old.wiring and ERASABLE not in new.wiring:
+        if Erasable().text in {*old.wiring} - {*new.wiring}:
             yield StateError(
-                f"aggregate {name} has encrypted events, which it cannot read without {ERASABLE}",
+                f"aggregate {name} has encrypted events, which it cannot read without erasable=True",
                 code="STEP_CHANGED",
-                hint=f"add {ERASABLE} to this code too",
+                hint="add erasable=True to this code too",
             )
         for reason in misread_fields(old.events, new.events) if old.events and new.events else ():
             yield StateError(

@@ -15,7 +15,7 @@ from flowlog.streams.stored.resyncs import EarlierTable, Resync, RowLayout
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.names import changelog_topic
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
-from flowlog.streams.topology.graph.nodes.folds import CLOSES_AFTER
+from flowlog.streams.topology.graph.wiring import ClosesAfter
 from flowlog.streams.topology.identity.definition import (
     Definition,
     StoreDefinition,
@@ -149,7 +149,7 @@ def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> Earl
     if _KEY_TIMES[layout] != _KEY_TIMES[row_layout(node.name, now)]:
         return None
     has_other_windows = _has_other_windows(node, before, now)
-    closes = old is not None and any(fact.startswith(CLOSES_AFTER) for fact in old.wiring)
+    closes = old is not None and any(map(ClosesAfter.fields_in, old.wiring))
     positions = last_positions(earlier.positions, node.name) if closes else {}
     is_same = (
         old is not None

@@ -24,8 +24,8 @@ from flowlog.streams.topology.graph.names import (
     definition_topic,
     name_and_version,
 )
-from flowlog.streams.topology.graph.nodes import CLOSES_AFTER, HOLDS_FOR
 from flowlog.streams.topology.graph.sends import sent_topics
+from flowlog.streams.topology.graph.wiring import is_delay
 from flowlog.streams.topology.identity.definition import (
     Definition,
     compare,
@@ -412,7 +412,7 @@ def _refuse_wall_timers(live: Definition, version: int, kept: Collection[str]) -
 def check_same_timing(topology: Topology, live: Definition) -> None:
     """Raises StateError, CANNOT_REBUILD, if the versions would emit a result at different times."""
     for change in compare(live, define(topology, {})):
-        if change.kind == "wiring" and change.detail.startswith((CLOSES_AFTER, HOLDS_FOR)):
+        if change.kind == "wiring" and is_delay(change.detail):
             raise StateError(
                 f"the live version of {change.store} has {change.detail}: results around the switch would be"
                 " written twice or never",

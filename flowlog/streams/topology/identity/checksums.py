@@ -1,7 +1,4 @@
-"""Facts about a step that its stored state depends on, such as the two sides of a join.
-
-They are part of the app's `Definition`. A later version of the app may add facts, but does not start if one is gone.
-"""
+"""Checksums of the functions that a store's state was computed with. A `Definition` has them."""
 
 from __future__ import annotations
 
@@ -28,20 +25,6 @@ KEY_FUNCTION: Final = "key function"
 KEY_FIELD: Final = "key field"
 
 
-def wiring(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
-    """By store. These texts are stored, and appear in errors."""
-    facts = {
-        stage.node.name: tuple(sorted(_facts(stage.node, stage.delay_ms or 0)))
-        for stage in sub_topology.stages
-        if isinstance(stage.node, StoreNode)
-    }
-    return {name: found for name, found in facts.items() if found}
-
-
-def _facts(node: StoreNode, delay_ms: int) -> set[str]:
-    return {*node.wiring(delay_ms), *([] if node.in_view is None else [node.in_view.fact])}
-
-
 def code_checksums(sub_topology: SubTopology) -> dict[str, list[str]]:
     """By store, checksums of its steps back to the previous stores.
 
@@ -64,7 +47,7 @@ def _definition(node: Node) -> Iterator[str]:
         function = function.call
     if node.in_view is not None:
         function = None
-        yield from (node.in_view.fact, *_user_code(node.in_view.functions))
+        yield from (node.in_view.fact.text, *_user_code(node.in_view.functions))
     cells = getattr(function, "__closure__", None) or ()  # A table's filter is wrapped.
     with suppress(ValueError):  # An empty cell.
         for one in (function, *(cell.cell_contents for cell in cells), *node.more_code):

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from flowlog.client.topics import known_id
 from flowlog.streams.topology.graph.nodes import DeciderNode, FoldNode, StoreNode
 from flowlog.streams.topology.graph.type_forms import TypeForm, retyped_fields
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.topology.upkeep.row_paths import output_topics
 
 from .checksums import (
@@ -29,7 +29,6 @@ from .checksums import (
     row_functions,
     time_origins,
     topics_with_keys_of,
-    wiring,
 )
 from .state_forms import form_change, have_same_values, state_form
 
@@ -40,7 +39,7 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     """An empty field is unknown, or does not apply.
 
     form: see `state_form`.
-    wiring: see `wiring`.
+    wiring: the texts of its facts; see `graph/wiring.py`.
     code, other_codes: see `code_checksums`.
     subtracts: it is a fold that undoes old rows.
     outputs: see `output_topics`; None if they are unknown.
@@ -144,10 +143,10 @@ def define(
         if one.kind == "source" and one.info.keyed_by is not None
     }
     for sub_topology in topology.sub_topologies:
-        facts, code = wiring(sub_topology), code_checksums(sub_topology)
+        facts, code = wiring_of(sub_topology), code_checksums(sub_topology)
         watched |= topology.topics_before(sub_topology)
         for node in sub_topology.stores:
-            store = _define_store(node, facts.get(node.name, ()), code[node.name], keys)
+            store = _define_store(node, facts[node.name], code[node.name], keys)
             old = None if before is None else before.stores.get(node.name)
             stores[node.name] = store if old is None else _remembering(old, store)
             if store.events is not None:
@@ -162,6 +161,16 @@ def define(
     return Definition(
         stores, topics, f"{_hash(state, own_ids)}.{_hash(stores, topics, inputs)}", inputs
     )
+
+
+def wiring_of(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
+    """By store, the texts of its facts."""
+    delays_ms = {stage.node: stage.delay_ms or 0 for stage in sub_topology.stages}
+    found = {}
+    for node in sub_topology.stores:
+        facts = [*node.wiring(delays_ms[node]), *([node.in_view.fact] if node.in_view else [])]
+        found[node.name] = tuple(sorted({fact.text for fact in facts}))
+    return found
 
 
 def _define_store(

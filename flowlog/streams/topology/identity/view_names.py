@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 
 from flowlog.streams.topology.compile import all_steps
-from flowlog.streams.topology.graph.nodes.base import ViewPart
+from flowlog.streams.topology.graph.wiring import view_in
 from flowlog.streams.topology.topology import Topology
 
 from .definition import StoreDefinition
@@ -19,16 +19,17 @@ class ViewNames:
         self, topology: Topology, earlier: Mapping[str, StoreDefinition] | None = None
     ) -> None:
         facts = ((name, fact) for name, one in (earlier or {}).items() for fact in one.wiring)
-        old = {name: fact for name, fact in facts if ViewPart.view_in(fact)}
-        self._views = {name: ViewPart.view_in(fact) for name, fact in old.items()}
+        old = {name: fact for name, fact in facts if view_in(fact)}
+        self._views = {name: view_in(fact) for name, fact in old.items()}
         self.edited: set[str] = set()
         """The views whose plan is not the earlier one."""
-        was = {ViewPart.view_in(fact): fact for fact in old.values()}
+        was = {view_in(fact): fact for fact in old.values()}
         steps = list(all_steps(topology))
         for step in steps:
             if (part := step.in_view) is not None:
                 self._views |= {one.name: part.view for one in (step, *step.side_stores)}
-                self.edited |= {part.view} if was.get(part.view, part.fact) != part.fact else set()
+                if was.get(part.view) not in (None, part.fact.text):
+                    self.edited.add(part.view)
         self._known = {one.name for one in steps}
 
     def view_of(self, name: str) -> str:

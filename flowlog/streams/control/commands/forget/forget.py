@@ -18,7 +18,7 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.stored.erasures import Erasure, ErasureProgress
 from flowlog.streams.stored.versions import role_of
 from flowlog.streams.topology.graph.names import DEFINITION_SUFFIX, name_and_version
-from flowlog.streams.topology.graph.nodes.decider import ERASABLE
+from flowlog.streams.topology.graph.wiring import Erasable
 from flowlog.streams.topology.passes.patterns import pattern_of
 from flowlog.streams.topology.topology import Topology
 
@@ -102,8 +102,8 @@ def _differences(topology: Topology, inventory: Inventory, request: Erasure) -> 
         if topic in sources and (unknown := set(position.stores) - known):
             yield f"have the table {min(unknown)}, which this code lacks"
     for name, store in inventory.definition.stores.items():
-        if name in request.secrets and ERASABLE not in store.wiring:
-            yield f"run {name} without {ERASABLE}"
+        if name in request.secrets and Erasable().text not in store.wiring:
+            yield f"run {name} without erasable=True"
 
 
 def _inputs(admin: Admin, topology: Topology) -> list[str]:

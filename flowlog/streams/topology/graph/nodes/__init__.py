@@ -14,7 +14,6 @@ from .base import (
 )
 from .decider import CommandIdsNode, DeciderNode
 from .folds import (
-    CLOSES_AFTER,
     ExpiringFoldNode,
     FoldNode,
     KeyedFoldNode,
@@ -26,7 +25,6 @@ from .folds import (
 )
 from .frames import FrameNode
 from .joins import (
-    HOLDS_FOR,
     ForeignKeyJoinNode,
     HistoryNode,
     JoinInputNode,
@@ -42,9 +40,7 @@ from .stateless import CONCURRENCY, FilterNode, KeyNode, MapNode, MergeNode, Sin
 from .step_context import StepContext
 
 __all__ = [
-    "CLOSES_AFTER",
     "CONCURRENCY",
-    "HOLDS_FOR",
     "AsOfJoinNode",
     "CommandIdsNode",
     "DeciderNode",

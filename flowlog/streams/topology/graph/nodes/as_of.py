@@ -17,6 +17,7 @@ from flowlog.streams.operators.ordering.sorter import Rank
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.layout import StoreLayout
+from flowlog.streams.topology.graph import wiring as facts
 
 from .base import Node, StoreNode
 from .folds import FoldNode
@@ -53,10 +54,10 @@ class AsOfJoinNode(StreamJoinNode):
     def input_serdes(self) -> Sequence[Serde[Any] | None]:
         return self.side_serdes[0], *(table.result_serde for table in self.derived_from)
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
         yield from super().wiring(delay_ms)
         if not self.table.mirrors_topic:
-            yield f"versions of {', '.join(table.name for table in self.derived_from)}"
+            yield facts.VersionsOf(", ".join(table.name for table in self.derived_from))
 
     def build(self, context: StepContext) -> Operator:
         tables = self.derived_from

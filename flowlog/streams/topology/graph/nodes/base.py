@@ -37,6 +37,7 @@ from flowlog.streams.state.layout import (
     row_per_key,
 )
 from flowlog.streams.state.store import Store, StoreReader
+from flowlog.streams.topology.graph import wiring as facts
 from flowlog.streams.topology.graph.indexes import TableIndex
 from flowlog.streams.topology.graph.migrations import StateMigration, chained
 from flowlog.streams.topology.graph.topics import Topic
@@ -99,14 +100,9 @@ class ViewPart:
     causes: tuple[str, ...] = ()
 
     @property
-    def fact(self) -> str:
-        """A text of `wiring`."""
-        return f"the SQL of view {self.view} with the plan {sha256(self.plan.encode()).hexdigest()[:12]}"
-
-    @staticmethod
-    def view_in(fact: str) -> str:
-        """The view that a text of `wiring` is the `fact` of; "" for any other text."""
-        return fact.split()[4] if fact.startswith("the SQL of view ") else ""
+    def fact(self) -> facts.ViewSql:
+        """What the state of its stores depends on."""
+        return facts.ViewSql(self.view, sha256(self.plan.encode()).hexdigest()[:12])
 
 
 @dataclass(eq=False, kw_only=True)
@@ -708,12 +704,9 @@ class StoreNode(OperatorNode, ABC):
         """The tables with a `ttl` that are read when a key is looked up in this one."""
         return [] if self.ttl_ms is None else [self]
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
-        """What its stored state depends on; see `topology.identity.checksums`. Commits store these texts.
-
-        `delay_ms`: how far its time is behind its task's.
-        """
-        return (f"rows of {table.name}" for table in self.tables_of_rows)
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
+        """What its stored state depends on. `delay_ms`: how far its time is behind its task's."""
+        return (facts.RowsOf(table.name) for table in self.tables_of_rows)
 
     def lookup(self, context: StepContext) -> Callable[..., Any]:
         """A function that returns a key's value or None, and the row's time.

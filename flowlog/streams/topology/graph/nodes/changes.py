@@ -13,6 +13,7 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.changing_rows.row_changes import CHANGES, NO_KEY, RowChange, pack
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.topology.graph import wiring as facts
 from flowlog.streams.topology.graph.table_rows import moved_rows, repeatable
 
 from .base import Node
@@ -28,12 +29,12 @@ row, and only after it has yielded the retraction of the old one."""
 class ChangesNode(Node):
     """Emits `RowChange`s of rows that have this serde.
 
-    facts: what its results depend on, beyond its functions' code. They join the next store's `wiring`.
+    own_wiring: what its results depend on, beyond its functions' code. They join the next store's `wiring`.
     """
 
     row_serde: Serde[Any]
     value_serde: Serde[Any] | None = CHANGES
-    facts: tuple[str, ...] = ()
+    own_wiring: tuple[facts.Fact, ...] = ()
 
     emits_changes = takes_changes = True
 

@@ -16,13 +16,12 @@ from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.state.entry import leading_key
 from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout, row_per_key
+from flowlog.streams.topology.graph import wiring as facts
 from flowlog.streams.topology.graph.topics import Topic
 
 from .base import SideStoreNode, UserStateNode
 from .step_context import StepContext
 
-ERASABLE: Final = "erasable=True"
-"""A text of `wiring`."""
 _ROW: Final = re.compile(rb'\{"version":(\d+),"state":(.*)\}', re.DOTALL)
 
 
@@ -116,10 +115,10 @@ class DeciderNode(UserStateNode):
                     hint=f"add one under @{self.name}.event",
                 )
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
-        yield "events"
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
+        yield facts.Events()
         if self.model.secrets_topic:
-            yield ERASABLE
+            yield facts.Erasable()
 
     def declare_rows(self) -> StoreLayout:
         return row_per_key(Expiry.NEVER)

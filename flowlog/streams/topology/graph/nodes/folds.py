@@ -33,6 +33,7 @@ from flowlog.streams.serdes.serde import INT, Serde
 from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.state.layout import StoreLayout, row_per_key
 from flowlog.streams.state.store import Store
+from flowlog.streams.topology.graph import wiring as facts
 from flowlog.streams.topology.graph.table_rows import repeatable
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
 from flowlog.streams.windows.keys import WAITING, flagged
@@ -53,9 +54,6 @@ from .sources import key_origins
 from .step_context import StepContext
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
-
-CLOSES_AFTER: Final = 'emit="close" and '
-"""The beginning of a text of `wiring`."""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -180,13 +178,13 @@ class FoldNode(UserStateNode):
     def own_delay_ms(self) -> int | None:
         return self.emit.every_ms
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
         yield from super().wiring(delay_ms)
         yield from key_origins(self)
         if not self.folds_rows:
-            yield "stream input"
+            yield facts.Input("stream")
         if self.emit.when is When.TIME:
-            yield "emit=fl.every()"
+            yield facts.EmitsEvery()
 
     def columns_not_in(self, state: bytes) -> list[str]:
         if self.aggregation is None:
@@ -358,11 +356,11 @@ class WindowedFoldNode(FoldNode):
             )
         super().check()
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
         yield from super().wiring(delay_ms)
-        if self.emits_on_close:  # With another wait, windows would close twice or never.
+        if self.emits_on_close:
             grace = to_text(self.window.grace_ms + delay_ms)
-            yield f"{CLOSES_AFTER}{window_text(self.window)} with a total grace of {grace}"
+            yield facts.ClosesAfter(window_text(self.window), grace)
 
     def declare_rows(self) -> StoreLayout:
         return window_layout(self.window, self.state_serde.format)

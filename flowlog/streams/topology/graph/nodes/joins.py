@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Literal
+from typing import Any, Literal
 
 from flowlog.streams.column_functions import fields_read
 from flowlog.streams.errors import StateError
@@ -27,6 +27,7 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import partial_decoder
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, leading_key
 from flowlog.streams.state.layout import Expiry, KeyAfter, RowKind, StoreLayout
+from flowlog.streams.topology.graph import wiring as facts
 from flowlog.streams.windows.kinds import WindowKind
 from flowlog.streams.windows.layout import rows_layout
 
@@ -34,9 +35,6 @@ from .base import FunctionNode, Node, OperatorNode, StoreNode
 from .folds import without_expired_rows
 from .sources import key_origins, source_topics
 from .step_context import StepContext
-
-HOLDS_FOR: Final = "records held for "
-"""The beginning of a text of `wiring`."""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -93,15 +91,15 @@ class StreamJoinNode(FunctionNode, StoreNode):
     def missed_after_ms(self) -> int | None:
         return self.grace_ms if self.keeps_versions or self.how != "inner" else None
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
-        yield "history=" if self.keeps_versions else "within="
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
+        yield facts.JoinOption("history" if self.keeps_versions else "within")
         if self.keeps_versions or self.how != "inner":
             grace_ms = self.grace_ms + delay_ms
-            yield f"{HOLDS_FOR}{self.after_ms + grace_ms} and {self.before_ms + grace_ms} ms"
+            yield facts.HeldToJoin(self.after_ms + grace_ms, self.before_ms + grace_ms)
         for parent in self.parents:
-            side = "left" if parent is self.parents[0] else "right"
-            yield from (f"{topic} on the {side}" for topic in source_topics(parent))
-            yield from (f"{keys} on the {side}" for keys in key_origins(parent))
+            side: facts.Side = "left" if parent is self.parents[0] else "right"
+            yield from (facts.OnSide(topic, side) for topic in source_topics(parent))
+            yield from (facts.OnSide(keys.text, side) for keys in key_origins(parent))
 
     def build(self, context: StepContext) -> Operator:
         left, right = (
@@ -173,8 +171,8 @@ class TableJoinNode(StoreNode):
     def expiring_tables(self) -> list[StoreNode]:
         return [table for side in self.tables for table in side.expiring_tables]
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
-        yield f'{self.tables[0].name} and {self.tables[1].name}, how="{self.how}"'
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
+        yield facts.JoinedTables(self.tables[0].name, self.tables[1].name, self.how)
 
     def lookup(self, context: StepContext) -> Callable[..., Any]:
         expiring = [context.operator_of(table, ExpiringTable) for table in self.expiring_tables]
@@ -246,11 +244,11 @@ class SubscriptionsNode(StoreNode):
     def right_side(self) -> Node | None:
         return self.table
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
         yield from super().wiring(delay_ms)
         fields = (one.key_field for one in self.parents if isinstance(one, SubscribeNode))
-        yield from (f'fk="{field}"' for field in fields if field)
-        yield f'{self.table.name}, how="{self.how}"'
+        yield from (facts.ForeignKey(field) for field in fields if field)
+        yield facts.ForeignTable(self.table.name, self.how)
 
     def declare_rows(self) -> StoreLayout:
         """A row belongs to the foreign key. The key of the row that refers to it follows."""

@@ -14,10 +14,10 @@ from flowlog.streams.operators.steps.stateful_step import StatefulStep
 from flowlog.streams.operators.tables.source_table import SourceTable
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.layout import Expiry, StoreLayout, row_per_key
+from flowlog.streams.topology.graph import wiring as facts
 
 from .base import Node, SideStoreNode, StoreNode
 from .folds import KeyedFoldNode
-from .joins import HOLDS_FOR
 from .sources import key_origins
 from .stateful import StatefulNode
 from .step_context import StepContext
@@ -58,8 +58,8 @@ class SorterNode(StoreNode):
     def more_code(self) -> Sequence[object]:
         return (self.ties,)
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
-        yield f"{HOLDS_FOR}{self.wait_ms + delay_ms} ms, to be sorted"
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
+        yield facts.HeldToSort(self.wait_ms + delay_ms)
         yield from key_origins(self)
 
     def declare_rows(self) -> StoreLayout:
@@ -81,13 +81,13 @@ class SorterNode(StoreNode):
 class SequenceNode(StatefulNode):
     """A step with state whose function is one of `sequences`. Its input is sorted.
 
-    facts: what its stored state depends on.
+    own_wiring: what its stored state depends on.
     given: the fields and functions that the user has chosen.
     takes_peers: its function gets each value with those of the same key and time.
     """
 
     method: str
-    facts: tuple[str, ...]
+    own_wiring: tuple[facts.Fact, ...]
     given: tuple[object, ...]
     takes_peers: bool = False
 
@@ -107,9 +107,9 @@ class SequenceNode(StatefulNode):
     def more_code(self) -> Sequence[object]:
         return self.given
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
         yield from super().wiring(delay_ms)
-        yield from self.facts
+        yield from self.own_wiring
 
     def build(self, context: StepContext) -> StatefulStep:
         if not self.takes_peers:

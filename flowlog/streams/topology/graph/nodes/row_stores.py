@@ -25,6 +25,7 @@ from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.entry import leading_key
 from flowlog.streams.state.layout import Expiry, Retention, RowKind, StoreLayout
+from flowlog.streams.topology.graph import wiring as facts
 from flowlog.streams.topology.graph.table_rows import repeatable
 from flowlog.streams.windows.kinds import WindowKind
 from flowlog.streams.windows.layout import rows_layout
@@ -51,10 +52,10 @@ class RowStoreNode(StoreNode):
         earlier = (one for step in steps_since_stores(self) for one in step.repeated_functions)
         return [*self.own_functions, *earlier]
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
         yield from super().wiring(delay_ms)
         for step in self, *steps_since_stores(self):
-            yield from step.facts if isinstance(step, ChangesNode) else ()
+            yield from step.own_wiring if isinstance(step, ChangesNode) else ()
 
 
 @dataclass(eq=False, kw_only=True)
@@ -140,16 +141,12 @@ class TopRowsNode(PrivateRowsNode):
         assert isinstance(parent, ChangesNode), parent.name
         return parent
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
         yield from super().wiring(delay_ms)
-        rules = self.rules
-        ties, ranks = (
-            "greatest" if rules.ties_descend else "least",
-            " and ranks" * rules.is_numbered,
-        )
-        yield f"{rules.size} rows{ranks}, among equals the {ties} key first"
+        kind = facts.TopRowsWithRanks if self.rules.is_numbered else facts.TopRows
+        yield kind(self.rules.size, "greatest" if self.rules.ties_descend else "least")
         if self._input.only_grows:
-            yield "input that only grows"
+            yield facts.GrowingInput()
 
     def declare_rows(self) -> StoreLayout:
         return _lists_layout(self.expires_with)
@@ -213,11 +210,12 @@ class RowJoinNode(PrivateRowsNode):
     def own_functions(self) -> list[Callable[..., Any]]:
         return [] if self.condition is None else [self.condition]
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
         yield from super().wiring(delay_ms)
-        yield f'how="{self.how}"' + " and a condition" * (self.condition is not None)
-        for side, parent in zip(("left", "right"), self.parents, strict=True):
-            yield from (f"{table.name} on the {side}" for table in parent.tables_of_rows)
+        yield (facts.RowJoin if self.condition is None else facts.RowJoinWithCondition)(self.how)
+        left, right = (parent.tables_of_rows for parent in self.parents)
+        yield from (facts.OnSide(table.name, "left") for table in left)
+        yield from (facts.OnSide(table.name, "right") for table in right)
 
     def declare_rows(self) -> StoreLayout:
         return ROW_JOIN_LAYOUT
@@ -313,10 +311,10 @@ class GroupFoldNode(KeyedFoldNode, RowStoreNode):
         check_undo(self)
         super().check()
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
         yield from super().wiring(delay_ms)
-        yield f"drop_empty={self.drops_empty}"
-        yield from (f"a sorted list for {column.name}" for column in self.columns)
+        yield facts.DropsEmpty(self.drops_empty)
+        yield from (facts.SortedList(column.name) for column in self.columns)
 
     def _table(self, context: StepContext, *arguments: Any, **options: Any) -> Table:
         [parent] = self.parents

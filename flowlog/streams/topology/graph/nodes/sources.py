@@ -9,6 +9,7 @@ from typing import Any
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators.tables.source_table import EachRowTable, SourceTable
 from flowlog.streams.state.layout import Expiry, StoreLayout, row_per_key
+from flowlog.streams.topology.graph import wiring as facts
 from flowlog.streams.topology.graph.topics import Topic
 
 from .base import Node, StoreNode
@@ -92,12 +93,12 @@ def source_topics(node: Node) -> list[str]:
     return list(dict.fromkeys(name for parent in node.parents for name in source_topics(parent)))
 
 
-def key_origins(node: Node) -> Iterator[str]:
-    """For `wiring`: the app may put a key in another partition than its producer did."""
+def key_origins(node: Node) -> Iterator[facts.Input]:
+    """For each way to a step, whether its keys were placed by the app or by their producers."""
     for parent in node.parents:
         if parent.changes_key:
-            yield "repartitioned input"
+            yield facts.Input("repartitioned")
         elif isinstance(parent, SourceNode | TableSourceNode):
-            yield "direct input"
+            yield facts.Input("direct")
         else:
             yield from key_origins(parent)

@@ -25,6 +25,7 @@ from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import leading_key
 from flowlog.streams.state.layout import RowKind, StoreLayout, row_per_key
+from flowlog.streams.topology.graph import wiring as facts
 
 from .base import SORT_FIRST, FunctionNode, Node, ScheduleNode, SideStoreNode, UserStateNode
 from .sources import key_origins
@@ -39,8 +40,8 @@ class StateMapNode(SideStoreNode, UserStateNode):
 
     rename_advice = "the old name of the step and its parameter"
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
-        yield f"fl.StateMap keys of type {self.entry_key_serde.name}"
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
+        yield facts.MapKeys(self.entry_key_serde.name)
 
     def declare_rows(self) -> StoreLayout:
         return StoreLayout(RowKind("entry of a map", leading_key, self.ttl_expiry))
@@ -100,7 +101,7 @@ class StatefulNode(FunctionNode, UserStateNode):
     def functions(self) -> list[Function]:
         return [self.function, *self.timers.values(), *self.wall_timers.values()]
 
-    def wiring(self, delay_ms: int) -> Iterator[str]:
+    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
         return key_origins(self)
 
     def declare_rows(self) -> StoreLayout:
