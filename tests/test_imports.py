@@ -10,6 +10,9 @@ import grimp
 
 def test_no_imports_go_round_in_circles() -> None:
     graph = grimp.build_graph("flowlog", exclude_type_checking_imports=True)
+    # Between the files and subfolders of each folder, and then between all modules.
+    folders = [module for module in graph.modules if graph.find_children(module)]
+    assert {one: found for one in folders if (found := graph.nominate_cycle_breakers(one))} == {}
     left = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
     while free := [module for module, imported in left.items() if not imported & left.keys()]:
         for module in free:

@@ -44,10 +44,9 @@ from flowlog.streams.serdes.serde import STR, Serde, plain_of
 from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.rocks_folders import StoreFolders
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.nodes import KeyNode, Node, SinkNode, StoreNode, TableSourceNode
 from flowlog.streams.topology.graph.topics import Topic
-from flowlog.streams.topology.topology import ANY_TIME, Topology
+from flowlog.streams.topology.topology import ANY_TIME, Topology, all_steps
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.windows.keys import SPAN_BYTES, START_BYTES
 from flowlog.streams.windows.kinds import SessionWindow
@@ -263,7 +262,7 @@ def _is_table(node: Node) -> bool:
 
 def _is_stream(node: Node) -> bool:
     """Whether it is a step that emits records of a known type."""
-    is_part = node.is_side or node.carries_rows or node.emits_changes or node.replays
+    is_part = node.is_side or node.carries_rows or node.emits_changes or node.events
     if is_part or not node.parents or isinstance(node, SinkNode | KeyNode):
         return False
     has_values = node.value_serde is not None and node.value_serde.type not in (None, type(None))

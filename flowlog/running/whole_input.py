@@ -26,7 +26,7 @@ from flowlog.streams.control.resources.sink_starts import run_of
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.queries.local import QueryService
 from flowlog.streams.runnable import RunnableApp
-from flowlog.streams.topology.analysis.history import check_histories
+from flowlog.streams.topology.analysis.history import check_history_ends
 from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
 from flowlog.streams.topology.topology import Topology
 
@@ -85,7 +85,7 @@ def _with_histories(topology: Topology) -> Topology:
     )
     held = replace(topology, connectors=tuple(connectors))
     try:
-        check_histories(held)
+        check_history_ends(held)
     except TopologyError as error:
         log.warning("records that are out of order may be late, because %s", error)
         return topology

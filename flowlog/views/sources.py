@@ -10,9 +10,9 @@ from typing import Any, Final
 from flowlog.schema.model import DataType
 from flowlog.streams.api.app_core import AppCore
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rows_of
-from flowlog.streams.topology.compile import in_order
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
 from flowlog.streams.topology.graph.topics import ts_as_written
+from flowlog.streams.topology.graph.walks import in_order
 
 from .expressions import DeclaredColumn, SqlType, UnsupportedSqlError, columns_of
 from .expressions.declared import whole_value
@@ -119,9 +119,9 @@ def _of_topic(app: AppCore, name: str) -> Source:
 
 
 def _of_step(node: Node) -> Source:
-    if node.window is not None or node.window_of_rows is not None or node.replays:
+    if node.window is not None or node.window_of_rows is not None or node.events:
         raise UnsupportedSqlError(
-            f"views cannot read {node.name}, which has {'events' if node.replays else 'windows'}",
+            f"views cannot read {node.name}, which has {'events' if node.events else 'windows'}",
             hint="pass it through a step under @app.stream, and read that",
         )
     if isinstance(node, StoreNode) and node.emits_updates:

@@ -10,6 +10,7 @@ from flowlog.streams.serdes.serde import BYTES, INT
 from flowlog.streams.state.entry import Flushed, PendingWrites, unpack_value
 from flowlog.streams.state.layout import Expiry, row_per_key
 from flowlog.streams.topology.graph.nodes import OperatorNode, StoreNode
+from flowlog.streams.topology.graph.nodes.facts import TimeFacts
 from flowlog.streams.topology.graph.wiring import Fact
 from flowlog.streams.topology.identity.definition import wiring_of
 
@@ -62,13 +63,13 @@ class DelayNode(StoreNode):
 
     kind = "delay"
     is_table = False
-    emits_results = needs_order = waits_for_time = True
+    emits_results = needs_order = True
 
     @property
-    def own_delay_ms(self):
-        return self.delay_ms
+    def time(self):
+        return TimeFacts(holds_rows=True, own_delay_ms=self.delay_ms)
 
-    def wiring(self, delay_ms):
+    def wiring_facts(self, delay_ms):
         yield DelayOf(self.delay_ms)
 
     def declare_rows(self):
@@ -103,7 +104,7 @@ class Largest(Operator):
 
 
 class LargestNode(OperatorNode):
-    own_delay_ms = 0
+    time = TimeFacts(own_delay_ms=0)
 
     def build(self, context):
         return Largest()

@@ -11,11 +11,24 @@ import pytest
 
 MODULES = r"flowlog\.streams\.(?:control|runtime|topology|serdes|operators|state|windows|progress)\b[\w.]*"
 
-for name in ("clock", "logs", "ports"):  # The releases' fixtures import these internal modules.
-    sys.modules[f"flowlog.{name}"] = import_module(f"flowlog.base.{name}")
-sys.modules["flowlog.streams.runtime.tasks.stored_rows"] = import_module(
-    "flowlog.streams.runtime.jobs.scans"
-)
+MOVED = {
+    **{name: f"base.{name}" for name in ("clock", "logs", "ports")},
+    "io.columns": "io.writing.columns",
+    "streams.runtime.tasks.stored_rows": "streams.runtime.jobs.scans",
+    "streams.operators.state_maps": "streams.operators.steps.state_maps",
+    **{
+        f"streams.operators.{name}": f"streams.operators.changing_rows.{name}"
+        for name in ("row_join", "row_table", "sorted_rows", "top_rows")
+    },
+    "streams.topology.definition": "streams.topology.identity.definition",
+    "streams.topology.indexers": "streams.topology.upkeep.indexers",
+    "streams.topology.patterns": "streams.topology.passes.patterns",
+    "streams.topology.state_forms": "streams.topology.identity.state_forms",
+}
+"""Internal modules that the releases' tests and fixtures import, and where they are now."""
+
+for old, new in MOVED.items():
+    sys.modules[f"flowlog.{old}"] = import_module(f"flowlog.{new}")
 
 
 def guard_imports(path):

@@ -1,6 +1,6 @@
 """`fl.io.mqtt`: its options.
 
-`mqtt_session` keeps the session and reads it, through `mqtt_link`. `mqtt_filters` compares filters.
+`session` keeps the session and reads it, through `link`. `filters` compares filters.
 """
 
 from __future__ import annotations

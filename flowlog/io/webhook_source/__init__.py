@@ -1,4 +1,4 @@
-"""`fl.io.webhook`: its options, and how it knows its senders. `webhook_requests` serves it."""
+"""`fl.io.webhook`: its options, and how it knows its senders. `requests` serves it."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.formats.binding import key_serde_in, value_serde_in
 from flowlog.streams.serdes.formats.link import RegistryLink
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rewriter_of, rows_of
-from flowlog.streams.topology.compile import Root, compile_topology
+from flowlog.streams.topology.compile import compile_topology
 from flowlog.streams.topology.graph.connectors import DeclaredConnector
 from flowlog.streams.topology.graph.indexes import TableIndex
 from flowlog.streams.topology.graph.names import application_id, checked_name, name_and_version
@@ -40,6 +40,7 @@ from flowlog.streams.topology.graph.topics import (
     checked_partitioner,
     timestamp_reader,
 )
+from flowlog.streams.topology.passes.compilation import Root
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.windows.emit import EmitOption
 from flowlog.streams.windows.kinds import WindowKind

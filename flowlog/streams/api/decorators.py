@@ -41,7 +41,6 @@ from flowlog.streams.topology.graph.function_checks import (
     check_returns,
     fits,
     given_by,
-    given_serde,
 )
 from flowlog.streams.topology.graph.names import checked_name, step_name
 from flowlog.streams.topology.graph.nodes import (
@@ -543,7 +542,7 @@ def add_aggregation(
         raise ConfigError("a table with agg= needs a name", hint='name="..."')
     name = checked_name(options.name, "table")
     parent = source._as_node()
-    given = given_serde(parent) or known_value_serde(parent)
+    given = parent.given_serde or known_value_serde(parent)
     ready = aggregation.for_values(given.type, row_type=given.row_type)
     keyed, kind = _keyed(source, name, options), KeyedFoldNode
     if isinstance(keyed, TableKeyNode | ChangesNode):

@@ -11,7 +11,6 @@ from typing import Any
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import STOP
 from flowlog.streams.records import Tombstone
-from flowlog.streams.topology.analysis.rekeying import leads_to_state
 from flowlog.streams.topology.graph.nodes import (
     FoldNode,
     ForeignKeyJoinNode,
@@ -21,6 +20,7 @@ from flowlog.streams.topology.graph.nodes import (
     TableKeyNode,
     TableSourceNode,
 )
+from flowlog.streams.topology.graph.walks import leads_to_state
 
 
 def warn_deprecated(form: str, advice: str, *, depth: int = 1) -> None:

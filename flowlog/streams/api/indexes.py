@@ -111,9 +111,9 @@ class Indexable(Generic[K, V, R]):
 
 
 def _declare(node: StoreNode, name: str, by: Sequence[IndexedBy], **ranking: Any) -> TableIndex:
-    row = declared_type(node.state_serde if node.replays else node.result_serde)
+    row = declared_type(node.state_serde if node.events else node.result_serde)
     parts = tuple(index_part(node.name, row, one) for one in by)
-    index = TableIndex(checked_name(name, "index"), parts, is_of_state=node.replays, **ranking)
+    index = TableIndex(checked_name(name, "index"), parts, is_of_state=bool(node.events), **ranking)
     if node.indexes.setdefault(name, index) != index:
         raise ConfigError(
             f"table {node.name} already has another index or ranking named {name}",

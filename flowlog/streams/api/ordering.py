@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from operator import attrgetter, itemgetter
 from types import GenericAlias
@@ -168,7 +168,7 @@ class Ordered:
         method: str,
         function: Callable[..., Any],
         results: Serde[Any] | None,
-        facts: list[wiring.Fact],
+        facts: Sequence[wiring.Fact],
         given: list[Of | None],
         *,
         ttl_ms: int | None = None,

@@ -72,7 +72,7 @@ def add_ranked_table(
 
 
 def _check_ranked(name: str, table: StoreNode, *, backfill: bool) -> None:
-    if table.replays:
+    if table.events:
         raise ConfigError(
             f"{name}: aggregate {table.name} emits events, and not its states",
             hint=f"fold {table.name}.events with @app.table, and rank that table",

@@ -35,10 +35,10 @@ from flowlog.streams.stored.versions import role_of
 from flowlog.streams.topology.analysis.history import history_topics
 from flowlog.streams.topology.graph.connectors import DeclaredConnector, DeclaredSource
 from flowlog.streams.topology.graph.names import name_and_version
-from flowlog.streams.topology.identity.definition import Definition
+from flowlog.streams.topology.identity.definition import Definition, output_topics
 from flowlog.streams.topology.passes.patterns import pattern_of
 from flowlog.streams.topology.upkeep.backfill import targets_of
-from flowlog.streams.topology.upkeep.row_paths import has_walks, output_topics
+from flowlog.streams.topology.upkeep.row_paths import has_walks
 from flowlog.streams.transports.direct.transport import admin_of
 
 from .following import Cursor, Offsets

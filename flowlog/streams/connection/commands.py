@@ -81,7 +81,7 @@ class Commands:
         self._history = EventHistory(
             node,
             connection.admin,
-            lambda: connection.identity(node.events_topic).partition_count,
+            lambda: connection.identity(node.events.topic).partition_count,
             known_version=self._known_version,
             check=connection.check_open,
         )

@@ -72,7 +72,8 @@ class EventHistory:
         check: Callable[[], None] = lambda: None,
     ) -> None:
         """`known_version`: the version that a key's history must reach. `check` may end a read."""
-        self.secrets = EventSecrets(admin, node.secrets_topic) if node.secrets_topic else None
+        secrets_topic = node.events.secrets_topic
+        self.secrets = EventSecrets(admin, secrets_topic) if secrets_topic else None
         self._node, self._model, self._admin = node, node.model, admin
         self._partition_count, self._known_version = partition_count, known_version
         self._check = check
@@ -128,7 +129,7 @@ class EventHistory:
         """The events after a version: at least those of the outcomes and of the stored state."""
         self._check()
         count = self._partition_count()
-        home = Partition(self._node.events_topic, partition_of(key, count))
+        home = Partition(self._node.events.topic, partition_of(key, count))
         if self.secrets:
             self.secrets.read()
         known, stored, end_s = self._known_version(key), None, inf

@@ -255,11 +255,11 @@ class LocalTables:
         if query.index:
             return self._open_reads.next_index_page(store, node, query, partition)
         page = read_page(store, node, query)
-        if query.events_from is None:
+        if query.events_from is None or node.events is None:
             return page
         from flowlog.client.offsets import Partition
 
-        index = self.event_index_of(Partition(node.events_topic, partition))
+        index = self.event_index_of(Partition(node.events.topic, partition))
         events = None if index is None else find_events(index, query.from_key, query.events_from)
         return replace(page, events=events)
 

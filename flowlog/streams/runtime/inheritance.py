@@ -27,7 +27,7 @@ def inherit(
     senders = senders & {node.name for node in behind} | set(own.command_senders)
     task.committed_position = replace(own, command_senders=tuple(sorted(senders)))
 
-    has_own_time = any(node.depends_on_time for node in behind - topology.off)
+    has_own_time = any(node.time.affects_results for node in behind - topology.off)
     if not any(node.has_store for node in behind & topology.off):
         return
     for topic in task.topics:

@@ -99,7 +99,7 @@ class LivePacing(Pacing):
         """A join compares its topics' ends over time, so it looks more often."""
         if self._answers or not has_transactions:
             self._gather_max_s = 0.0  # Callers wait, or results are visible before their commit.
-        self._follows_clock = any(node.uses_wall_clock for _, node in topology.stores())
+        self._follows_clock = any(node.time.uses_wall_clock for _, node in topology.stores())
         self._last_input_s = now_s
         self._is_trickle = self._is_gathering = self._is_behind = False
         self._was_behind = False

@@ -52,16 +52,15 @@ from flowlog.streams.stored.failures import DESTINATION, defer
 from flowlog.streams.stored.kept_results import KeptResults
 from flowlog.streams.stored.positions import TaskPosition, decode_position
 from flowlog.streams.stored.versions import VersionRole, Versions, role_of
-from flowlog.streams.topology.analysis.rekeying import has_state
 from flowlog.streams.topology.code.switched_off import without_steps
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.names import (
     application_id,
     failure_topic,
     name_and_version,
     reset_topic,
 )
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.graph.walks import has_state
+from flowlog.streams.topology.topology import Topology, all_steps
 from flowlog.streams.topology.upkeep.build_scope import steps_left_out, steps_off
 
 from .inheritance import inherit, skip_expired_time, take_stream_time

@@ -259,7 +259,7 @@ class Worker(ServedWorker):
             self._options.open_store,
             lambda: session.tasks.running.values(),
         )
-        has_events = any(node.events_topic for _, node in session.topology.stores())
+        has_events = any(node.events for _, node in session.topology.stores())
         return self._indexer.running(self._transport) if has_events else nullcontext()
 
     def _work(self, session: Session) -> None:

@@ -88,7 +88,7 @@ class ErasedKeys:
         for node, origins in self._stores.items():
             if node.name in request.tables:
                 keys[node.name] = request.tables[node.name]
-            elif node.name in request.spared or node.replays:
+            elif node.name in request.spared or node.events:
                 continue
             elif shared := origins & request.origins.keys():
                 keys[node.name] = request.origins[min(shared)]
@@ -163,7 +163,7 @@ class ErasedKeys:
     def _stores(self) -> dict[StoreNode, set[str]]:
         """The stores that take records, with the origins of their keys."""
         stores = lineage.keyed_stores(self._topology)
-        return {one: lineage.origins_of(one) for one in stores if not lineage.follows_tables(one)}
+        return {one: lineage.origins_of(one) for one in stores if not one.follows_tables}
 
     @cached_property
     def _rewritten(self) -> set[str]:

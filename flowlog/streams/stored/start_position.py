@@ -77,7 +77,7 @@ def _walks(oldest_first: Sequence[TaskPosition]) -> tuple[RowWalk, ...]:
 
 
 def _timed_stores(sub_topology: SubTopology) -> set[str]:
-    return {node.name for node in sub_topology.stores if node.depends_on_time}
+    return {node.name for node in sub_topology.stores if node.time.affects_results}
 
 
 def _is_same_commit(one: TaskPosition, other: TaskPosition) -> bool:

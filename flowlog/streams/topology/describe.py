@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 from flowlog.streams.windows.kinds import WindowKind
 
-from .analysis.rekeying import leads_to_state
 from .graph.connectors import DeclaredConnector
 from .graph.names import repartition_topic
-from .graph.nodes import JoinInputNode, Node, SinkNode, StoreNode, TableSourceNode
+from .graph.nodes import Node, StoreNode
 from .graph.sends import sent_topics
-from .graph.walks import in_order
+from .graph.walks import in_order, leads_to_state
 from .segment import Segment
 
 if TYPE_CHECKING:
@@ -84,7 +83,7 @@ def _sub_topology(app: str, sub_topology: SubTopology) -> dict[str, Any]:
     sinks = _written(sub_topology)
     for source in sub_topology.sources:
         parent = source.topic.name
-        if isinstance(source.node, TableSourceNode):
+        if source.node.mirrors_topic:
             steps.append(_step(source.node, parent))
             parent = source.node.name
         for child in source.node.children:
@@ -102,12 +101,12 @@ def _collect(
     app: str, node: Node, parent: str, steps: list[dict[str, Any]], sinks: list[str]
 ) -> None:
     """Add a step and what follows it, up to repartition topics."""
-    if isinstance(node, SinkNode):
+    if topic := node.written_topic:
         for step in steps:
-            if step["name"] == parent and node.topic.name not in step["writes"]:
-                step["writes"].append(node.topic.name)
+            if step["name"] == parent and topic.name not in step["writes"]:
+                step["writes"].append(topic.name)
         return
-    if isinstance(node, JoinInputNode):
+    if node.is_side:
         _collect(app, node.children[0], parent, steps, sinks)
         return
     known = next((step for step in steps if step["name"] == node.name), None)
@@ -140,7 +139,7 @@ def _step(node: Node, parent: str) -> dict[str, Any]:
         "inputs": [parent, *(table.name for table in node.tables_read if table.name != parent)],
         "writes": list(dict.fromkeys(filter(None, sent))),
         "may_write_more": None in sent,
-        "store": node.name if isinstance(node, StoreNode) else None,
+        "store": node.name if node.has_store else None,
     }
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.on_error import OnError
@@ -13,7 +13,7 @@ from flowlog.streams.operators.event_sourcing.command_records import AggregateTo
 from flowlog.streams.partitioner import KeyPartitioner, partition_by_crc32, partition_of
 from flowlog.streams.progress.horizon import TimeRules
 
-from .analysis.delays import reaches
+from .describe import describe
 from .graph.connectors import DeclaredConnector
 from .graph.names import changelog_topic, cron_topic
 from .graph.nodes import (
@@ -28,6 +28,7 @@ from .graph.nodes import (
 )
 from .graph.resources import DeclaredResource, Fakes, with_fakes
 from .graph.topics import Topic, TopicPattern
+from .graph.walks import in_order, reaches
 from .placement import Placement
 from .segment import Segment
 
@@ -38,6 +39,8 @@ ANY_TIME: Final = dict.fromkeys(
     ("message.timestamp.after.max.ms", "message.timestamp.before.max.ms"), NO_TIME_LIMIT
 )
 """Settings for topics whose timestamps are event times, which may lie far from now."""
+EVENT_TIMES: Final = {"message.timestamp.type": "CreateTime", **ANY_TIME}
+REPARTITION_CONFIG: Final = {"cleanup.policy": "delete", "retention.ms": "-1", **EVENT_TIMES}
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -181,7 +184,7 @@ class SubTopology:
                 continue
             if stage.node not in after:
                 others.append(stage.segment)
-            elif any(isinstance(table, StoreNode) for table in stage.segment.lookups.values()):
+            elif any(table.has_store for table in stage.segment.lookups.values()):
                 return set()
             else:
                 after.update(node for node, _ in stage.segment.stages.values())
@@ -194,7 +197,7 @@ class SubTopology:
     @property
     def stores(self) -> tuple[StoreNode, ...]:
         """The tables of its tasks."""
-        return tuple(stage.node for stage in self.stages if isinstance(stage.node, StoreNode))
+        return tuple(store for stage in self.stages if (store := stage.node.store))
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,8 +258,6 @@ class Topology:
 
     def describe(self) -> dict[str, Any]:
         """The topology as plain data; see `describe.describe`."""
-        from .describe import describe
-
         return describe(self)
 
     @property
@@ -294,7 +295,7 @@ class Topology:
 
     def aggregates(self) -> dict[str, DeciderNode]:
         """The aggregates of event sourcing, by name."""
-        return {node.name: node for _, node in self.stores() if isinstance(node, DeciderNode)}
+        return {node.name: cast(DeciderNode, node) for _, node in self.stores() if node.events}
 
     def aggregate_topics(self) -> list[AggregateTopics]:
         """The topics of each of its aggregates."""
@@ -319,7 +320,7 @@ class Topology:
             source.node.topic.name
             for sub in self.sub_topologies
             for source in sub.sources
-            if isinstance(source.node, TableSourceNode) and not source.moves_time
+            if source.node.mirrors_topic and not source.moves_time
         }
 
     def own_inputs(self) -> set[str]:
@@ -477,6 +478,12 @@ class Topology:
         return changelog_topic(self.app, node.name)
 
 
+def all_steps(topology: Topology) -> list[Node]:
+    """All steps of a compiled app."""
+    roots = [source.node for one in topology.sub_topologies for source in one.sources]
+    return in_order([root for root in roots if not root.is_router])
+
+
 def shares_time(sources: Sequence[tuple[bool, bool]]) -> bool:
     """See `SubTopology.shares_time`. For each source: is it a repartition topic, does it move time?"""
     return any(is_own for is_own, _ in sources) or sum(moves for _, moves in sources) > 1
@@ -531,9 +538,9 @@ def _check_copartitioned(sub_topology: SubTopology, counts: Mapping[str, int]) -
 
 
 def _copartition_hint(sub_topology: SubTopology, topics: Sequence[str]) -> str:
-    if any(node.replays for node in sub_topology.stores):
+    if any(node.events for node in sub_topology.stores):
         return "give all topics of the aggregate the larger number, with flowlog app repartition"
-    tables = {node.topic.name for node in sub_topology.stores if isinstance(node, TableSourceNode)}
+    tables = {read.name for node in sub_topology.stores if (read := node.read_topic)}
     for topic in topics:
         if topic not in tables:
             return (

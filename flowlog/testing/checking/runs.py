@@ -75,7 +75,7 @@ class Runs:
         """By step, the warning that it got a key's records out of order without any fault."""
         topology = self._app.topology()
         self.variables = Variables(app.topology())  # without the fakes: all workers share those
-        is_timed = any(node.depends_on_time for _, node in topology.stores())
+        is_timed = any(node.time.affects_results for _, node in topology.stores())
         self._quiet_s = None if is_timed else 0.25
 
     def run(self, kind: Kind, seed: int = 0, *, shares_variables: bool = False) -> Results:

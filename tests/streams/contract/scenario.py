@@ -216,7 +216,7 @@ class Scenario(ExitStack):
 
     def settle(self, quiet_s=BRIEFLY_S):
         self.simulation.start_workers(self.worker_count)
-        has_clock = any(node.has_wall_timers for _, node in self.kit.app.topology().stores())
+        has_clock = any(node.time.has_wall_timers for _, node in self.kit.app.topology().stores())
         self.simulation.settle(QUIET_S if has_clock else quiet_s)  # It is read once a second.
 
     def wait_for_standbys(self):

@@ -188,7 +188,7 @@ def timing(version):
 @pytest.mark.parametrize(("lost", "repeated"), [(0, 0), (2, 0), (0, 1)])
 def test_timers_that_only_one_version_has_are_counted(lost, repeated):
     admin, topology = both(timing)
-    [name] = filter(None, (node.pending_store for _, node in topology.stores()))
+    [name] = filter(None, (node.time.pending_store for _, node in topology.stores()))
     admin.write(f"app-{name}-changelog", b"both", INPUTS_KEY, *[b"a", b"b"][:lost])
     admin.write(f"app.v2-{name}-changelog", b"both", *[b"c"][:repeated], value=b"2")
     found = [*PendingResults(admin, topology, "app", ()).differences()]

@@ -23,7 +23,7 @@ class HistoryCheck:
         admin, tables = self._simulation.admin, self._simulation.tables
         node, tasks = tables.node("accounts")[1], list(tables._host.running().values())
         indexer = EventIndexer(admin, lambda *name: self._stores[name], lambda: tasks)
-        history = EventHistory(node, admin, lambda: admin.partition_counts()[node.events_topic])
+        history = EventHistory(node, admin, lambda: admin.partition_counts()[node.events.topic])
         empty = {"version": 0, "state": {"paid": [], "received": []}}
         for index_of in lambda part: None, self._old_index_of, indexer.updated_index_of:
             tables.event_index_of = index_of

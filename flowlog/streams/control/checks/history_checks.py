@@ -13,17 +13,16 @@ from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.refusals import RESET, sink_was_removed
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.analysis.history import history_inputs, history_topics
-from flowlog.streams.topology.compile import in_order
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.nodes import source_topics
+from flowlog.streams.topology.graph.walks import in_order
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upkeep.backfill import backfills
 
 
 def late_histories(topology: Topology, inventory: Inventory) -> Iterator[StateError]:
     """Errors for histories that are new to steps whose time has moved already."""
     for sub_topology in topology.sub_topologies:
-        timed = {node.name for node in sub_topology.stores if node.depends_on_time}
+        timed = {node.name for node in sub_topology.stores if node.time.affects_results}
         for history in history_inputs(topology, sub_topology):
             moved = {
                 name
@@ -79,7 +78,7 @@ def _sink_problems(
     admin: Admin, topology: Topology, sink: DeclaredSink, *, is_live: bool
 ) -> Iterator[StateError]:
     """It asks in the reverse order of a worker's start, which may be going on elsewhere."""
-    if sink.node is None or not backfills(sink.node):
+    if sink.node is None or not sink.node.backfill:
         return
     topic, inputs = sink.topic.name, source_topics(sink.node)
     events = [one.events for one in topology.aggregate_topics() if one.events in inputs]
@@ -120,7 +119,7 @@ def retention_risks(admin: Admin, topology: Topology, histories: Collection[str]
                 f" those of the history: flowlog topics alter {topic} -s retention.ms=-1{admin.settings.option}"
             )
     for step in steps:
-        if step.window is not None and step.folds and not step.children:
+        if step.window is not None and step.folding and not step.children:
             yield (
                 f"{step.name} keeps only the last {to_text(step.window.retention_ms)} of windows once the"
                 " history has ended. To keep more, give its window a retention=, or add a sink"

@@ -11,9 +11,9 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import RESET, input_missing
 from flowlog.streams.topology.analysis.history import history_topics
-from flowlog.streams.topology.analysis.rekeying import leads_to_state
 from flowlog.streams.topology.graph.names import types_topic
 from flowlog.streams.topology.graph.nodes import Node, source_topics
+from flowlog.streams.topology.graph.walks import leads_to_state
 from flowlog.streams.topology.passes.routing import routable_inputs
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.backfill import is_backfilled, targets_of
@@ -109,7 +109,9 @@ def undeclared_histories(
     readers = {
         topic: node.name
         for _, node in topology.stores()
-        if node.depends_on_time and node.name not in inventory.tables and node not in topology.off
+        if node.time.affects_results
+        and node.name not in inventory.tables
+        and node not in topology.off
         if not inventory.positions or is_backfilled(node)
         for topic in source_topics(node)
     }

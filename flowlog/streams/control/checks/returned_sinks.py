@@ -25,9 +25,8 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.names import application_id, name_and_version
 from flowlog.streams.topology.graph.nodes import StoreNode
-from flowlog.streams.topology.identity.definition import StoreDefinition
+from flowlog.streams.topology.identity.definition import StoreDefinition, output_topics
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upkeep.row_paths import output_topics
 
 log: Final = logging.getLogger("flowlog.streams.start")
 

@@ -48,7 +48,7 @@ def still_stale(topology: Topology, inventory: Inventory, now: Definition) -> di
         elif (
             last.stale is None
             and node.name in last.stores
-            and node.groups_own_hops
+            and node.time.groups_own_hops
             and _progress(topology, inventory, node) != 0
         ):
             found[node.name] = Staleness(COUNTED_HOPS)

@@ -30,9 +30,9 @@ from flowlog.streams.refusals import (
 )
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.start_position import steps_moved_ahead
-from flowlog.streams.topology.compile import in_order
 from flowlog.streams.topology.graph.names import changelog_topic, definition_topic
 from flowlog.streams.topology.graph.nodes import StoreNode, source_topics
+from flowlog.streams.topology.graph.walks import in_order
 from flowlog.streams.topology.identity.checksums import KEY_FIELD, KEY_FUNCTION
 from flowlog.streams.topology.identity.definition import (
     MIGRATED_AWAY,
@@ -40,6 +40,7 @@ from flowlog.streams.topology.identity.definition import (
     Definition,
     compare,
     define,
+    output_topics,
 )
 from flowlog.streams.topology.topology import (
     Source,
@@ -47,8 +48,8 @@ from flowlog.streams.topology.topology import (
     Topology,
     internal_partition_counts,
 )
-from flowlog.streams.topology.upkeep.backfill import backfills, is_backfilled, targets_of
-from flowlog.streams.topology.upkeep.row_paths import output_topics, stores_of_changes
+from flowlog.streams.topology.upkeep.backfill import is_backfilled, targets_of
+from flowlog.streams.topology.upkeep.row_paths import stores_of_changes
 
 from .history_checks import late_histories
 from .stale_tables import (
@@ -160,7 +161,7 @@ def _code_warnings(
         message = (
             f"{node.name} is new, and lacks the records of {topic} that the app has already read"
         )
-        yield turns_stale(node.name, message, MISSED_RECORDS, _BACKFILL if node.folds else "")
+        yield turns_stale(node.name, message, MISSED_RECORDS, _BACKFILL if node.folding else "")
     yield from _late_sinks(topology, inventory, migrated)
 
 
@@ -211,7 +212,7 @@ def _late_sinks(
             and not (sink.table and sink.topic.name in sink.table.backfilled_outputs)
             and sink.table not in written_whole
             and sink.node is not None
-            and not backfills(sink.node)
+            and not sink.node.backfill
             and sink.topic.name not in inventory.partition_counts
         ):
             lacking = (
@@ -503,7 +504,7 @@ def _not_backfilled_in_order(
         steps = in_order([node])
         needs_order = any(one.needs_order for one in steps) and (more % fewer or not node.has_store)
         is_new = not any(name in one.stores or name in one.sent for one in positions)
-        if is_new and (needs_order or any(one.depends_on_time for one in steps)):
+        if is_new and (needs_order or any(one.time.affects_results for one in steps)):
             yield _cannot_backfill(
                 node.name, f"it would not get the partitions of {topic} in order"
             )
@@ -525,7 +526,7 @@ def _backfills_on_foreign_offsets(
 ) -> Iterator[tuple[StoreNode, str]]:
     moved = {part.topic for part, offset in inventory.foreign_offsets.items() if offset > 0}
     for _, node in topology.stores():
-        if backfills(node) and (topics := moved.intersection(source_topics(node))):
+        if node.backfill and (topics := moved.intersection(source_topics(node))):
             yield node, min(topics)
 
 

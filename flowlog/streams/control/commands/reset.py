@@ -50,11 +50,10 @@ from flowlog.streams.topology.graph.names import (
     name_and_version,
     reset_topic,
 )
-from flowlog.streams.topology.identity.definition import Definition
+from flowlog.streams.topology.identity.definition import Definition, output_topics
 from flowlog.streams.topology.passes.routing import with_placement
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upkeep.row_paths import output_topics
 
 from .driver import PlannedCommand
 from .reset_sinks import ClearedSink, clear_sink, sinks_to_clear

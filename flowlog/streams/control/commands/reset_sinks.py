@@ -22,9 +22,8 @@ from flowlog.streams.partitioner import partition_of
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.resyncs import RowLayout, emitted_key
 from flowlog.streams.topology.graph.names import changelog_topic, name_and_version
-from flowlog.streams.topology.identity.definition import Definition
+from flowlog.streams.topology.identity.definition import Definition, output_topics
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upkeep.row_paths import output_topics
 
 BATCH_ROWS: Final = 20_000
 

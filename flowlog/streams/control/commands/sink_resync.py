@@ -37,7 +37,7 @@ from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.stored.sink_positions import GENERATION_SIZE, position_of
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.names import application_id
-from flowlog.streams.topology.upkeep.row_paths import output_topics
+from flowlog.streams.topology.identity.definition import output_topics
 
 from .driver import PlannedCommand
 

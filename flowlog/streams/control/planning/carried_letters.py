@@ -17,13 +17,13 @@ from flowlog.streams.stored.dead_letters import BACKFILL_ROLE, Letter, StepInput
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.graph.nodes import Node, source_topics
+from flowlog.streams.topology.graph.walks import steps_from
 from flowlog.streams.topology.identity.definition import Definition
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import Topology, all_steps
 from flowlog.streams.topology.upkeep.backfill import is_backfilled
-from flowlog.streams.topology.upkeep.build_scope import steps_from, steps_off
+from flowlog.streams.topology.upkeep.build_scope import steps_off
 from flowlog.streams.topology.upkeep.replay import steps_done
 
 from .rebuild_input import InputFacts

@@ -21,10 +21,10 @@ from flowlog.streams.topology.identity.definition import (
     StoreDefinition,
     compare,
     define,
+    output_topics,
 )
 from flowlog.streams.topology.identity.state_forms import window_of_form
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upkeep.row_paths import output_topics
 from flowlog.streams.windows.keys import START_BYTES
 from flowlog.streams.windows.kinds import GridWindow
 

@@ -9,13 +9,13 @@ from flowlog.streams.control.checks.state_changes import migrated_tables
 from flowlog.streams.control.resources.findings import ChangeFinding
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.stored.due_walks import due_migrations
-from flowlog.streams.topology.compile import all_steps, in_order
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.names import changelog_topic
+from flowlog.streams.topology.graph.walks import in_order
 from flowlog.streams.topology.identity.definition import define, first_migration
 from flowlog.streams.topology.identity.view_names import ViewNames
-from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upkeep.backfill import backfills, is_backfilled
+from flowlog.streams.topology.topology import Topology, all_steps
+from flowlog.streams.topology.upkeep.backfill import is_backfilled
 from flowlog.streams.topology.upkeep.build_scope import steps_off
 
 from .corrections import plan_corrections
@@ -141,6 +141,6 @@ def _sink_action(
             return "fill" if is_new else "correct", "gets all rows of its table"
     elif way == "reset" and sink.repeats_after_reset:
         return "correct", "gets all results again, and then needs flowlog sink resync"
-    elif is_new and way == "restart" and sink.node is not None and backfills(sink.node):
+    elif is_new and way == "restart" and sink.node is not None and sink.node.backfill:
         return "fill", "gets the earlier results"
     return "keep", ""

@@ -16,7 +16,6 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.refusals import RESET, unfinished_reset
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.versions import DeferredRecord, MissedRange, Versions, role_of
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.names import (
     CRON_SUFFIX,
     WALL_TIMERS_SUFFIX,
@@ -34,7 +33,12 @@ from flowlog.streams.topology.identity.definition import (
     is_narrowed,
 )
 from flowlog.streams.topology.identity.view_names import ViewNames
-from flowlog.streams.topology.topology import SubTopology, Topology, internal_partition_counts
+from flowlog.streams.topology.topology import (
+    SubTopology,
+    Topology,
+    all_steps,
+    internal_partition_counts,
+)
 from flowlog.streams.topology.upkeep.build_scope import kept_stores, steps_off
 
 from .carried_letters import LetterCarrier
@@ -427,7 +431,7 @@ def wall_clock_steps(topology: Topology) -> list[str]:
     return [
         node.name
         for sub_topology, node in topology.stores()
-        if node.uses_wall_clock and not (node.is_clock and _is_alone(sub_topology))
+        if node.time.uses_wall_clock and not (node.is_clock and _is_alone(sub_topology))
     ]
 
 

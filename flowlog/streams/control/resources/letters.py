@@ -28,10 +28,9 @@ from flowlog.streams.stored.dead_letters import (
 )
 from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.stored.erasures import Erasure
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.connectors import sink_group
 from flowlog.streams.topology.graph.names import dlq_topic, name_and_version
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import Topology, all_steps
 
 CHECK_S: Final = 0.2
 ERASED: Final = "its key was erased"

@@ -64,7 +64,9 @@ class _GroupCheck:
     def __init__(self, admin: Admin, topology: Topology, regrouping: Regrouping) -> None:
         table, by, node = regrouping
         self._admin, self._app, self._node, self._table = admin, topology.app, node, table
-        self._regroup, self._fold = regrouper(by), node.row_fold()
+        assert by.key_serde is not None, by.name
+        self._regroup = regrouper(by.name, by.key_of, keys=by.key_serde, rows=by.row_serde)
+        self._fold = node.row_fold()
         self._init = node.init if node.aggregation is None else node.aggregation.init
         self._decode_row = by.row_serde.decode
         writes = (one for sub_topology in topology.sub_topologies for one in sub_topology.writes)

@@ -14,10 +14,9 @@ from flowlog.streams.control.logs.control_log import ControlLog
 from flowlog.streams.control.resources.inventory import Inventory
 from flowlog.streams.ports import Admin
 from flowlog.streams.serdes.first_keys import TwoSpellings
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.graph.nodes import Node
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import Topology, all_steps
 
 log: Final = logging.getLogger("flowlog.streams.upgrade")
 

@@ -30,7 +30,7 @@ from flowlog.streams.stored.first_format import (
 )
 from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.graph.names import changelog_topic
-from flowlog.streams.topology.graph.nodes import FoldNode, TableKeyNode
+from flowlog.streams.topology.graph.nodes import TableKeyNode
 from flowlog.streams.topology.graph.table_rows import change_serde
 from flowlog.streams.topology.topology import Topology
 
@@ -162,7 +162,7 @@ class _Migration:
         self._rewrite_waiting_records()
         self._commit()
         for _, node in self._topology.stores():
-            if isinstance(node, FoldNode) and node.folds_rows:
+            if node.folding and node.folding.subtracts:
                 log.warning(
                     "table %s keeps its values. They include every change of a row before this"
                     " upgrade; later changes replace the row",

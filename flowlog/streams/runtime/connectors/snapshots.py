@@ -16,10 +16,10 @@ from flowlog.client.bounded import NO_END, BoundedReader, read_records
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.streams.connectors.protocols import SNAPSHOT_POSITION
 from flowlog.streams.ports import Admin
-from flowlog.streams.topology.compile import in_order
 from flowlog.streams.topology.graph.connectors import DeclaredSource
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.nodes.sources import source_topics
+from flowlog.streams.topology.graph.walks import in_order
 from flowlog.streams.topology.topology import Topology
 
 from .positions import BACKLOG_POSITION, committed_range, prepare_positions

@@ -31,7 +31,6 @@ from flowlog.streams.topology.graph.nodes import DeciderNode, Node
 from flowlog.streams.topology.placement import earlier_partitions
 from flowlog.streams.topology.topology import Source
 from flowlog.streams.topology.upkeep.backfill import (
-    backfills,
     compile_path,
     is_backfilled,
     origin_of,
@@ -150,7 +149,8 @@ class Backfills(Share):
             if one.partition >= 0 or not self._sources[one.topic].is_repartition
             if not self._is_inherited(one)
             for node in self.task.sub_topology.stores
-            if (node.depends_on_time or node.window_of_rows) and _follows(node, set(one.targets))
+            if (node.time.affects_results or node.window_of_rows)
+            and _follows(node, set(one.targets))
             if is_backfilled(node)
         }
 
@@ -194,7 +194,7 @@ class Backfills(Share):
         writers = {node.name: node for node, _ in steps if node.written_topic}
         sinks = {name: is_whole and name in writers for name, is_whole in last.sinks.items()}
         for name, node in writers.items():
-            if backfills(node) and not sinks.setdefault(name, True):
+            if node.backfill and not sinks.setdefault(name, True):
                 raise sink_was_removed(name)
         return sinks
 
@@ -253,7 +253,7 @@ class Backfills(Share):
                 if offset:
                     raise cannot_backfill(names[0], f"other tables have read {topic} before")
                 yield Backfill(topic, names, 0, END_UNKNOWN)
-            elif origin.events_topic and origin.name in known:
+            elif origin.events and origin.name in known:
                 yield from self._in_earlier_partitions(topic, names)
                 # Its offset is behind the events that it has decided.
                 yield Backfill(topic, self._checked_empty(names), 0, END_UNKNOWN)
@@ -278,7 +278,8 @@ class Backfills(Share):
         run = task.pipeline.bind_silent(
             path.segment, path.origin, task.time_arguments, backfill.targets
         )
-        if isinstance(origin := path.origin, DeciderNode):
+        if (origin := path.origin).events:
+            assert isinstance(origin, DeciderNode), origin.name
             return lambda messages: run(list(self._known_events(origin, messages)))
         return run
 
@@ -312,6 +313,6 @@ class Backfills(Share):
 
 def _follows(node: Node, names: set[str]) -> bool:
     """Whether it is one of these tables, or is computed from them."""
-    if node.name in names and (is_backfilled(node) or node.replays):
+    if node.name in names and (is_backfilled(node) or node.events):
         return True
     return any(_follows(parent, names) for parent in node.parents)

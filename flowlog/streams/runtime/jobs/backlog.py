@@ -42,7 +42,7 @@ class _Steps:
             one for topic in (kept.topics if kept else ()) for one in upstream.writers[topic]
         )
         self.kept = upstream.of([*writers, *topology.off])
-        timed = self.held | {one for one in self.kept if one.depends_on_time}
+        timed = self.held | {one for one in self.kept if one.time.affects_results}
         self.ranks = ranks_of(upstream, timed)
         self.topics = upstream.topics_between(upstream.of(self.held) | self.kept)
 

@@ -62,7 +62,7 @@ def erase_rows(task: Task, search: RowSearch) -> None:
             continue
         store, stage = task.stores[node.name], task.pipeline.stage_of(node)
         rows = {at: row for at in search.found[node] if (row := store.get(at)) is not None}
-        if step.folds and step.schedule is not None:
+        if step.folding and step.schedule is not None:
             # `emit=fl.every()` must not delay the deletes.
             held = task.pipeline.stage_of(step.schedule).operator
             assert isinstance(held, Schedule), step.name

@@ -42,7 +42,7 @@ class HistoryHold(Share):
 
     def held_times(self) -> Mapping[Node, int]:
         stores = self.task.sub_topology.stores if self.holds_handover else ()
-        return {node: -1 for node in stores if node.depends_on_time or node.window_of_rows}
+        return {node: -1 for node in stores if node.time.affects_results or node.window_of_rows}
 
     def position_fields(self) -> Mapping[str, Any]:
         return {"histories": dict(self.passed)}

@@ -22,11 +22,11 @@ from flowlog.streams.stored.dead_letters import (
     State,
     StepInput,
 )
-from flowlog.streams.topology.analysis.delays import reaches
 from flowlog.streams.topology.analysis.deletes import DELETE_HEADER
 from flowlog.streams.topology.code.switched_off import PartialFuser
 from flowlog.streams.topology.graph.names import name_and_version, replay_topic
 from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.graph.walks import reaches
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, Topology
 from flowlog.streams.topology.upkeep.backfill import steps_left_out
@@ -163,7 +163,7 @@ class Replayer:
             for name, counts in steps.items()
         }
         late = sorted(name for name, counts in added.items() if counts["late"])
-        if late == [step.name] and step.has_windows and step.late_topic is None:
+        if late == [step.name] and step.time.has_windows and step.late_topic is None:
             raise _ObstacleError(f"its window in {step.name} has closed")
         if any(counts["dead_letters"] for counts in added.values()):
             return "it failed again, and is a new letter"
@@ -297,6 +297,6 @@ class Replayer:
             for one in self._sub_topology.writes
         ) or (
             self._pipeline.calls.is_waiting
-            and any(n.has_windows and reaches(step, n) for n in self._sub_topology.stores)
+            and any(n.time.has_windows and reaches(step, n) for n in self._sub_topology.stores)
         )
         return "it may be late for the windows of later steps" if is_at_risk else ""

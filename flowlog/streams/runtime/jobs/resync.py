@@ -26,7 +26,7 @@ from flowlog.streams.state.entry import TIMESTAMP_BYTES, Update, pack_value, unp
 from flowlog.streams.state.store import Change, Store, StorePosition
 from flowlog.streams.stored.positions import ResyncProgress, ResyncStep, RowCursor, TaskPosition
 from flowlog.streams.stored.resyncs import Resync, emitted_key
-from flowlog.streams.topology.upkeep.row_paths import output_topics
+from flowlog.streams.topology.identity.definition import output_topics
 from flowlog.streams.windows.session_log import SessionRecords
 
 from .barrier import Positions
@@ -262,5 +262,7 @@ class TaskResync:
         if self._scratch is None or earlier is None or not earlier.is_comparable:
             return True
         before = self._scratch.get(self._node.layout.emitted_key(at))
-        state = stored[TIMESTAMP_BYTES:] if self._node.folds else self._node.stored_value(stored)[1]
+        state = (
+            stored[TIMESTAMP_BYTES:] if self._node.folding else self._node.stored_value(stored)[1]
+        )
         return before is None or before[TIMESTAMP_BYTES:] != state

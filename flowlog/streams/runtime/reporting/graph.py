@@ -14,11 +14,11 @@ from flowlog.streams.activity.report import (
     TopicRole,
 )
 from flowlog.streams.on_error import Dlq
-from flowlog.streams.topology.analysis.rekeying import leads_to_state
 from flowlog.streams.topology.describe import describe_views
 from flowlog.streams.topology.graph.names import dlq_topic
-from flowlog.streams.topology.graph.nodes import MapNode, Node, source_topics
+from flowlog.streams.topology.graph.nodes import Node, source_topics
 from flowlog.streams.topology.graph.sends import sent_topics
+from flowlog.streams.topology.graph.walks import leads_to_state
 from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.topology.upkeep.replay import routes
 
@@ -44,8 +44,8 @@ def graph_of(topology: Topology) -> Graph:
             node.state_key_serde.name,
             node.result_serde.name,
             sub.number,
-            events=node.events_topic,
-            secrets=node.secrets_topic,
+            events=node.events.topic if node.events else "",
+            secrets=node.events.secrets_topic if node.events else "",
             indexes=tuple(index.listed() for index in node.indexes.values()),
         )
         for sub, node in topology.tables()
@@ -81,8 +81,8 @@ def _edges(app: str, sub: SubTopology, node: Node) -> Iterator[Edge]:
     if node.mirrors_topic:
         yield Edge(_topic(node.name), own)
     yield from (Edge(_id_of(table), own, is_lookup=True) for table in node.tables_read)
-    if isinstance(node, MapNode) and node.global_table is not None:
-        yield Edge(_topic(node.global_table.topic.name), own, is_lookup=True)
+    if (table := node.global_table_read) and table.read_topic:
+        yield Edge(_topic(table.read_topic.name), own, is_lookup=True)
     targets = () if node.is_by else _targets(sub, node)
     yield from (Edge(own, target) for target in targets)
     topics = [name for function in node.senders for name in sent_topics(function) if name]

@@ -113,8 +113,8 @@ class EventIndexer:
         offsets = {}
         for task in list(self._tasks()):
             for node in task.sub_topology.stores:
-                if node.events_topic:
-                    part = Partition(node.events_topic, task.partition)
+                if node.events:
+                    part = Partition(node.events.topic, task.partition)
                     offsets[part] = task.committed_offsets.get(part.topic, 0)
                     if part not in self._indexes:
                         store = self._open_store(node.name + STORE_SUFFIX, part.number)

@@ -140,7 +140,7 @@ def _reads_topics(node: Node) -> bool:
     return any(
         parent.owner is None if parent.decodes_stream else _reads_topics(parent)
         for parent in node.parents
-        if not parent.folds
+        if not parent.folding
     )
 
 

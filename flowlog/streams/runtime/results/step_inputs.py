@@ -15,9 +15,9 @@ from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.stored.dead_letters import LetterMessage, StepInput
-from flowlog.streams.topology.analysis.rekeying import skips_old_events
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.sends import sent_topics
+from flowlog.streams.topology.graph.walks import skips_old_events
 from flowlog.streams.topology.segment import Given
 from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.topology.upkeep.failed_rows import packed_topics, row_keys
@@ -129,7 +129,7 @@ def _has_changing_rows(step: Node) -> bool:
 
 
 def _follows_aggregate(step: Node) -> bool:
-    return any(parent.replays or _follows_aggregate(parent) for parent in step.parents)
+    return any(parent.events or _follows_aggregate(parent) for parent in step.parents)
 
 
 def kept_serde(step: Node) -> Serde[Any]:

@@ -139,7 +139,7 @@ class TableRoutes:
     ) -> Response:
         """The worker decrypts for the caller, who therefore needs the right to the secrets too."""
         found = self._worker.topology.store(request.path_params["table"])
-        if found and (secrets := found[1].secrets_topic):
+        if found and found[1].events and (secrets := found[1].events.secrets_topic):
             caller = caller_of(request.scope)
             await caller.in_thread(lambda: caller.require(secrets_right(secrets)))
         return await self._client_threads.run(lambda: refusing(handle, request))

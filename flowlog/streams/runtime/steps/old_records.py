@@ -59,7 +59,7 @@ class OldRecords:
         """Those of a step's rows that it may take."""
         if not (keys := self._erased.by_store.get(node.name)) or not node.has_store:
             return rows
-        if node.takes_changes and side not in node.record_sides:
+        if (facts := node.rows) and side not in facts.record_sides:
             return rows  # They are a table's, which says when they go.
         if size := node.window_bytes:
             return [row for row in rows if not self._is_old(node, (row[0] or b"")[:-size], row)]
@@ -71,7 +71,7 @@ class OldRecords:
 
     def _is_old(self, node: Node, key: bytes, row: Any) -> bool:
         erased, time_ms, message = self._erased.by_store[node.name].get(key), row[2], row[3]
-        if node.replays and message.topic() not in self._commands:
+        if node.events and message.topic() not in self._commands:
             return False  # Its events and outcomes name their era.
         return erased is not None and (
             key in self.deleting or self._erased.is_old(erased, message, time_ms)

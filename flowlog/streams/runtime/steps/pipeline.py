@@ -118,6 +118,7 @@ class Pipeline:
         """Whether a step has rows left to delete, convert or evict, for which it needs a commit."""
         self.set_times(held_times, end_times)
         self.takes_frames = any(node.takes_frames for node in self._stages)
+        self.has_wall_timers = any(node.time.has_wall_timers for node in self._stages)
         self.takes_columns = False
         self._in_order: list[TaskStage] = list(self._stages.values())
         async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
@@ -234,11 +235,6 @@ class Pipeline:
         """Run the steps after a stage over its results."""
         self._followers[node](rows)
 
-    @property
-    def has_wall_timers(self) -> bool:
-        """Whether a step can set wall-clock timers."""
-        return any(node.has_wall_timers for node in self._stages)
-
     def fire_wall_timers(self, until_ms: int, limit: int) -> int:
         """Call one step for at most `limit` timers that are due; return how many."""
         for stage in self.operator_stages:
@@ -330,7 +326,7 @@ class Pipeline:
             changes = self._flushed.pop(stage.node.name, Flushed()).changes
             if stage.node.has_store:
                 store = self.stores[stage.node.name]
-                time_ms = stage.now_ms if stage.node.has_windows else self.time_of(stage.node)
+                time_ms = stage.now_ms if stage.node.time.has_windows else self.time_of(stage.node)
                 before = store.position()
                 position = structs.replace(before, stream_time_ms=time_ms, inputs=inputs)
                 if stage.end_ms is not None:

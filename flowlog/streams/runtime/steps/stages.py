@@ -150,7 +150,7 @@ class OperatorStage:
             rows.clear()
 
     def _has_missed(self, rows: Sequence[Row]) -> bool:
-        behind_ms = self.node.missed_after_ms
+        behind_ms = self.node.time.missed_after_ms
         return behind_ms is not None and any(row[2] + behind_ms < row[4] for row in rows)
 
     def _fail_unfit(self, rows: list[Any], needs: RecordNeeds) -> None:

@@ -16,7 +16,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.key_warnings import KeySpellings
 from flowlog.streams.partitioner import PARTITIONERS, partition_by_crc32, partition_of
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.analysis.rekeying import leads_to_state
+from flowlog.streams.topology.graph.walks import leads_to_state
 from flowlog.streams.topology.topology import Topology
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
@@ -43,7 +43,7 @@ class PlacementCheck:
         self._of_aggregates: set[str] = set()
         for sub_topology in topology.sub_topologies:
             readers = (step for one in sub_topology.sources for step in one.node.children)
-            if {step.replays for step in readers if leads_to_state(step)} == {True}:
+            if {bool(step.events) for step in readers if leads_to_state(step)} == {True}:
                 # An aggregate moves each command to its key, and checks its events.
                 self._of_aggregates.update(sub_topology.topics)
                 continue

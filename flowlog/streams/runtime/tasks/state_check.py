@@ -228,8 +228,8 @@ class StateCheck:
                     rebuild_command([node.name]),
                     self._cluster_option,
                 )
-            if node.events_topic:
-                self._check_replay(node, start)
+            if node.events:
+                self._check_replay(node, node.events.topic, start)
             is_old = any(one.migration and one.table == node.name for one in start.walks)
             if isinstance(node, UserStateNode) and not is_old:
                 self._check_type(node, store)
@@ -241,9 +241,8 @@ class StateCheck:
                     node, store, start.definition.stores.get(node.name, StoreDefinition()).form
                 )
 
-    def _check_replay(self, node: StoreNode, start: Start) -> None:
+    def _check_replay(self, node: StoreNode, topic: str, start: Start) -> None:
         """An aggregate without state has to read all its events."""
-        topic = node.events_topic
         if start.offsets.get(topic) and node.name not in (
             start.position.stores if start.position else ()
         ):

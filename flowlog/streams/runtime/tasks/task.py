@@ -97,7 +97,7 @@ class Task:
         plan = plan_progress(topology, self.id, topics, around.partition_counts, around.timing)
         upstream = Upstream(plan, position, around.commits)
         sources = [source for source in sub_topology.sources if source.topic.name in topics]
-        kind = UnorderedInputs if any(node.replays for node in sub_topology.stores) else Inputs
+        kind = UnorderedInputs if any(node.events for node in sub_topology.stores) else Inputs
         self.inputs = kind(
             [self._input(source, plan, upstream, position) for source in sources],
             plan.timing.arrival_s,

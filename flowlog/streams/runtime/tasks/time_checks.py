@@ -216,7 +216,7 @@ class TimeChecks:
 
     def may_close(self, step: Node, time_ms: int) -> bool:
         """Whether `idle_close` may move time there: a step may hold a wrong first record."""
-        last_ms = time_ms - (step.own_delay_ms or 0) - 1
+        last_ms = time_ms - (step.time.own_delay_ms or 0) - 1
         is_first = self.input.stream_ms < 0 and self._rules.expects_future
         if is_first or not self.input.is_beyond(last_ms):
             return True

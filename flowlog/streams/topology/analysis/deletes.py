@@ -11,16 +11,9 @@ from typing import Any, Final
 
 from flowlog.streams.records import Headers
 from flowlog.streams.topology.graph.nodes import (
-    FilterNode,
-    FrameNode,
-    KeyNode,
-    MapNode,
-    MergeNode,
     Node,
-    StatefulNode,
 )
-
-from .rekeying import leads_to_state
+from flowlog.streams.topology.graph.walks import leads_to_state
 
 DELETE_HEADER: Final = "flowlog.delete"
 
@@ -39,7 +32,7 @@ def is_delete(message: Any) -> bool:
 def past_merges(node: Node) -> Iterator[Node]:
     """The step's children, with those of a merge in place of the merge."""
     for child in node.children:
-        yield from past_merges(child) if isinstance(child, MergeNode) else (child,)
+        yield from past_merges(child) if child.is_merge else (child,)
 
 
 def sends_deletes(writer: Node) -> bool:
@@ -52,13 +45,12 @@ def sends_deletes(writer: Node) -> bool:
 
 def keeps_deletes(node: Node) -> bool:
     """Whether the step is a `repartition` that passes deletes on. `by` has no key to give them."""
-    return isinstance(node, KeyNode) and node.key_of is None and sends_deletes(node)
+    return node.keying is not None and node.keying.only_repartitions and sends_deletes(node)
 
 
 def cut_off_from_deletes(node: Node) -> Node | None:
     """A later step that takes deletes, if this one skips them."""
-    may_skip = isinstance(node, FilterNode | KeyNode | MapNode | StatefulNode | FrameNode)
-    if node.takes_deletes or not may_skip or keeps_deletes(node):
+    if node.takes_deletes or not node.skips_deletes or keeps_deletes(node):
         return None
     return _next_taker(node)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.topology.graph.connectors import DeclaredSource
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .delays import is_awaited
@@ -11,7 +10,7 @@ from .delays import is_awaited
 
 def history_topics(topology: Topology) -> list[str]:
     """The topics of the sources with `history=True`."""
-    return [c.name for c in topology.connectors if isinstance(c, DeclaredSource) and c.is_history]
+    return [c.name for c in topology.connectors if c.kind == "source" and c.is_history]
 
 
 def carriers_of(topology: Topology, history: str) -> set[str]:
@@ -33,7 +32,7 @@ def history_inputs(topology: Topology, sub_topology: SubTopology) -> dict[str, l
     return found
 
 
-def check_histories(topology: Topology) -> None:
+def check_history_ends(topology: Topology) -> None:
     """Raises TopologyError where a task could not tell that it has had all of a history."""
     for history in history_topics(topology):
         for topic in sorted(carriers_of(topology, history) - {history}):

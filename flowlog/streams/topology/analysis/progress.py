@@ -14,7 +14,8 @@ from flowlog.streams.progress.plan import Backdating, IdleClose, Plan, ReadTopic
 from flowlog.streams.progress.timing import Timing
 from flowlog.streams.progress.writers import SORTED_WRITERS_MAX, WRITERS_MAX
 from flowlog.streams.serdes.stand_ins import partial_decoder
-from flowlog.streams.topology.graph.nodes import Node, StatefulNode, TableSourceNode
+from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.graph.walks import reaches
 from flowlog.streams.topology.topology import (
     NO_TASK,
     Repartition,
@@ -24,7 +25,7 @@ from flowlog.streams.topology.topology import (
     Topology,
 )
 
-from .delays import backdated_ms, holders, is_awaited, reaches
+from .delays import backdated_ms, holders, is_awaited
 from .loops import inputs_behind, waiting_pairs
 from .used_fields import time_fields
 
@@ -88,7 +89,7 @@ def plan_progress(
         tables={
             source.topic.name
             for source in sub_topology.sources
-            if not source.moves_time and not any(node.replays for node in source.node.children)
+            if not source.moves_time and not any(node.events for node in source.node.children)
         },
         lookups=sub_topology.topics_only_looked_up([one.node for one in sub_topology.writes]),
         idle_close=_idle_close(topology, sub_topology),
@@ -119,7 +120,7 @@ def watched_writers(
         ]
 
     for part in topology.sub_topologies:
-        follows_clock = any(stage.node.has_wall_timers for stage in part.stages)
+        follows_clock = any(stage.node.time.has_wall_timers for stage in part.stages)
         is_timed = follows_clock or any(is_awaited(source.node) for source in part.sources)
         for name in (source.topic.name for source in part.sources if source.is_repartition):
             is_needed = is_timed or topology.is_merged_by_time(name) or topology.is_in_loop(name)
@@ -225,7 +226,7 @@ def _holding_writers(topology: Topology, topics: Collection[str]) -> dict[str, s
     found = {}
     for sub_topology in topology.sub_topologies:
         for written in sub_topology.writes:
-            steps = [one for one in holders(written.node, ()) if not isinstance(one, StatefulNode)]
+            steps = [one for one in holders(written.node, ()) if not one.time.has_timers]
             if steps and written.topic.name in topics:
                 endless = (one.name for one in steps if not one.idle_close_ms)
                 found[written.topic.name] = min(endless, default="")
@@ -243,7 +244,7 @@ def plan_input(topology: Topology, source: Source) -> InputPlan:
         kind = "timeless table"
     elif source.is_looked_up and not node.mirrors_topic and not source.is_repartition:
         kind = "plain" if all(child.sorted_by for child in node.children) else "folded"
-    is_plain_table = isinstance(node, TableSourceNode) and not node.as_of_joins
+    is_plain_table = node.mirrors_topic and not node.has_history
     timestamp_of = None if is_plain_table else topic.timestamp_of
     is_table = node.mirrors_topic or source.is_looked_up
     decode = partial_decoder(topic.value_serde, time_fields(topic) if timestamp_of else None)

@@ -7,10 +7,9 @@ from typing import Any
 
 from flowlog.streams.column_functions import fields_read
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.graph.nodes import Node, SinkNode, SourceNode
+from flowlog.streams.topology.graph.nodes import Node, SourceNode
 from flowlog.streams.topology.graph.topics import Topic, declared_ts
-
-from .rekeying import leads_to_state
+from flowlog.streams.topology.graph.walks import leads_to_state
 
 Repartitions = Mapping[Node, Topic[Any, Any]]
 """Steps after which records go through a repartition topic before they reach state."""
@@ -44,8 +43,8 @@ def _fields_after(
     if topic is not None and topic.value_serde != serde:
         yield None
     for child in node.children:
-        if isinstance(child, SinkNode):
-            yield set() if child.topic.value_serde == serde else None
+        if written := child.written_topic:
+            yield set() if written.value_serde == serde else None
         elif topic is None or not leads_to_state(child):
             yield (fields := child.used_fields)
             if fields is not None and child.keeps_values:

@@ -22,9 +22,9 @@ from flowlog.streams.column_functions import (
 from flowlog.streams.serdes.field_reader import field_reader
 from flowlog.streams.serdes.serde import Converted
 from flowlog.streams.serdes.typed_json import json_serde, may_hold_datetimes
-from flowlog.streams.topology.analysis.rekeying import leads_to_state
 from flowlog.streams.topology.graph.nodes import Node, OperatorNode
 from flowlog.streams.topology.graph.topics import declared_ts
+from flowlog.streams.topology.graph.walks import leads_to_state
 from flowlog.streams.topology.topology import Repartition, Source, SubTopology, Topology
 
 ReadFields = Callable[[list[Any]], Fields]
@@ -69,7 +69,7 @@ class BatchPlan:
     @property
     def folds_input(self) -> bool:
         """Whether a table takes an external topic directly. Only then do large polls pay off."""
-        return not self.source.is_repartition and any(step.node.folds for step in self.steps)
+        return not self.source.is_repartition and any(step.node.folding for step in self.steps)
 
 
 class _NeedsRecordsError(Exception):
@@ -81,7 +81,8 @@ def plan_batches(topology: Topology, sub_topology: SubTopology) -> BatchPlan | N
     if len(sub_topology.sources) != 1 or not _is_plain(source := sub_topology.sources[0]):
         return None
     match source.node.children:
-        case [OperatorNode(takes_frames=True) as step] if not source.is_repartition:
+        case [step] if step.takes_frames and not source.is_repartition:
+            assert isinstance(step, OperatorNode), step.name
             return BatchPlan(source, frame_step=step)
     # A batch is processed in pieces, and no step may wait or look at a table between them.
     has_calls = any(stage.node.concurrency for stage in sub_topology.stages)

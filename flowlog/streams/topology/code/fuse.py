@@ -3,6 +3,9 @@
 The source text is our own template; user code appears in it only as calls of functions that are
 passed in as parameters. A value is decoded only if a step reads it, and unchanged bytes are passed
 through.
+
+Each kind of step without a store has its own lines here, so only this file asks for a step's class.
+All operators share theirs.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ from flowlog.streams.topology.analysis.deletes import (
     sends_deletes,
     with_delete,
 )
-from flowlog.streams.topology.analysis.rekeying import grace_behind_ms, has_state, leads_to_state
+from flowlog.streams.topology.analysis.rekeying import grace_behind_ms
 from flowlog.streams.topology.analysis.used_fields import Repartitions, used_fields
 from flowlog.streams.topology.graph.nodes import (
     AsOfJoinNode,
@@ -46,7 +49,6 @@ from flowlog.streams.topology.graph.nodes import (
     OperatorNode,
     SinkNode,
     SourceNode,
-    StoreNode,
     SubscribeNode,
     TableKeyNode,
     TableSourceNode,
@@ -55,6 +57,7 @@ from flowlog.streams.topology.graph.nodes.changes import ChangeStepNode
 from flowlog.streams.topology.graph.sink_rows import migrated_headers
 from flowlog.streams.topology.graph.table_rows import regrouper, subscriber
 from flowlog.streams.topology.graph.topics import Topic
+from flowlog.streams.topology.graph.walks import has_state, leads_to_state
 from flowlog.streams.topology.segment import UNREAD, InputNames, Segment
 from flowlog.streams.windows.kinds import HoppingWindow
 
@@ -203,6 +206,12 @@ class Fuser(TimeWriter):
         self._end_of_run()
         return self._finish()
 
+    def fuse_stage(self, node: Node) -> Segment:
+        """The code that runs on whatever a step that gathers emits."""
+        if isinstance(node, OperatorNode) and not node.emits_results:
+            return self.fuse_updates(node)
+        return self.fuse_results(node)
+
     def fuse_updates(self, table: OperatorNode) -> Segment:
         """`run(updates, stream_time)` over what a table emits."""
         self._step, self._fail, self._has_rows = table, _FAIL_WITH_ROW, True
@@ -211,7 +220,7 @@ class Fuser(TimeWriter):
         self._line("headers = None")
         self._loop("for key, value, time, raw, old in updates:")
         self._open("try:")
-        is_source = isinstance(table, TableSourceNode)
+        is_source = table.mirrors_topic
         cursor = Cursor(
             None if is_source else "value",
             "raw" if table.emits_deletes else None,
@@ -251,7 +260,7 @@ class Fuser(TimeWriter):
         self._open("try:")
         key_serde = node.given_key_serde
         cursor = Cursor("value", None, None, "key", key_serde, "time", "headers", "message")
-        if node.replays:
+        if node.events:
             self._line("late_at = stream_time = max(stream_time, time)")
         else:
             cursor = self._read_gathered_time(node, cursor)
@@ -291,18 +300,18 @@ class Fuser(TimeWriter):
             is_shared = cursor.is_shared or not all(map(_only_counts, later))
             # A record that fails in one branch still goes to the others.
             with self._on_exception(self._fail if later else None):
-                if node.replays and self.skips_old_events and not has_state(child):
+                if node.events and self.skips_old_events and not has_state(child):
                     self._open(f"if not {self._constant('is_replayed', is_replayed)}(message):")
                 self._child(child, replace(cursor, is_shared=is_shared))
 
     def _child(self, child: Node, cursor: Cursor) -> None:
         before, self._step = (self._step, self._input), child
         names = InputNames(cursor.key, cursor.value, cursor.time, cursor.headers, cursor.raw)
-        self._input = None if isinstance(child, SinkNode) else names
+        self._input = None if child.written_topic else names
         if cursor.may_delete and cursor.value and (taker := cut_off_from_deletes(child)):
             warn = partial(log.warning, _SKIPS_DELETES, child.name, taker.name, extra=RARELY)
             self._line(f"if {cursor.value} is Tombstone: {self._constant('warn', warn)}()")
-        if not (child.buffers or child.is_by or isinstance(child, SinkNode | JoinInputNode)):
+        if not (child.buffers or child.is_by or child.written_topic or child.is_side):
             self._count(child)
         match child:
             case SinkNode():
@@ -540,7 +549,9 @@ class Fuser(TimeWriter):
         """Always directly follows a table: `raw` and `old` are the row's new and old bytes."""
         outside = self._indent
         key, change = self._name_for("key"), self._name_for("change")
-        function = self._constant("regroup", regrouper(node))
+        keys = _known(node.key_serde, node)
+        regroup = regrouper(node.name, node.key_of, keys=keys, rows=node.row_serde)
+        function = self._constant("regroup", regroup)
         if _is_grouped_by_hops(node):
             cursor = self._at_window_start(cursor)
         self._open(f"for {key}, {change} in {function}(raw, old):")
@@ -562,7 +573,9 @@ class Fuser(TimeWriter):
         """Always directly follows a table, like `_regroup`."""
         outside = self._indent
         key, subscription = self._name_for("key"), self._name_for("subscription")
-        function = self._constant("subscriptions", subscriber(node))
+        function = self._constant(
+            "subscriptions", subscriber(node.name, node.foreign_key, node.row_serde)
+        )
         self._open(
             f"for {key}, {subscription} in {function}(key, value, raw, old, version(), fail):"
         )
@@ -624,8 +637,8 @@ class Fuser(TimeWriter):
 
     def _with_migration(self, sink: SinkNode, cursor: Cursor) -> Cursor:
         """Tell a table's sink which type a row has."""
-        table = sink.parents[0]
-        if not (sink.feeds_table_sink and isinstance(table, StoreNode) and migrated_headers(table)):
+        table = sink.parents[0].store
+        if not (sink.feeds_table_sink and table and migrated_headers(table)):
             return cursor
         return replace(cursor, headers=self._constant("migrated", migrated_headers(table)))
 
@@ -801,7 +814,7 @@ def _is_grouped_by_hops(node: TableKeyNode) -> bool:
 
 def _follows_rows(node: Node) -> bool:
     """Whether the step keeps something in line with a table's rows, and decodes them itself."""
-    return node.carries_rows or (isinstance(node, JoinInputNode) and not node.reads_values)
+    return node.carries_rows or (node.is_side and not node.reads_values)
 
 
 def _only_counts(node: Node) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from flowlog.streams.topology.graph.nodes import Node, OperatorNode, RouterNode
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.topology.segment import InputNames, Segment
 from flowlog.streams.topology.topology import Source, Stage, SubTopology, Topology
@@ -22,7 +22,7 @@ def without_steps(topology: Topology, off: frozenset[Node], checks: RecordChecks
     """The topology in which no record reaches these steps."""
 
     def source_of(sub: SubTopology, source: Source) -> Source:
-        if isinstance(source.node, RouterNode):  # Later backfills rely on what it has routed.
+        if source.node.is_router:  # Later backfills rely on what it has routed.
             return source
         fuser = PartialFuser(source.topic.name, topology, sub, off, checks)
         is_unused = source.node in off and not source.is_repartition
@@ -37,9 +37,7 @@ def without_steps(topology: Topology, off: frozenset[Node], checks: RecordChecks
         node, fuser = stage.node, PartialFuser(stage.node.name, topology, sub, off, checks)
         if stage.segment is None or node in off:
             return replace(stage, segment=None)
-        if isinstance(node, OperatorNode) and not node.emits_results:
-            return replace(stage, segment=fuser.fuse_updates(node))
-        return replace(stage, segment=fuser.fuse_results(node))
+        return replace(stage, segment=fuser.fuse_stage(node))
 
     parts = tuple(
         replace(

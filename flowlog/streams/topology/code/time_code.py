@@ -158,4 +158,4 @@ class _AheadMark(int):
 
 def _passes_ahead_on(node: Node) -> bool:
     """Whether a step that gathers takes records that are too far ahead, and a later one does not."""
-    return not node.refuses_ahead and is_guarded(node)
+    return not node.time.refuses_ahead and is_guarded(node)

@@ -11,9 +11,7 @@ from typing import Any, Final
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.graph.nodes import (
     GlobalTableNode,
-    JoinInputNode,
     Node,
-    SinkNode,
     StoreNode,
 )
 from flowlog.streams.topology.graph.topics import Topic
@@ -238,11 +236,11 @@ class CodeWriter:
 
 def _shown_name(step: Node | None) -> str | None:
     """Users know neither sinks nor the sides of a join as steps."""
-    if isinstance(step, SinkNode):
+    if step is None:
+        return None
+    if step.written_topic:
         return step.parents[0].name
-    if isinstance(step, JoinInputNode):
-        return step.children[0].name
-    return None if step is None else step.name
+    return step.children[0].name if step.is_side else step.name
 
 
 class _Make:

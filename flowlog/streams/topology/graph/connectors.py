@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal
 from flowlog.streams.on_error import OnError
 from flowlog.streams.records import TIMESTAMP_MAX_MS, refuse_timestamp
 from flowlog.streams.serdes.serde import Serde, plain_of
-from flowlog.streams.topology.analysis.rekeying import skips_old_events
 from flowlog.streams.windows.keys import SPAN_BYTES, START_BYTES
 
 from .nodes import Node, StoreNode
 from .topics import Topic
+from .walks import skips_old_events
 
 if TYPE_CHECKING:
     from flowlog.streams.connectors.protocols import Sink, SinkInfo, Source, SourceInfo

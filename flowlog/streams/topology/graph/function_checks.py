@@ -16,11 +16,9 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.context import Ctx, ResourceParameter, State, StateMap
 from flowlog.streams.functions.signatures import Function, Parameter
 from flowlog.streams.records import UNSET
-from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import type_name
 
-from .nodes import Node, TableKeyNode
-from .nodes.changes import ChangesNode
+from .nodes import Node
 
 Given = tuple[str, Any]
 """Where a value comes from, and its type (UNSET: not known)."""
@@ -40,13 +38,8 @@ STEP_INJECTABLE: Final = (Ctx, State, StateMap, ResourceParameter)
 
 def given_by(node: Node) -> Given:
     """The source and type of the values that a step passes to the next function."""
-    serde = given_serde(node)
+    serde = node.given_serde
     return node.name, UNSET if serde is None else serde.type
-
-
-def given_serde(node: Node) -> Serde[Any] | None:
-    """The serde of those values; None if their type is not known."""
-    return node.row_serde if isinstance(node, TableKeyNode | ChangesNode) else node.value_serde
 
 
 def or_none(given: Given) -> Given:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import typing
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -14,7 +14,6 @@ from flowlog.streams.functions.signatures import Parameter, annotations_of, para
 from flowlog.streams.records import UNSET
 
 from .function_checks import class_of, shown
-from .nodes import Node
 
 Fakes = Mapping[Any, object]
 """The objects that replace resources in a test, by the resource's function or its name."""
@@ -115,7 +114,7 @@ def find_resource(
 
 
 def _fits(given: Any, wanted: Any) -> bool:
-    """Unlike `checks.fits`, false if in doubt: a step must not get the wrong object."""
+    """Unlike `function_checks.fits`, false if in doubt: a step must not get the wrong object."""
     if wanted is Any or given == wanted:
         return True
     given_class = class_of(given)
@@ -126,14 +125,6 @@ def _fits(given: Any, wanted: Any) -> bool:
     except TypeError:  # a protocol that cannot be checked at run time
         members = (name for name in dir(wanted) if not name.startswith("_"))
         return getattr(wanted, "_is_protocol", False) and set(members) <= set(dir(given_class))
-
-
-def check_resources(declared: Sequence[DeclaredResource], nodes: Iterable[Node]) -> None:
-    """Raises as `find_resource`, for every parameter of these steps."""
-    for node in nodes:
-        for function in node.functions:
-            for parameter in function.resources:
-                find_resource(declared, parameter, function.name)
 
 
 def with_fakes(declared: Sequence[DeclaredResource], fakes: Fakes) -> tuple[DeclaredResource, ...]:

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -26,9 +26,6 @@ from flowlog.streams.operators.joins.foreign_key_join import (
     subscribe,
 )
 from flowlog.streams.serdes.serde import Serde
-
-if TYPE_CHECKING:
-    from .nodes import SubscribeNode, TableKeyNode
 
 RawChange = tuple[bytes | None, bytes | None]
 """A row's value before and now, as bytes; None where there is no row."""
@@ -77,14 +74,11 @@ def change_serde(row: Serde[Any]) -> Serde[Any]:
     return Serde(f"change:{row.name}", tuple, _pack, decode)
 
 
-def regrouper(node: TableKeyNode) -> Callable[[Any, Any], Iterable[tuple[bytes, RawChange]]]:
+def regrouper(
+    step: str, key_of: Callable[[Any], Any], *, keys: Serde[Any], rows: Serde[Any]
+) -> Callable[[Any, Any], Iterable[tuple[bytes, RawChange]]]:
     """A function from a row's bytes now and before to changes under the new keys."""
-    assert node.key_serde is not None, node.name
-    key_of, encode, decode = (
-        repeatable(node.name, node.key_of),
-        node.key_serde.encode,
-        node.row_serde.decode,
-    )
+    key_of, encode, decode = repeatable(step, key_of), keys.encode, rows.decode
 
     def group_of(row: bytes) -> bytes | None:
         group = key_of(decode(row))
@@ -114,10 +108,10 @@ def moved_rows(
 
 
 def subscriber(
-    node: SubscribeNode,
+    step: str, foreign_key: Callable[[Any], bytes | None], rows: Serde[Any]
 ) -> Callable[..., Iterable[tuple[bytes, Subscription]]]:
     """A function from a row's change to the subscriptions for the other table's partitions."""
-    foreign_key_of, decode = repeatable(node.name, node.foreign_key), node.row_serde.decode
+    foreign_key_of, decode = repeatable(step, foreign_key), rows.decode
 
     def subscriptions(
         key: bytes,

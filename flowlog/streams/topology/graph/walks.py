@@ -1,8 +1,8 @@
-"""Puts the steps of an app in an order in which each follows its inputs."""
+"""Walks over the graph: the order of its steps, and what lies before or behind one."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
 
 from .nodes import Node
 
@@ -36,3 +36,68 @@ def _note_readers(roots: Iterable[Node], readers: dict[Node, list[Node]]) -> Non
             left += node.children
             for table in node.tables_read:
                 readers.setdefault(table, []).append(node)
+
+
+def with_side_stores(nodes: Iterable[Node]) -> Iterator[Node]:
+    """The steps, each followed by its other stores."""
+    for node in nodes:
+        yield node
+        yield from node.side_stores
+
+
+def leads_to_state(node: Node) -> bool:
+    """Whether records get from here to a store without being rekeyed in between."""
+    if node.has_store or node.tables_read:
+        return True
+    return not node.changes_key and any(map(leads_to_state, node.children))
+
+
+def has_state(node: Node) -> bool:
+    """Whether a step, or any after it, has a store."""
+    return node.has_store or any(map(has_state, node.children))
+
+
+def skips_old_events(step: Node) -> bool:
+    """Whether it is on a branch of an aggregate's events that leads to no state."""
+    return not has_state(step) and any(
+        parent.events or skips_old_events(parent) for parent in step.parents
+    )
+
+
+def reaches(node: Node, other: Node) -> bool:
+    """Whether a step's results flow into another. A join with a history only looks its table up."""
+    if node.mirrors_topic:
+        return any(reaches(c, other) for c in node.children if not c.keeps_versions)
+    return node is other or any(reaches(child, other) for child in node.children)
+
+
+def reachable(start: Iterable[Node], neighbours: Callable[[Node], Iterable[Node]]) -> set[Node]:
+    """These steps, their neighbours, the neighbours of those, and so on."""
+    left, found = list(start), set[Node]()
+    while left:
+        if (node := left.pop()) not in found:
+            found.add(node)
+            left += neighbours(node)
+    return found
+
+
+def steps_from(*steps: Node) -> set[Node]:
+    """These steps and all that get their records, in any task."""
+    return reachable(steps, lambda node: node.children)
+
+
+def steps_in_task(root: Node, writers: Container[Node]) -> set[Node]:
+    """A step and those that get its records without a topic in between.
+
+    `writers`: the steps that write a repartition topic.
+    """
+    return reachable(
+        [root],
+        lambda node: (c for c in node.children if node not in writers or not leads_to_state(c)),
+    )
+
+
+def sorters_before(node: Node) -> set[Node]:
+    """The sorters that a step's records have passed, in any task."""
+    own = {node} if node.sorted_by is node else set()
+    return own.union(*map(sorters_before, node.parents))

@@ -13,10 +13,7 @@ from zlib import crc32
 from flowlog.streams.functions.signatures import Function
 from flowlog.streams.topology.graph.nodes import (
     Node,
-    SinkNode,
-    SourceNode,
     StoreNode,
-    TableSourceNode,
 )
 from flowlog.streams.topology.graph.topics import before_all_records, ts_as_written
 from flowlog.streams.topology.topology import SubTopology
@@ -33,7 +30,7 @@ def code_checksums(sub_topology: SubTopology) -> dict[str, list[str]]:
     """
     checksums = {}
     for node in sub_topology.stores:
-        sinks = sorted(child.topic.name for child in node.children if isinstance(child, SinkNode))
+        sinks = sorted(topic.name for topic in node.sink_topics)
         steps = list(_definition(node))
         choices = [sinks, *([one for one in sinks if one != other] for other in sinks), []]
         texts = dict.fromkeys(repr((topics, steps)).encode() for topics in choices)
@@ -42,7 +39,8 @@ def code_checksums(sub_topology: SubTopology) -> dict[str, list[str]]:
 
 
 def _definition(node: Node) -> Iterator[str]:
-    function = getattr(node, "key_of", None) or getattr(node, "function", None)
+    code = node.code
+    function = code.key_of or code.function
     if isinstance(function, Function):
         function = function.call
     if node.in_view is not None:
@@ -50,11 +48,11 @@ def _definition(node: Node) -> Iterator[str]:
         yield from (node.in_view.fact.text, *_user_code(node.in_view.functions))
     cells = getattr(function, "__closure__", None) or ()  # A table's filter is wrapped.
     with suppress(ValueError):  # An empty cell.
-        for one in (function, *(cell.cell_contents for cell in cells), *node.more_code):
+        for one in (function, *(cell.cell_contents for cell in cells), *code.options):
             if isinstance(one, FunctionType):
                 yield code_text(one.__code__)
     for parent in node.parents:
-        if isinstance(parent, SourceNode | StoreNode):
+        if parent.decodes_stream or parent.has_store:
             yield parent.name
         else:
             yield from _definition(parent)
@@ -67,12 +65,12 @@ def row_functions(node: StoreNode) -> dict[str, str]:
     The fields of an `attrgetter` or `itemgetter` are compared under any Python.
     """
     python = f"{sys.hexversion:x}.{sys.flags.optimize}"
-    own = [getattr(node, name, None) for name in ("function", "undo")]
+    own = [node.code.function, node.code.undo]
     if node.takes_changes and node.in_view is not None:
         code = repr(list(_user_code(node.in_view.functions))).encode()
         return {"function": f"{python}:{crc32(code):x}"}
-    if node.takes_changes:
-        repeated = node.repeated_functions
+    if rows := node.rows:
+        repeated = rows.repeated_functions
         fields = [x.__reduce__()[1] for x in repeated if isinstance(x, attrgetter | itemgetter)]
         code = repr(list(_user_code(repeated))).encode()
         return {
@@ -80,14 +78,14 @@ def row_functions(node: StoreNode) -> dict[str, str]:
             KEY_FIELD: f"any:{fields}",
             "function": f"{python}:{crc32(repr(list(_user_code(own))).encode()):x}",
         }
-    keys = [getattr(parent, "key_of", None) for parent in node.parents if parent.carries_rows]
+    keys = [parent.code.key_of for parent in node.parents if parent.carries_rows]
     checksums = {
         role: f"{python}:{crc32(repr(list(_user_code(functions))).encode()):x}"
         for role, functions in ((KEY_FUNCTION, keys), ("function", own))
         if keys
     }
     # A getter has no code. The field of `fk="field"` is part of the wiring.
-    is_wired = any(getattr(parent, "key_field", None) for parent in node.parents)
+    is_wired = any(parent.code.key_field for parent in node.parents)
     getters = [one for one in keys if isinstance(one, attrgetter | itemgetter)]
     if getters and not is_wired:
         checksums[KEY_FIELD] = f"any:{[one.__reduce__()[1] for one in getters]}"
@@ -96,18 +94,18 @@ def row_functions(node: StoreNode) -> dict[str, str]:
 
 def time_origins(node: Node) -> dict[str, str]:
     """For each topic that a step gets records from, the `origin_of` its `ts=`."""
-    if not isinstance(node, SourceNode | TableSourceNode):
+    if (topic := node.read_topic) is None:
         return {name: ts for one in node.parents for name, ts in time_origins(one).items()}
-    reader = node.topic.timestamp_of
+    reader = topic.timestamp_of
     written = "" if reader is None or reader is before_all_records else ts_as_written(reader)
-    return {node.topic.name: origin_of(written)}
+    return {topic.name: origin_of(written)}
 
 
 def topics_with_keys_of(node: Node) -> set[str]:
     """The topics whose records reach a step without being grouped by another key."""
-    if isinstance(node, SourceNode | TableSourceNode):
-        return {node.topic.name}
-    parents = () if getattr(node, "key_of", None) else node.parents
+    if topic := node.read_topic:
+        return {topic.name}
+    parents = () if node.code.key_of else node.parents
     return {name for one in parents for name in topics_with_keys_of(one)}
 
 

@@ -16,10 +16,9 @@ import msgspec
 from msgspec.structs import replace
 
 from flowlog.client.topics import known_id
-from flowlog.streams.topology.graph.nodes import DeciderNode, FoldNode, StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.graph.type_forms import TypeForm, retyped_fields
 from flowlog.streams.topology.topology import SubTopology, Topology
-from flowlog.streams.topology.upkeep.row_paths import output_topics
 
 from .checksums import (
     code_checksums,
@@ -149,8 +148,8 @@ def define(
             store = _define_store(node, facts[node.name], code[node.name], keys)
             old = None if before is None else before.stores.get(node.name)
             stores[node.name] = store if old is None else _remembering(old, store)
-            if store.events is not None:
-                inputs[node.events_topic] = TypeForm(store.events.fields)
+            if node.events and store.events is not None:
+                inputs[node.events.topic] = TypeForm(store.events.fields)
         for source in sub_topology.sources:
             is_match = sub_topology.pattern is not None and bool(sub_topology.topics)
             if not (source.is_repartition or source.node.owner or is_match):
@@ -168,7 +167,10 @@ def wiring_of(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
     delays_ms = {stage.node: stage.delay_ms or 0 for stage in sub_topology.stages}
     found = {}
     for node in sub_topology.stores:
-        facts = [*node.wiring(delays_ms[node]), *([node.in_view.fact] if node.in_view else [])]
+        facts = [
+            *node.wiring_facts(delays_ms[node]),
+            *([node.in_view.fact] if node.in_view else []),
+        ]
         found[node.name] = tuple(sorted({fact.text for fact in facts}))
     return found
 
@@ -176,27 +178,31 @@ def wiring_of(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
 def _define_store(
     node: StoreNode, facts: tuple[str, ...], codes: list[str], keys: Mapping[str, str]
 ) -> StoreDefinition:
-    form, aggregation = state_form(node), node.aggregation if isinstance(node, FoldNode) else None
+    form, aggregation = state_form(node), node.folding.aggregation if node.folding else None
     has_type = (form or node.is_table) and aggregation is None
     migrations = {one.id: state_form(node, one.old) for one in node.migrations if form}
     return StoreDefinition(
         form,
         facts,
         codes[0],
-        subtracts=isinstance(node, FoldNode) and node.folds_rows,
+        subtracts=node.folding is not None and node.folding.subtracts,
         outputs=output_topics(node),
         columns=_hash(aggregation.formula) if aggregation else "",
         other_codes=tuple(codes[1:]),
         type=TypeForm.of(node.state_serde) if has_type else None,
-        events=TypeForm.of_type(node.model.events.data_type())
-        if isinstance(node, DeciderNode)
-        else None,
+        events=TypeForm.of_type(node.events.data_type()) if node.events else None,
         migrations=migrations,
         retired=tuple(sorted(migrations)),
         row_functions=row_functions(node),
-        times=time_origins(node) if node.depends_on_time else {},
+        times=time_origins(node) if node.time.affects_results else {},
         keys={name: keys[name] for name in sorted(topics_with_keys_of(node) & keys.keys())},
     )
+
+
+def output_topics(table: StoreNode) -> tuple[str, ...]:
+    """The topics that get a table's rows as they are; those of its sinks are among them."""
+    has_rows = table.is_table and not table.emits_results
+    return tuple(sorted({topic.name for topic in table.sink_topics})) if has_rows else ()
 
 
 def _remembering(old: StoreDefinition, new: StoreDefinition) -> StoreDefinition:

@@ -7,7 +7,7 @@ from typing import Any, Final
 from flowlog.streams.aggregates.aggregation import NO_COLUMNS
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.typed_json import field_names
-from flowlog.streams.topology.graph.nodes import StoreNode, UserStateNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.windows.kinds import window_text
 
 _PARTS: Final = ("keys", "values", "windows")
@@ -20,7 +20,7 @@ def state_form(node: StoreNode, serde: Serde[Any] | None = None) -> str:
 
     `serde`: of an earlier type of the state.
     """
-    if not isinstance(node, UserStateNode) or not node.has_state_type:
+    if not node.has_state_type:
         return ""
     serde = serde or node.state_serde
     value = _kind(serde)

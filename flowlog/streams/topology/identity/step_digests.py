@@ -21,11 +21,10 @@ from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
 from flowlog.streams.connectors.corrections import CorrectedSource
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.connectors import DeclaredConnector
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.topics import Topic
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import Topology, all_steps
 
 from .code_digest import CodeDigest
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.wiring import view_in
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import Topology, all_steps
 
 from .definition import StoreDefinition
 

@@ -13,13 +13,12 @@ partitions that the readers of a repartition topic do not wait for.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 from itertools import count
 from typing import Any
 
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.topology.analysis.rekeying import leads_to_state
 from flowlog.streams.topology.graph.names import (
     CONNECTORS_SUFFIX,
     ERASURES_SUFFIX,
@@ -28,26 +27,22 @@ from flowlog.streams.topology.graph.names import (
     TYPES_SUFFIX,
     name_and_version,
 )
-from flowlog.streams.topology.graph.nodes import Node, SinkNode, SourceNode
 from flowlog.streams.topology.graph.topics import Topic, TopicPattern
+from flowlog.streams.topology.graph.walks import leads_to_state
 from flowlog.streams.topology.topology import Match, Matches, SubTopology, Topology
+
+from .compilation import Compilation
 
 Changes = Mapping[str, tuple[str, int]]
 """By topic, its id and its partition count; 0 if the topic with this id was deleted."""
 
 
-def check_patterns(
-    nodes: Sequence[Node], named: Collection[Topic[Any, Any]], dead_letters: Collection[str]
-) -> None:
-    """Check that state is behind a repartition topic, and that no named input matches.
-
-    Raises:
-        TopologyError: NOT_COPARTITIONED, PATTERN_OVERLAPS.
-    """
-    written = {*dead_letters, *(node.topic.name for node in nodes if isinstance(node, SinkNode))}
-    written |= {node.late_topic.name for node in nodes if node.late_topic is not None}
-    for node in nodes:
-        if not isinstance(node, SourceNode) or not isinstance(node.topic, TopicPattern):
+def check_patterns(app: Compilation) -> None:
+    """State must be behind a repartition topic, and no input that is declared by name may match."""
+    topics = (one for step in app.steps for one in (step.written_topic, step.late_topic) if one)
+    written = {*app.topology.dead_letter_topics, *(topic.name for topic in topics)}
+    for node in app.steps:
+        if not isinstance(pattern := node.read_topic, TopicPattern):
             continue
         if leads_to_state(node):
             raise TopologyError(
@@ -56,8 +51,8 @@ def check_patterns(
                 code="NOT_COPARTITIONED",
                 hint='put by= or .repartition(name="...") before the table, join or fl.State',
             )
-        for topic in named:
-            if topic.name not in written and node.topic.regex.fullmatch(topic.name):
+        for topic in app.topology.external_topics:
+            if topic.name not in written and pattern.regex.fullmatch(topic.name):
                 raise TopologyError(
                     f"{topic.name} is declared by name, and also matches {node.name}",
                     code="PATTERN_OVERLAPS",

@@ -18,26 +18,27 @@ from flowlog.streams.serdes.serde import BYTES
 from flowlog.streams.topology.analysis.delays import is_awaited
 from flowlog.streams.topology.analysis.progress import plan_input
 from flowlog.streams.topology.code.fuse import Fuser
+from flowlog.streams.topology.code.stages import compile_stage
 from flowlog.streams.topology.code.writer import Cursor
-from flowlog.streams.topology.compile import REPARTITION_CONFIG, compile_stage
 from flowlog.streams.topology.graph.names import routed_topic
 from flowlog.streams.topology.graph.nodes import RouterNode
 from flowlog.streams.topology.graph.topics import Topic
+from flowlog.streams.topology.graph.walks import steps_from
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.segment import UNREAD, Segment
 from flowlog.streams.topology.topology import (
+    REPARTITION_CONFIG,
     InternalTopic,
     Repartition,
     Source,
     SubTopology,
     Topology,
 )
-from flowlog.streams.topology.upkeep.build_scope import steps_from
 
 
 def routable_inputs(sub_topology: SubTopology) -> list[str]:
     """The inputs that it reads directly, except the topics of patterns, crons, aggregates and routers."""
-    if sub_topology.pattern or any(node.is_clock or node.replays for node in sub_topology.stores):
+    if sub_topology.pattern or any(node.is_clock or node.events for node in sub_topology.stores):
         return []
     direct = (one for one in sub_topology.sources if not one.is_repartition)
     return [one.topic.name for one in direct if not one.node.is_router]

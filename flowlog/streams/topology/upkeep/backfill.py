@@ -1,4 +1,4 @@
-"""The way from a topic to the tables and sinks with `backfill=True`: what it may be, and its code.
+"""The way from a topic to the tables and sinks with `backfill=True`, and its code.
 
 A *target* is where that way ends in one task: the table, the repartition topic before it, or the
 sink's topic. It goes by its name.
@@ -6,32 +6,20 @@ sink's topic. It goes by its name.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from copy import copy
 from dataclasses import dataclass, replace
-from types import CodeType
 from typing import Any
 
-from flowlog.streams.errors import TopologyError
-from flowlog.streams.topology.analysis.delays import timed_steps
-from flowlog.streams.topology.analysis.rekeying import leads_to_state
 from flowlog.streams.topology.code.fuse import Fuser
 from flowlog.streams.topology.graph.nodes import (
-    DeciderNode,
-    ForeignKeyJoinNode,
-    MapNode,
     Node,
-    SinkNode,
     SourceNode,
-    StoreNode,
 )
-from flowlog.streams.topology.graph.nodes.changes import steps_since_stores
-from flowlog.streams.topology.graph.nodes.sources import source_topics
-from flowlog.streams.topology.graph.topics import Topic, TopicPattern
+from flowlog.streams.topology.graph.topics import Topic
+from flowlog.streams.topology.graph.walks import leads_to_state
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, SubTopology, Topology
-
-from .replay import routes
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,20 +33,15 @@ class Path:
     segment: Segment
 
 
-def backfills(node: Node) -> bool:
-    """Whether it is a table, or the sink of a stream, with `backfill=True`."""
-    return isinstance(node, StoreNode | SinkNode) and node.backfill
-
-
 def is_backfilled(node: Node) -> bool:
-    """Whether it is such a table, or gets its records only from such tables."""
-    return backfills(node) or (bool(node.parents) and all(map(is_backfilled, node.parents)))
+    """Whether it has `backfill=True`, or gets its records only from tables that have."""
+    return node.backfill or (bool(node.parents) and all(map(is_backfilled, node.parents)))
 
 
 def origin_of(source: Source) -> Node | None:
     """The step that emits a topic's records; None if they cannot lead to a backfill."""
     node = source.node
-    if not isinstance(node, SourceNode):
+    if node.mirrors_topic:
         return None
     if node.owner is None:
         return node
@@ -73,10 +56,10 @@ def targets_of(sub_topology: SubTopology, source: Source) -> dict[str, Node]:
     left = [] if origin is None else [origin]
     while left:
         node = left.pop()
-        for child in filter(_leads_to_backfill, node.children):
+        for child in filter(leads_to_backfill, node.children):
             if node in written and leads_to_state(child):
                 found[written[node]] = node
-            elif backfills(child):
+            elif child.backfill:
                 found[child.name] = child
             else:
                 left.append(child)
@@ -93,7 +76,7 @@ def compile_path(sub_topology: SubTopology, source: Source, names: Collection[st
     assert origin is not None, source.topic.name
 
     def pruned(node: Node) -> Node | None:
-        if isinstance(node, StoreNode | SinkNode) and node is not origin:
+        if (node.has_store or node.written_topic) and node is not origin:
             return node if node in targets else None
         own = copy(node)
         own.children = []
@@ -112,9 +95,10 @@ def compile_path(sub_topology: SubTopology, source: Source, names: Collection[st
     has_marks = any(one.is_repartition for one in sub_topology.sources)
     fuser = Fuser(f"backfill {source.topic.name}", repartitions, has_marks=has_marks)
     fuser.skips_old_events = False
-    if isinstance(root, SourceNode):
+    if root.decodes_stream:
+        assert isinstance(root, SourceNode), root.name
         # Where marks move the time, it stands still until the end, and no record is late.
-        moves_time = not has_marks and any(node.depends_on_time for node in targets)
+        moves_time = not has_marks and any(node.time.affects_results for node in targets)
         segment = fuser.fuse_source(root, moves_time=moves_time)
     else:
         segment = fuser.fuse_results(root)
@@ -155,132 +139,8 @@ def steps_left_out(
     return frozenset(off)
 
 
-def check_backfills(topology: Topology) -> None:
-    """Raises TopologyError for a table that a backfill would not get right."""
-    written = {one.node for part in topology.sub_topologies for one in part.writes}
-    for sub_topology, table in topology.stores():
-        obstacles = (
-            _row_obstacles(topology, sub_topology, table)
-            if _starts_from_rows(table)
-            else _obstacles(sub_topology, table, written)
-        )
-        if backfills(table) and (reason := next(obstacles, None)):
-            raise TopologyError(
-                f"{table.public_name} cannot be backfilled: {reason}",
-                code="CANNOT_BACKFILL",
-                hint="leave out backfill=True; to compute it from the first record, raise the app's"
-                " version= and run flowlog app rebuild",
-            )
-    for part in topology.sub_topologies:
-        for source in part.sources:
-            for sink, _ in routes(part, [source.node]):
-                if isinstance(sink, SinkNode) and backfills(sink):
-                    _check_sink(sink, source, written)
-
-
-def _check_sink(sink: SinkNode, source: Source, written: Collection[Node]) -> None:
-    reason = "it is behind a repartition topic" if source.is_repartition else None
-    if reason := next(_obstacles_before(sink, written, is_repartitioned=False), reason):
-        raise TopologyError(
-            f"the sink of {sink.parents[0].name} cannot be backfilled: {reason}",
-            code="CANNOT_BACKFILL",
-            hint="leave out backfill=True; after flowlog app reset, all results are written again",
-        )
-
-
-def _starts_from_rows(table: StoreNode) -> bool:
-    """Whether its backfill is a walk over the rows of other tables; see `row_paths`."""
-    return bool(table.derived_from) or isinstance(table, ForeignKeyJoinNode)
-
-
-def _row_obstacles(
-    topology: Topology, sub_topology: SubTopology, table: StoreNode
-) -> Iterator[str]:
-    if table.window is not None:
-        yield "the time of its earlier windows has passed"
-    for step in steps_since_stores(table):
-        if step.keeps_records:
-            yield f"it also gets the records of {' and '.join(sorted(source_topics(step)))}"
-        if len(step.children) > 1:
-            yield f"other steps get the rows of {step.name} too, and would get them twice"
-    for parent in table.tables_of_rows:
-        if not (parent.is_table or is_backfilled(parent)):
-            yield f"its rows are results of {parent.name}, which does not keep them"
-        if parent.schedule is not None:
-            yield f"emit=fl.every() of {parent.name} holds back rows, which it would get twice"
-    targets = {one.topic.name: targets_of(sub_topology, one) for one in sub_topology.sources}
-    inputs = [one.topic.name for one in sub_topology.sources if not one.is_repartition]
-    for topic in (topic for topic, names in targets.items() if table.name in names):
-        if topology.is_in_loop(topic):
-            yield "its rows come back to the task that they come from"
-        if others := [name for one in inputs for name in targets[one]]:
-            yield f"{others[0]} in the same task has backfill=True too"
-
-
-def _obstacles(
-    sub_topology: SubTopology, table: StoreNode, written: Collection[Node]
-) -> Iterator[str]:
-    if table.window is not None or table.ttl_ms is not None:
-        if len(_origins(table)) > 1:
-            yield "it would not get the records of several topics in the order of time"
-        if later := next(timed_steps(table.children), None):
-            yield f"its earlier results would be late for {later.name}"
-    yield from _obstacles_before(table, written, is_repartitioned=False)
-    sources = sub_topology.sources
-    feeding = [one for one in sources if table.name in targets_of(sub_topology, one)]
-    if len(sources) > 1 and any(one.is_repartition for one in feeding):
-        yield "it is behind a repartition topic, and is joined or merged with other input there"
-    if len(feeding) > 1 and table.needs_order:
-        yield "its fold would not get the records of several topics in the order of time"
-
-
-def _obstacles_before(
-    node: Node, written: Collection[Node], *, is_repartitioned: bool
-) -> Iterator[str]:
-    for step in node.parents:
-        crosses = step in written and leads_to_state(node)
-        if isinstance(step, SourceNode) and isinstance(step.topic, TopicPattern):
-            yield "it reads a pattern"
-        if isinstance(step, SourceNode | DeciderNode):
-            continue
-        if isinstance(step, StoreNode) or step.tables_read:
-            yield f"its records pass {step.name}, whose state has moved on"
-        elif isinstance(step, MapNode) and step.global_table is not None:
-            yield f"its records pass {step.name}, whose table has moved on"
-        elif step.buffers:
-            yield f"{step.name} is async or takes batches, and would be called again"
-        elif any(_sends(getattr(function, "__code__", None)) for function in step.senders):
-            yield f"{step.name} sends records or commands, and would send them again"
-        elif crosses and is_repartitioned:
-            yield "its records pass two repartition topics"
-        elif crosses and (other := next(_others(filter(leads_to_state, step.children)), None)):
-            yield f"{other.name} reads the same repartition topic, and would get the records too"
-        yield from _obstacles_before(step, written, is_repartitioned=is_repartitioned or crosses)
-
-
-def _origins(node: Node) -> set[Node]:
-    if isinstance(node, SourceNode | DeciderNode):
-        return {node}
-    return {origin for parent in node.parents for origin in _origins(parent)}
-
-
-def _others(steps: Iterator[Node]) -> Iterator[Node]:
-    """Those of these steps, and of the ones after them, that are not on the way to a backfill."""
-    for step in steps:
-        if not _leads_to_backfill(step):
-            yield step
-        elif not backfills(step):
-            yield from _others(iter(step.children))
-
-
-def _leads_to_backfill(node: Node) -> bool:
-    if isinstance(node, StoreNode | SinkNode):
-        return backfills(node)
-    return any(map(_leads_to_backfill, node.children))
-
-
-def _sends(code: object) -> bool:
-    """Whether a function with an `fl.Ctx` visibly uses it to send. A backfill drops other sends."""
-    if not isinstance(code, CodeType):
-        return False
-    return not {"send", "execute"}.isdisjoint(code.co_names) or any(map(_sends, code.co_consts))
+def leads_to_backfill(node: Node) -> bool:
+    """Whether the first store or sink on some way from this step has `backfill=True`."""
+    if node.has_store or node.written_topic:
+        return node.backfill
+    return any(map(leads_to_backfill, node.children))

@@ -5,11 +5,11 @@ The other stores are kept: the new version gets a copy of them. The other steps 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
-from flowlog.streams.topology.compile import all_steps
-from flowlog.streams.topology.graph.nodes import HistoryNode, Node, StoreNode
-from flowlog.streams.topology.topology import SubTopology, Topology
+from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.graph.walks import reachable, steps_from
+from flowlog.streams.topology.topology import SubTopology, Topology, all_steps
 
 
 def kept_stores(topology: Topology, recomputed: Collection[str]) -> frozenset[str]:
@@ -47,21 +47,6 @@ def steps_left_out(topology: Topology, calling: Collection[str]) -> frozenset[No
     return frozenset(steps_from(*found))
 
 
-def reachable(start: Iterable[Node], neighbours: Callable[[Node], Iterable[Node]]) -> set[Node]:
-    """These steps, their neighbours, the neighbours of those, and so on."""
-    left, found = list(start), set[Node]()
-    while left:
-        if (node := left.pop()) not in found:
-            found.add(node)
-            left += neighbours(node)
-    return found
-
-
-def steps_from(*steps: Node) -> set[Node]:
-    """These steps and all that get their records, in any task."""
-    return reachable(steps, lambda node: node.children)
-
-
 def steps_behind(sub_topology: SubTopology) -> set[Node]:
     """The steps whose time a task of this sub-topology moves."""
     return steps_from(*(source.node for source in sub_topology.sources))
@@ -70,7 +55,7 @@ def steps_behind(sub_topology: SubTopology) -> set[Node]:
 def _needed_for(topology: Topology, targets: Iterable[Node]) -> set[Node]:
     """The stores among the targets, and all steps that give them records, rows or their time."""
     steps = all_steps(topology)
-    histories = [node for _, node in topology.stores() if isinstance(node, HistoryNode)]
+    histories = [node for _, node in topology.stores() if node.keeps_earlier_rows]
     writers = {
         source.node: written.node
         for sub in topology.sub_topologies
@@ -83,12 +68,11 @@ def _needed_for(topology: Topology, targets: Iterable[Node]) -> set[Node]:
     def needs(node: Node) -> Iterator[Node]:
         yield from (one for one in steps if node in one.children)
         yield from (*node.tables_read, *node.side_stores)
-        yield from (one for one in histories if one.table is node)
+        yield from (one for one in histories if one.served_step is node)
         yield from (writer for reader, writer in writers.items() if reader is node)
-        if isinstance(node, HistoryNode):
-            yield node.table
-        for sub, later in behind if node.depends_on_time else ():
+        yield from (one.served_step for one in histories if one is node)
+        for sub, later in behind if node.time.affects_results else ():
             if node in later:
                 yield from (source.node for source in sub.sources if source.moves_time)
 
-    return reachable((one for one in targets if isinstance(one, StoreNode)), needs)
+    return reachable((one for one in targets if one.has_store), needs)

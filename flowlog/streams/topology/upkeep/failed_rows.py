@@ -13,20 +13,10 @@ from flowlog.streams.operators.changing_rows.row_changes import (
     CHANGES,
     NO_KEY,
     RowChange,
-    joined_identities,
-    pack,
-    ranked_identity,
     row_json,
 )
 from flowlog.streams.serdes.serde import BYTES, Serde
-from flowlog.streams.topology.graph.nodes import Node, TableJoinNode
-from flowlog.streams.topology.graph.nodes.changes import (
-    ChangesNode,
-    RowKeyNode,
-    RowMapNode,
-    TableRowsNode,
-)
-from flowlog.streams.topology.graph.nodes.row_stores import RowJoinNode, TopRowsNode
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.segment import Given
 from flowlog.streams.topology.topology import SubTopology
 
@@ -51,39 +41,32 @@ def readable_row(step: Node, given: Given, message: Any) -> tuple[bytes | None, 
             return _of_change(step, given, message)
         if step.in_view and message is None and (serde := step.parents[0].value_serde):
             value = serde.decode(given.raw) if given.value is None and given.raw else given.value
-            value = (
-                value[0] if isinstance(step, TableJoinNode) else value
-            )  # It has one table twice.
+            if len(step.tables_read) == 2:  # It has one table twice.
+                value = value[0]
             return given.key, row_json(serde, value), given.time_ms
     return None
 
 
 def row_keys(step: Node, given: Given, message: Any) -> tuple[tuple[str, bytes], ...]:
     """The keys of the table rows that a failed changing row is made of, each with an `origins_of` its table."""
-    if isinstance(step, TableRowsNode):
+    if step.emits_changes and step.carries_rows:
         return tuple(_keys_in(given.key, step))
     with suppress(Exception):  # The row may have failed because it cannot be read.
         if step.takes_changes:
-            rows = step if isinstance(step, RowJoinNode) else step.parents[0]
+            rows = step if step.rows and step.rows.pair_serde else step.parents[0]
             return tuple(_keys_in(_change(given, message)[2], rows))
     return ()
 
 
-def _keys_in(identity: bytes | None, rows: Node) -> Iterator[tuple[str, bytes]]:
-    if identity is None or not rows.emits_changes:
+def _keys_in(identity: bytes | None, step: Node) -> Iterator[tuple[str, bytes]]:
+    if identity is None or not step.emits_changes:
         return
-    if isinstance(rows, TableRowsNode):
-        yield from ((origin, identity) for origin in sorted(origins_of(rows.parents[0])))
+    if step.carries_rows:
+        yield from ((origin, identity) for origin in sorted(origins_of(step.parents[0])))
         return
-    parts: tuple[bytes | None, ...] = (identity,) * len(rows.parents)
-    if isinstance(rows, RowJoinNode):
-        parts = joined_identities(identity)
-    elif isinstance(rows, TopRowsNode):
-        parts = (ranked_identity(identity),)
-    elif isinstance(rows, RowMapNode) and rows.tag is not None:
-        tag = pack(rows.tag)
-        parts = (identity[len(tag) :] if identity.startswith(tag) else None,)
-    for part, parent in zip(parts, rows.parents, strict=True):
+    split = step.rows.split_identity if step.rows else None
+    parts = split(identity) if split else [identity] * len(step.parents)
+    for part, parent in zip(parts, step.parents, strict=True):
         yield from _keys_in(part, parent)
 
 
@@ -93,10 +76,10 @@ def _change(given: Given, message: Any) -> RowChange:
 
 def _of_change(step: Node, given: Given, message: Any) -> tuple[bytes | None, bytes, int]:
     _, row, identity, _ = _change(given, message)
-    parent = step.parents[0]
-    assert isinstance(parent, ChangesNode), parent.name
+    pair_serde = step.rows.pair_serde if step.rows else None
+    serde = pair_serde() if pair_serde else step.parents[0].given_serde
+    assert serde is not None, step.name
     assert row is not None, "only new rows are reported"
-    serde = step.compared_serde if isinstance(step, RowJoinNode) else parent.row_serde
     return _key(step, given.key, identity), row_json(serde, serde.decode(row)), given.time_ms
 
 
@@ -105,7 +88,7 @@ def _key(step: Node, key: bytes, identity: bytes) -> bytes | None:
     if step.in_view is not None:
         return None if step.parents[0].key_serde == BYTES or key.startswith(NO_KEY) else key
     for child in step.children:
-        if isinstance(child, RowKeyNode) and child.key_of_identity is not None:
+        if child.keying and (key_of := child.keying.key_of_identity):
             with suppress(Exception):  # A serde may raise anything.
-                return child.key_of_identity(identity)
+                return key_of(identity)
     return key

@@ -5,13 +5,11 @@ from __future__ import annotations
 from functools import cache
 
 from flowlog.streams.connectors.corrections import CorrectedSource, SourceChange
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.connectors import DeclaredSource
-from flowlog.streams.topology.graph.nodes import FoldNode, GlobalTableNode, Node
-from flowlog.streams.topology.graph.nodes.ordering import LatestNode
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.graph.walks import steps_from
+from flowlog.streams.topology.topology import Topology, all_steps
 
-from .build_scope import steps_from
 from .upstream import Upstream, looked_up_by, topics_read_by
 
 
@@ -64,12 +62,12 @@ class FileInputs:
         for root in (*self._steps, *topology.global_tables):
             if not (names := topics_read_by([root]) & self.sources.keys()):
                 continue
-            latest = [x for x in root.children if _keeps_last_row(x)]
-            is_table = root.mirrors_topic or isinstance(root, GlobalTableNode)
+            latest = [x for x in root.children if x.folding and x.folding.keeps_last_record]
+            is_table = root.mirrors_topic or root.is_global
             is_table = is_table or (
                 bool(latest) and latest == root.children and not root.changes_key
             )
-            if is_table and not any(map(_has_history, (root, *latest))):
+            if is_table and not any(one.has_history for one in (root, *latest)):
                 self.tables |= {one for one in names if self.sources[one].info.keyed_by}
             else:
                 streams |= names
@@ -94,23 +92,14 @@ class FileInputs:
 
     def _find_held(self, topology: Topology) -> None:
         streams = topology.stream_topics()
-        with_gaps = self._upstream.of(one for one in self._steps if one.measures_gaps)
-        for node in (one for one in self._steps if one.depends_on_time and one not in with_gaps):
+        with_gaps = self._upstream.of(one for one in self._steps if one.time.measures_gaps)
+        for node in (
+            one for one in self._steps if one.time.affects_results and one not in with_gaps
+        ):
             before = self._upstream.of([node])
             read = topics_read_by(before) & streams
-            if read and read <= self.sources.keys() and not any(one.replays for one in before):
+            if read and read <= self.sources.keys() and not any(one.events for one in before):
                 self.held.add(node)
-
-
-def _keeps_last_row(node: Node) -> bool:
-    return isinstance(node, FoldNode) and node.keeps_latest and not isinstance(node, LatestNode)
-
-
-def _has_history(table: Node) -> bool:
-    """Whether joins look up its earlier rows, so that each row of a key counts."""
-    if isinstance(table, GlobalTableNode):
-        return table.history_ms is not None
-    return any(one.keeps_versions for one in table.children)
 
 
 def ranks_of(upstream: Upstream, steps: set[Node]) -> dict[Node, int]:

@@ -16,7 +16,7 @@ from flowlog.streams.serdes.typed_json import strict_form, types_in
 from flowlog.streams.state.entry import TIMESTAMP_BYTES
 from flowlog.streams.state.index_values import encode_each
 from flowlog.streams.topology.graph.indexes import TableIndex, declared_type
-from flowlog.streams.topology.graph.nodes import FoldNode, StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode
 from flowlog.streams.topology.identity.checksums import code_text
 from flowlog.streams.topology.identity.code_digest import CodeDigest
 from flowlog.streams.windows.keys import split_store_key
@@ -45,7 +45,7 @@ class TableIndexer:
     def _digest(self) -> CodeDigest:
         """With a function it includes the name, so that a user can force a new build."""
         node, index = self._node, self._index
-        aggregation = node.aggregation if isinstance(node, FoldNode) else None
+        aggregation = node.folding.aggregation if node.folding else None
         serde = node.state_serde if index.is_of_state else node.result_serde
         return CodeDigest(
             tuple(part.by for part in index.parts),

@@ -5,47 +5,33 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 
 from flowlog.streams.serdes.serde import BYTES
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.nodes import (
-    FoldNode,
-    ForeignKeyJoinNode,
-    KeyNode,
     Node,
-    SourceNode,
     StoreNode,
-    StreamJoinNode,
-    TableSourceNode,
 )
-from flowlog.streams.topology.graph.nodes.changes import ChangesNode, RowKeyNode
 from flowlog.streams.topology.graph.nodes.sources import source_topics
 from flowlog.streams.topology.graph.sends import sent_topics
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import Topology, all_steps
 
 
 def keyed_stores(topology: Topology) -> list[StoreNode]:
     """The steps that keep state by key, each after the steps that feed it."""
     steps = all_steps(topology)
-    return [node for node in steps if isinstance(node, StoreNode) and not node.is_clock]
+    return [node.store for node in steps if node.store and not node.is_clock]
 
 
-def follows_tables(node: Node) -> bool:
-    """Whether its rows are computed from the current rows of other tables, and go when those go."""
-    if isinstance(node, FoldNode):
-        return node.folds_rows
-    if node.takes_changes:
-        return node.has_store and not node.record_sides
-    return isinstance(node, ForeignKeyJoinNode) or (
-        isinstance(node, StoreNode) and node.follows_rows
-    )
+def record_sides(node: Node) -> tuple[int, ...]:
+    """See `RowFacts`; none for any other step."""
+    return rows.record_sides if (rows := node.rows) else ()
 
 
 def unerasable_records(node: Node) -> Node | None:
     """A step that gives this store the records of a stream, as rows that no erasure can find."""
     for side, parent in enumerate(node.parents if node.takes_changes else ()):
-        if side in node.record_sides or not isinstance(parent, ChangesNode):
+        if side in record_sides(node) or (rows := parent.rows) is None:
             continue
-        if parent.only_grows:
+        if rows.only_grows:
             return parent
         if not parent.has_store and (found := unerasable_records(parent)):
             return found
@@ -54,14 +40,14 @@ def unerasable_records(node: Node) -> Node | None:
 
 def has_packed_keys(node: StoreNode) -> bool:
     """Whether a view has made its keys of several values."""
-    joins_by_time = any(isinstance(one, StreamJoinNode) for one in (node, *node.children))
-    is_packed = node.record_sides or (node.in_view and joins_by_time)
+    joins_by_time = any(one.pairing for one in (node, *node.children))
+    is_packed = record_sides(node) or (node.in_view and joins_by_time)
     return bool(is_packed) and node.state_key_serde == BYTES
 
 
 def record_parents(node: Node) -> list[Node]:
     """Its parents, except those that give a store of records the rows of tables."""
-    return [node.parents[side] for side in node.record_sides] or node.parents
+    return [node.parents[side] for side in record_sides(node)] or node.parents
 
 
 def origins_of(node: Node) -> set[str]:
@@ -69,8 +55,8 @@ def origins_of(node: Node) -> set[str]:
 
     The erasure log stores these texts, to recognize the same keys in tables that are added later.
     """
-    if isinstance(node, SourceNode | TableSourceNode):
-        return {node.topic.name}
+    if read := node.read_topic:
+        return {read.name}
     origins = set()
     for parent in record_parents(node):
         if _sets_keys(parent):
@@ -103,9 +89,9 @@ def stores_before(node: Node, *, keeping_keys: bool) -> Iterator[StoreNode]:
     for parent in node.parents:
         if keeping_keys and _sets_keys(parent):
             continue
-        if isinstance(parent, StoreNode) and not follows_tables(parent):
-            yield parent
-            if parent.record_sides and not keeping_keys:
+        if parent.store and not parent.follows_tables:
+            yield parent.store
+            if record_sides(parent) and not keeping_keys:
                 yield from followed_stores(parent)
         else:
             yield from stores_before(parent, keeping_keys=keeping_keys)
@@ -113,10 +99,10 @@ def stores_before(node: Node, *, keeping_keys: bool) -> Iterator[StoreNode]:
 
 def followed_stores(node: Node) -> Iterator[StoreNode]:
     """The stores whose deletes take rows out of this one."""
-    if follows_tables(node):
+    if node.follows_tables:
         yield from stores_before(node, keeping_keys=False)
-    for side, parent in enumerate(node.parents if node.record_sides else ()):
-        if side not in node.record_sides:
+    for side, parent in enumerate(node.parents if record_sides(node) else ()):
+        if side not in record_sides(node):
             yield from stores_before(parent, keeping_keys=False)
 
 
@@ -138,8 +124,8 @@ def is_traceable(node: Node, erased: Container[str], rewritten: Container[str]) 
 
     `erased`: the stores that lose the key. All that they emit for the key afterwards is new.
     """
-    if isinstance(node, SourceNode | TableSourceNode):
-        return node.topic.name not in rewritten
+    if read := node.read_topic:
+        return read.name not in rewritten
     for parent in record_parents(node):
         same_key = () if _sets_keys(parent) else erased
         if parent.has_store and parent.name in same_key:
@@ -153,23 +139,24 @@ def is_traceable(node: Node, erased: Container[str], rewritten: Container[str]) 
 
 
 def _emits_without_record(node: Node) -> bool:
-    if isinstance(node, StreamJoinNode):
-        return node.grace_ms > 0 if node.keeps_versions else node.how != "inner"
-    emits_rows = node.has_store and not node.emits_results and not follows_tables(node)
-    return emits_rows or node.takes_frames or node.has_wall_timers or node.schedule is not None
+    if pairing := node.pairing:
+        return pairing.grace_ms > 0 if node.keeps_versions else not pairing.is_inner
+    emits_rows = node.has_store and not node.emits_results and not node.follows_tables
+    return emits_rows or node.takes_frames or node.time.has_wall_timers or node.schedule is not None
 
 
 def _sets_keys(node: Node) -> bool:
-    if isinstance(node, KeyNode):
-        return node.key_of is not None
-    return node.changes_key and not isinstance(node, SourceNode)
+    if node.keying and node.keying.only_repartitions:
+        return False
+    return node.changes_key and not node.decodes_stream
 
 
 def _key_name(node: Node) -> str:
     """The fields that a `by=` function reads; else the name of the step."""
-    if isinstance(node, KeyNode | RowKeyNode) and node.key_fields:
-        return node.key_fields
-    code = getattr(node.key_of, "__code__", None) if isinstance(node, KeyNode) else None
+    if (keying := node.keying) and keying.fields:
+        return keying.fields
+    takes_records = keying is not None and keying.takes == "records"
+    code = getattr(node.code.key_of, "__code__", None) if takes_records else None
     if code is None or code.co_freevars:
         return node.name
     fields = [one for one in code.co_consts if isinstance(one, str) and one.isidentifier()]

@@ -7,11 +7,11 @@ from functools import cache, lru_cache
 from typing import Any
 
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.analysis.rekeying import leads_to_state
 from flowlog.streams.topology.code.switched_off import PartialFuser
 from flowlog.streams.topology.code.writer import Cursor
-from flowlog.streams.topology.graph.nodes import MapNode, Node, SourceNode
+from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.sends import sent_topics
+from flowlog.streams.topology.graph.walks import leads_to_state
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import SubTopology, Topology
 
@@ -25,7 +25,7 @@ def routes(sub_topology: SubTopology, sources: Iterable[Node]) -> Iterator[tuple
             seen.add(found)
             yield found
             node, is_unchanged = found
-            is_unchanged &= node.keeps_values or isinstance(node, SourceNode)
+            is_unchanged &= node.keeps_values or node.decodes_stream
             children = (c for c in node.children if node not in writers or not leads_to_state(c))
             left += [(child, is_unchanged) for child in children]
 
@@ -60,7 +60,7 @@ def steps_done(
         if may_send(node) or not (node.children or node.has_store):
             own.add(not has_results)
         # A table's outputs follow its rows, and each switch corrects them.
-        return frozenset(own).union(*map(owed, () if node.folds else node.children))
+        return frozenset(own).union(*map(owed, () if node.folding else node.children))
 
     done, left = set[Node](), [step]
     while left:
@@ -107,7 +107,7 @@ class _ReplayFuser(PartialFuser):
         self._open("def run(rows, stream_time):")
         self._loop("for key, raw, time, message, headers in rows:")
         self._open("try:")
-        key_serde = step.input_key_serde if isinstance(step, MapNode) else step.parents[0].key_serde
+        key_serde = step.given_key_serde if step.record_function else step.parents[0].key_serde
         value = "Tombstone" if serde is None else None
         names = "time", "headers", "message"
         self._child(step, Cursor(value, "raw", serde, "key", key_serde, *names, serde is None))

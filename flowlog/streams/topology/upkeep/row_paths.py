@@ -3,29 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from copy import copy
 from zlib import crc32
 
 from flowlog.streams.topology.code.fuse import Fuser
-from flowlog.streams.topology.graph.nodes import FoldNode, Node, StoreNode
+from flowlog.streams.topology.graph.nodes import Node, StoreNode
 from flowlog.streams.topology.graph.type_forms import TypeForm
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import SubTopology, Topology
-from flowlog.streams.windows.emit import ON_UPDATE
-
-
-def output_topics(table: StoreNode) -> tuple[str, ...]:
-    """The topics that get a table's rows as they are; those of its sinks are among them."""
-    has_rows = table.is_table and not table.emits_results
-    return tuple(sorted({topic.name for topic in table.sink_topics})) if has_rows else ()
 
 
 def compile_rows(sub_topology: SubTopology, table: StoreNode, steps: Collection[Node]) -> Segment:
     """The code that carries updates of a table to these of its children, and to no others."""
-    own = copy(table)
+    own = table.as_updates()
     own.children = [child for child in table.children if child in steps]
-    if isinstance(own, FoldNode):
-        own.emit = ON_UPDATE  # The code for closed windows has no deletes.
     has_marks = any(one.is_repartition for one in sub_topology.sources)
     repartitions = {one.node: one.topic for one in sub_topology.writes}
     name = f"rows of {table.name} for {', '.join(child.name for child in own.children)}"
@@ -58,7 +48,7 @@ def stores_behind(step: Node) -> list[StoreNode]:
     """The stores that a child of a table keeps in line with that table's rows."""
     found = [step, *(child for one in steps_to_stores(step) for child in one.children)]
     table = step.parents[0]
-    return [one for one in found if isinstance(one, StoreNode) and table in one.derived_from]
+    return [one.store for one in found if one.store and table in one.store.derived_from]
 
 
 def following_steps(table: StoreNode) -> list[Node]:

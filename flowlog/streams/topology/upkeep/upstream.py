@@ -5,18 +5,14 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.nodes import (
-    GlobalTableNode,
-    MapNode,
     Node,
-    SourceNode,
-    TableSourceNode,
 )
 from flowlog.streams.topology.graph.sends import sent_topics
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.graph.walks import reachable
+from flowlog.streams.topology.topology import Topology, all_steps
 
-from .build_scope import reachable, steps_behind
+from .build_scope import steps_behind
 
 
 class Upstream:
@@ -36,7 +32,7 @@ class Upstream:
             for written in part.writes:
                 self.writers[written.topic.name].append(written.node)
                 self._repartitions[written.node] = written.topic.name
-            for node in (one for one in steps_behind(part) if one.depends_on_time):
+            for node in (one for one in steps_behind(part) if one.time.affects_results):
                 self._time_givers[node] += (one.node for one in part.sources if one.moves_time)
 
     def of(
@@ -66,14 +62,10 @@ def written_by(node: Node) -> set[str | None]:
 
 def looked_up_by(node: Node) -> list[Node]:
     """The tables, global ones too, in which a step looks up rows."""
-    found = node.global_table if isinstance(node, MapNode) else None
+    found = node.global_table_read
     return [*node.tables_read, *([found] if found else [])]
 
 
 def topics_read_by(steps: Iterable[Node]) -> set[str]:
     """The topics that these steps read themselves."""
-    return {
-        one.topic.name
-        for one in steps
-        if isinstance(one, SourceNode | TableSourceNode | GlobalTableNode)
-    }
+    return {topic.name for one in steps if (topic := one.read_topic)}

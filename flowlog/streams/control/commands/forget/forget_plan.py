@@ -14,9 +14,9 @@ from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
 from flowlog.streams.topology.graph.nodes.sources import source_topics
+from flowlog.streams.topology.identity.definition import output_topics
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep import key_lineage as lineage
-from flowlog.streams.topology.upkeep.row_paths import output_topics
 
 EncodeKey = Callable[[StoreNode | DeclaredSink], bytes]
 """Returns the key as a store or a sink has it. Raises ConfigError if their keys have another type."""
@@ -52,7 +52,7 @@ def plan_forget(
         raise ConfigError("the key is empty", hint="give the key to forget")
     stores = lineage.keyed_stores(topology)
     for node in (one for one in stores if not tables or one.public_name in tables):
-        if not node.is_total and (holder := lineage.unerasable_records(node)):
+        if not (node.rows and node.rows.is_total) and (holder := lineage.unerasable_records(node)):
             raise StateError(
                 f"{node.public_name} has the records of {_topics_of(holder)} as rows that nothing retracts",
                 code="CANNOT_FORGET",
@@ -61,7 +61,7 @@ def plan_forget(
     keys = _chosen_keys(stores, encode, tables)
     origins: dict[str, bytes] = {}
     spared: set[str] = set()
-    for node in (one for one in stores if not lineage.follows_tables(one)):
+    for node in (one for one in stores if not one.follows_tables):
         for earlier in lineage.stores_before(node, keeping_keys=True):
             if earlier.name in keys:
                 keys.setdefault(node.name, keys[earlier.name])
@@ -78,8 +78,8 @@ def plan_forget(
             origins |= dict.fromkeys(new, encode(sink))
         except ConfigError:
             spared |= new
-    aggregates = [one for one in stores if one.replays and one.name in keys]
-    if plain := [one.name for one in aggregates if not one.secrets_topic]:
+    secrets = {x.name: x.events.secrets_topic for x in stores if x.events and x.name in keys}
+    if plain := [name for name, topic in secrets.items() if not topic]:
         raise StateError(
             f"aggregate {plain[0]} is not erasable: its events would bring the key back",
             code="CANNOT_FORGET",
@@ -91,7 +91,7 @@ def plan_forget(
         origins,
         frozenset(spared),
         is_everywhere=not tables,
-        secrets={one.name: one.secrets_topic for one in aggregates},
+        secrets=secrets,
     )
     rewritten = lineage.rewritten_topics(topology)
     steps = [_step(node, request, rewritten) for node in stores if _is_shown(node)]
@@ -101,12 +101,12 @@ def plan_forget(
 def _is_shown(node: StoreNode) -> bool:
     """Of the stores that only follow tables, those that the user has named."""
     is_named = node.is_table and node.name == node.public_name
-    return is_named or not lineage.follows_tables(node)
+    return is_named or not node.follows_tables
 
 
 def _has_own_keys(node: StoreNode) -> bool:
     """No user can spell the keys that a view packs from several values."""
-    return not (lineage.follows_tables(node) or node.window_bytes or lineage.has_packed_keys(node))
+    return not (node.follows_tables or node.window_bytes or lineage.has_packed_keys(node))
 
 
 def _topics_of(node: Node) -> str:
@@ -149,8 +149,8 @@ def _chosen_keys(
 
 
 def _step(node: StoreNode, request: Erasure, rewritten: Collection[str]) -> ForgetStep:
-    kind = "aggregate" if node.replays else "table" if node.is_table else "step"
-    if lineage.follows_tables(node):
+    kind = "aggregate" if node.events else "table" if node.is_table else "step"
+    if node.follows_tables:
         if not is_affected(node, request.tables):
             return ForgetStep("keep", kind, node.name, f"computed from {_sources_of(node)}")
         detail = f"computed from the rows that {_sources_of(node)} still has, whatever their keys"
@@ -172,7 +172,7 @@ def _step(node: StoreNode, request: Erasure, rewritten: Collection[str]) -> Forg
         reason = f"they are {node.state_key_serde.name}" if request.is_everywhere else "not chosen"
         reason = "it cannot look for such keys" if lineage.has_packed_keys(node) else reason
         return ForgetStep("keep", kind, node.name, f"{detail}; {reason}")
-    if node.record_sides:
+    if lineage.record_sides(node):
         detail += "; records under other keys stay, whatever their fields are"
     if not lineage.is_traceable(node, request.tables, rewritten):
         detail += _BY_TIME

@@ -15,10 +15,10 @@ from flowlog.streams.state.layout import Retention
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.names import erasure_topic, failure_topic, replay_topic
+from flowlog.streams.topology.identity.definition import output_topics
 from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.key_lineage import steps_before
-from flowlog.streams.topology.upkeep.row_paths import output_topics
 
 from .forget_plan import ForgetStep, is_affected
 
@@ -84,7 +84,8 @@ def _topics(
     kinds |= {one.topic.name: "sink topic" for one in sinks if one.owns_topic}
     kinds |= dict.fromkeys(request.secrets.values(), "secrets")
     kinds |= dict.fromkeys(changelogs, "changelog") | dict.fromkeys(sorted(letters), "dead letters")
-    events, existing = {node.events_topic for node in affected}, admin.partition_counts()
+    events = {node.events.topic for node in affected if node.events}
+    existing = admin.partition_counts()
     for topic, kind in kinds.items():
         if topic in events:
             plain = "; those from before erasable=True are not encrypted" * _has_plain_events(

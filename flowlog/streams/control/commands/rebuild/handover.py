@@ -11,8 +11,9 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import decode_position
 from flowlog.streams.stored.versions import Step, Versions
 from flowlog.streams.topology.graph.nodes import source_topics
+from flowlog.streams.topology.graph.walks import steps_from
 from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upkeep.build_scope import steps_behind, steps_from
+from flowlog.streams.topology.upkeep.build_scope import steps_behind
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +155,7 @@ def _has_same_input_times(
 
     Only the time of a task that reads one stream directly shows that. For the others, the code must.
     """
-    timed = (node for node in topology.sub_topology_of(topic).stores if node.depends_on_time)
+    timed = (node for node in topology.sub_topology_of(topic).stores if node.time.affects_results)
     inputs = {topic, *(name for node in timed for name in source_topics(node))}
     if has_failures and inputs.isdisjoint(retimed):
         return True
@@ -180,7 +181,10 @@ def timed_topics(topology: Topology, live: str) -> dict[str, str]:
         source.topic.name: topology.topic_in(live, source.topic.name)
         for sub_topology in topology.sub_topologies
         for source in sub_topology.sources
-        if any(x.depends_on_time for x in steps_from(source.node).intersection(sub_topology.stores))
+        if any(
+            x.time.affects_results
+            for x in steps_from(source.node).intersection(sub_topology.stores)
+        )
     }
 
 

@@ -26,10 +26,9 @@ from flowlog.streams.refusals import switch_blocked
 from flowlog.streams.stored.dead_letters import Letter
 from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.versions import FailedStep, Versions
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.names import application_id, failure_topic, name_and_version
 from flowlog.streams.topology.graph.nodes import Node
-from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.topology import Topology, all_steps
 
 log: Final = logging.getLogger("flowlog.streams.topics")
 

@@ -29,7 +29,7 @@ class PendingResults:
         topics = admin.partition_counts()
         for sub in topology.sub_topologies:
             for stage in sub.stages:
-                node, store = stage.node, stage.node.pending_store
+                node, store = stage.node, stage.node.time.pending_store
                 has_results = bool(node.children or may_send(node)) and node.name not in kept
                 if store and has_results and changelog_topic(live, store) in topics:
                     old, new = changelog_topic(live, store), changelog_topic(self._app, store)

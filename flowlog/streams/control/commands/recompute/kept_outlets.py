@@ -19,12 +19,11 @@ from flowlog.streams.control.resources.letters import open_letters
 from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.kept_results import KeptResults
 from flowlog.streams.stored.positions import TaskPosition
-from flowlog.streams.topology.analysis.rekeying import has_state
-from flowlog.streams.topology.compile import all_steps
 from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.graph.walks import has_state, steps_from
 from flowlog.streams.topology.identity.step_digests import WHOLE_APP, StepDigests, part_of, parts_of
-from flowlog.streams.topology.topology import Topology
-from flowlog.streams.topology.upkeep.build_scope import steps_from, steps_left_out
+from flowlog.streams.topology.topology import Topology, all_steps
+from flowlog.streams.topology.upkeep.build_scope import steps_left_out
 from flowlog.streams.topology.upkeep.upstream import Upstream, topics_read_by, written_by
 
 
@@ -72,7 +71,9 @@ def outlets_of(topology: Topology, digests: StepDigests) -> dict[str, Outlet]:
 
 def _depends_on_commits(node: Node) -> bool:
     """Whether it may emit other results for the same input, as `emit=fl.every(...)` does."""
-    return node.uses_wall_clock or node.is_clock or (node.emits_updates and bool(node.schedule))
+    return (
+        node.time.uses_wall_clock or node.is_clock or (node.emits_updates and bool(node.schedule))
+    )
 
 
 def _other_digests(

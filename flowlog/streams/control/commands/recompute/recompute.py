@@ -263,7 +263,7 @@ class Recompute:
         """The record of state that is the result of this code."""
         return CodeRecord(
             dict(digests),
-            tuple(node.name for _, node in self._topology.stores() if node.uses_wall_clock),
+            tuple(node.name for _, node in self._topology.stores() if node.time.uses_wall_clock),
             record.outputs,
             {one.name: one.topic.name for one in sinks_of(self._topology)},
             record.sink_ids,

@@ -78,7 +78,7 @@ def split_partition(
             elif home in moves:  # Otherwise the row stays, or an earlier split has moved it.
                 moves[home].append(_copy(row, message))
         for number, rows in moves.items():
-            if node.replays:
+            if node.events:
                 ids = Partition(topology.changelog_of(node.side_stores[0]), number)
                 rows = list(_moved_snapshots(transaction, rows, part.number, ids))
             transaction.write(Partition(part.topic, number), *rows)

@@ -132,7 +132,7 @@ def order_warnings(plan: RepartitionPlan) -> Iterator[str]:
 def _topics(topology: Topology, sub_topology: SubTopology) -> Iterator[str]:
     """The app's own topics that have a partition for each of its tasks; changelogs first."""
     yield from map(topology.changelog_of, sub_topology.stores)
-    yield from (node.events_topic for node in sub_topology.stores if node.events_topic)
+    yield from (node.events.topic for node in sub_topology.stores if node.events)
     yield from (s.topic.name for s in sub_topology.sources if s.is_repartition or s.node.owner)
 
 

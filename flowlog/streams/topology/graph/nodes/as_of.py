@@ -17,7 +17,7 @@ from flowlog.streams.operators.ordering.sorter import Rank
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.layout import StoreLayout
-from flowlog.streams.topology.graph import wiring as facts
+from flowlog.streams.topology.graph import wiring
 
 from .base import Node, StoreNode
 from .folds import FoldNode
@@ -54,10 +54,10 @@ class AsOfJoinNode(StreamJoinNode):
     def input_serdes(self) -> Sequence[Serde[Any] | None]:
         return self.side_serdes[0], *(table.result_serde for table in self.derived_from)
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield from super().wiring(delay_ms)
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield from super().wiring_facts(delay_ms)
         if not self.table.mirrors_topic:
-            yield facts.VersionsOf(", ".join(table.name for table in self.derived_from))
+            yield wiring.VersionsOf(", ".join(table.name for table in self.derived_from))
 
     def build(self, context: StepContext) -> Operator:
         tables = self.derived_from
@@ -98,7 +98,7 @@ def base_tables(table: StoreNode) -> list[StoreNode]:
 
 def holds_input(node: Node) -> bool:
     """Whether a step before this one may hold records back until stream time advances."""
-    return any(parent.holds_results or holds_input(parent) for parent in node.parents)
+    return any(parent.time.holds_results or holds_input(parent) for parent in node.parents)
 
 
 def _reader(

@@ -1,4 +1,5 @@
-"""What every kind of step states about itself, for the compiler and the runtime.
+"""What every kind of step states about itself. The compiler and the runtime ask for these facts, and
+never for a step's class.
 
 A new kind of step extends `OperatorNode`, or `StoreNode` if it has state. It overrides the facts in
 which it differs, and `build`. One with state also has to `declare_rows`.
@@ -8,6 +9,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
+from copy import copy
 from dataclasses import dataclass, field, is_dataclass, replace
 from functools import cached_property
 from hashlib import sha256
@@ -37,7 +39,7 @@ from flowlog.streams.state.layout import (
     row_per_key,
 )
 from flowlog.streams.state.store import Store, StoreReader
-from flowlog.streams.topology.graph import wiring as facts
+from flowlog.streams.topology.graph import wiring
 from flowlog.streams.topology.graph.indexes import TableIndex
 from flowlog.streams.topology.graph.migrations import StateMigration, chained
 from flowlog.streams.topology.graph.topics import Topic
@@ -46,8 +48,10 @@ from flowlog.streams.windows.kinds import SessionWindow, WindowKind
 from flowlog.streams.windows.panes import MergedWindows, Panes
 from flowlog.streams.windows.stored import find_windows
 
+from .facts import CodeFacts, EventFacts, FoldFacts, KeyingFacts, PairingFacts, RowFacts, TimeFacts
 from .step_context import StepContext
 
+_TIMELESS: Final = TimeFacts()
 SORT_FIRST: Final = 'put .in_order(grace="1m", name="...") before it, after any by'
 """See `Node.order_remedy`."""
 
@@ -100,9 +104,9 @@ class ViewPart:
     causes: tuple[str, ...] = ()
 
     @property
-    def fact(self) -> facts.ViewSql:
+    def fact(self) -> wiring.ViewSql:
         """What the state of its stores depends on."""
-        return facts.ViewSql(self.view, sha256(self.plan.encode()).hexdigest()[:12])
+        return wiring.ViewSql(self.view, sha256(self.plan.encode()).hexdigest()[:12])
 
 
 @dataclass(eq=False, kw_only=True)
@@ -113,7 +117,7 @@ class Node:
     late_topic: where its late records go; None: they are dropped and counted.
     idle_close_ms: close all its windows after so long without records; None: never.
     schedule: a second store, for its timers or the updates that it holds back.
-    owner: the step that `replays`, if it reads one of that step's own topics.
+    owner: the aggregate, if it reads one of that aggregate's own topics.
     """
 
     name: str
@@ -136,9 +140,20 @@ class Node:
     """Whether it reads a topic as a stream. No function has seen a record that fails here."""
     mirrors_topic = False
     """Whether it keeps the latest rows of a topic, and so needs that topic from its start."""
+    is_global = False
+    """Whether it keeps all rows of a topic in every worker."""
+    is_router = False
+    """Whether it only copies an input to a routed topic; see `routing`."""
     has_store = False
-    folds = False
-    """Whether it folds records into rows, and emits the rows instead of the records."""
+    has_own_name = True
+    """Whether a topic or a store may be named after it, so that its name must be unique."""
+    is_merge = False
+    skips_deletes = False
+    """Whether a record without a value ends here, unless it `takes_deletes`."""
+    orders_by_commit = False
+    """Whether it needs at most one change of a table's row in each commit."""
+    backfill = False
+    """Whether it first gets the earlier records or rows, if it is added to an app that has run."""
     is_side = False
     """Whether it only hands records to one side of the next step, a join."""
     is_clock = False
@@ -157,10 +172,6 @@ class Node:
     """Whether it emits `RowChange`s; see `api/row_steps.py`."""
     takes_changes = False
     """Whether it takes them."""
-    keeps_records = False
-    """Whether it turns records into rows that no table has; see `record_sides`."""
-    is_total = False
-    """Whether it folds all rows into one group, and so has nothing under a key to erase."""
     emits_results = False
     """Whether it emits what a function may return, with headers, and not a table's updates."""
     keeps_versions = False
@@ -179,7 +190,52 @@ class Node:
         """What `flowlog topology` calls it."""
         return "step"
 
+    # Facts by subject. None: the subject does not apply to this step.
+
+    @property
+    def time(self) -> TimeFacts:
+        return _TIMELESS
+
+    @property
+    def code(self) -> CodeFacts:
+        return CodeFacts()
+
+    @property
+    def keying(self) -> KeyingFacts | None:
+        return None
+
+    @property
+    def folding(self) -> FoldFacts | None:
+        return None
+
+    @property
+    def pairing(self) -> PairingFacts | None:
+        return None
+
+    @property
+    def rows(self) -> RowFacts | None:
+        return None
+
+    @property
+    def events(self) -> EventFacts | None:
+        return None
+
+    @property
+    def store(self) -> StoreNode | None:
+        """The facts of its store are attributes of the step itself."""
+        return None
+
     # Records
+
+    @property
+    def read_topic(self) -> Topic[Any, Any] | None:
+        """The topic that it reads, as a stream or as a table."""
+        return None
+
+    @property
+    def given_serde(self) -> Serde[Any] | None:
+        """The serde of the values that the next step's function gets."""
+        return self.value_serde
 
     @property
     def buffers(self) -> bool:
@@ -190,11 +246,6 @@ class Node:
     def concurrency(self) -> int:
         """How many of its calls may be in flight; 0 if the task makes them itself."""
         return 0
-
-    @property
-    def is_router(self) -> bool:
-        """Whether it only copies an input to a routed topic; see `routing`."""
-        return False
 
     @property
     def reads_values(self) -> bool:
@@ -223,14 +274,6 @@ class Node:
         return False
 
     @property
-    def replays(self) -> bool:
-        """Whether it emits its earlier results again when it starts without state, as an aggregate.
-
-        Its results move stream time, and its topics do not. So a replay sees the same times.
-        """
-        return False
-
-    @property
     def given_key_serde(self) -> Serde[Any] | None:
         """The serde of the keys that it gets."""
         return self.key_serde
@@ -239,11 +282,6 @@ class Node:
     def functions(self) -> list[Function]:
         """Its functions that may ask for resources."""
         return []
-
-    @property
-    def more_code(self) -> Sequence[object]:
-        """Options that may be functions of the app. An edit of one changes its results."""
-        return ()
 
     @property
     def senders(self) -> list[Callable[..., Any]]:
@@ -297,24 +335,9 @@ class Node:
         return self.name if self.in_view is None else self.in_view.view
 
     @property
-    def record_sides(self) -> tuple[int, ...]:
-        """For a store of changing rows, the inputs whose rows are records, which it can erase by key."""
-        return ()
-
-    @property
     def takes_replays(self) -> bool:
         """Whether a replay may enter here: a failed record left no trace, and is no table's row."""
         return False
-
-    @property
-    def events_topic(self) -> str:
-        """The topic that it `replays`. A backfill behind it reads that topic to its very end."""
-        return ""
-
-    @property
-    def secrets_topic(self) -> str:
-        """The topic with the secrets of its events, if it is an erasable aggregate."""
-        return ""
 
     # Tables
 
@@ -324,12 +347,32 @@ class Node:
         return ()
 
     @property
+    def global_table_read(self) -> Node | None:
+        """The global table that it looks values up in."""
+        return None
+
+    @property
+    def history_read(self) -> StoreNode | None:
+        """The store in which it looks up a table's earlier rows; see `loops`."""
+        return None
+
+    @property
+    def has_history(self) -> bool:
+        """Whether joins look up its earlier rows, so that each row of a key counts."""
+        return any(child.keeps_versions for child in self.children)
+
+    @property
+    def follows_tables(self) -> bool:
+        """Whether its rows are computed from the current rows of other tables, and go when those go."""
+        return False
+
+    @property
     def tables_of_rows(self) -> list[StoreNode]:
         """The stores whose rows it regroups or copies."""
         found: list[StoreNode] = []
         for parent in self.parents:
-            if isinstance(parent, StoreNode):
-                found += [parent] if self.carries_rows or parent.emits_changes else []
+            if parent.store:
+                found += [parent.store] if self.carries_rows or parent.emits_changes else []
             elif parent.carries_rows or parent.emits_changes:
                 found += parent.tables_of_rows
         return found
@@ -338,11 +381,6 @@ class Node:
     def reads_old_rows(self) -> bool:
         """Whether it needs the row of a retraction, and not only its identity."""
         return True
-
-    @property
-    def repeated_functions(self) -> list[Callable[..., Any]]:
-        """Those that are called again to retract a `RowChange`; for a store, also on the way to it."""
-        return []
 
     @property
     def right_side(self) -> Node | None:
@@ -368,12 +406,12 @@ class Node:
         """Its stores, except the one that has its name."""
         return []
 
-    # Order and time
+    # Order
 
     @property
     def needs_order(self) -> bool:
         """Whether its results may depend on the order of a key's records."""
-        return self.measures_gaps
+        return self.time.measures_gaps
 
     @property
     def order_remedy(self) -> str:
@@ -386,19 +424,9 @@ class Node:
         return None
 
     @property
-    def lateness_ms(self) -> int | None:
-        """The grace by which it judges whether a record is late, if it has windows or sorts."""
-        return None if self.window is None else self.window.grace_ms
-
-    @property
-    def missed_after_ms(self) -> int | None:
-        """A record that is not late, but so far behind its time, may change results that it has emitted."""
-        return None
-
-    @property
     def follows_changes(self) -> bool:
         """Whether it gets a table's updates or an aggregate's events, whose order is right as it is."""
-        return any(one.replays or one.emits_updates or one.follows_changes for one in self.parents)
+        return any(one.events or one.emits_updates or one.follows_changes for one in self.parents)
 
     @property
     def emits_updates(self) -> bool:
@@ -406,64 +434,9 @@ class Node:
         return False
 
     @property
-    def measures_gaps(self) -> bool:
-        """Whether the time between two records of a key counts, as for timers and a `ttl`."""
-        return False
-
-    @property
-    def has_windows(self) -> bool:
-        """Whether it folds or joins in windows, which close as its time advances."""
-        return self.window is not None
-
-    @property
-    def waits_for_time(self) -> bool:
-        """Whether it has windows, timers or records that wait for stream time."""
-        return self.has_windows
-
-    @property
-    def depends_on_time(self) -> bool:
-        """Whether its results depend on stream time."""
-        return self.waits_for_time or self.measures_gaps
-
-    @property
-    def refuses_ahead(self) -> bool:
-        """Whether a record that is too far ahead is set aside, because it would harm later ones."""
-        return self.depends_on_time
-
-    @property
-    def holds_results(self) -> bool:
-        """Whether it may keep results beyond a commit."""
-        return self.waits_for_time
-
-    @property
-    def own_delay_ms(self) -> int | None:
-        """How long it may hold a result back; None if it emits at once."""
-        return None
-
-    @property
-    def has_wall_timers(self) -> bool:
-        """Whether it can set wall-clock timers."""
-        return False
-
-    @property
-    def groups_own_hops(self) -> bool:
-        """Whether its records are hopping windows like its own; see `regrouped_windows`."""
-        return False
-
-    @property
     def emits_on_close(self) -> bool:
         """Whether it emits each window once, when the window closes."""
         return False
-
-    @property
-    def uses_wall_clock(self) -> bool:
-        """Whether its results depend on when it runs. That prevents a rebuild."""
-        return self.idle_close_ms is not None or self.has_wall_timers
-
-    @property
-    def pending_store(self) -> str:
-        """The store of its timers or sessions, if changed code may make them due at other times."""
-        return ""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -472,6 +445,10 @@ class FunctionNode(Node):
 
     function: Function
     emits_results = True
+
+    @property
+    def code(self) -> CodeFacts:
+        return CodeFacts(self.function)
 
     @property
     def changes_key(self) -> bool:
@@ -537,7 +514,6 @@ class StoreNode(OperatorNode, ABC):
 
     state_key_serde: of the keys in the store, where `key_serde` may be windowed.
     ttl_ms: keys expire after this long without a change; None: never.
-    backfill: if it is added to an app that has run, it first gets the earlier records or rows.
     backfilled_outputs: the topics that first get its existing rows.
     keeps_rows: its rows are those of the table that it is derived from, unchanged.
     indexes: its indexes and rankings, by name.
@@ -682,12 +658,35 @@ class StoreNode(OperatorNode, ABC):
         return self.state_key_serde
 
     @property
-    def waits_for_time(self) -> bool:
-        return self.has_windows or self.schedule is not None
+    def time(self) -> TimeFacts:
+        return TimeFacts(
+            has_windows=self.window is not None,
+            own_delay_ms=0,
+            lateness_ms=None if self.window is None else self.window.grace_ms,
+            closes_when_idle=self.idle_close_ms is not None,
+        )
 
     @property
-    def own_delay_ms(self) -> int | None:
-        return 0
+    def store(self) -> StoreNode:
+        return self
+
+    @property
+    def follows_tables(self) -> bool:
+        return self.follows_rows
+
+    @property
+    def starts_from_rows(self) -> bool:
+        """Whether its backfill is a walk over the rows of other tables; see `row_paths`."""
+        return bool(self.derived_from)
+
+    @property
+    def has_state_type(self) -> bool:
+        """Whether its values are of a type that the user has named, and may change."""
+        return False
+
+    def as_updates(self) -> StoreNode:
+        """A copy whose results are any updates of its rows, deletes too."""
+        return copy(self)
 
     @property
     def emits_old_values(self) -> bool:
@@ -704,9 +703,9 @@ class StoreNode(OperatorNode, ABC):
         """The tables with a `ttl` that are read when a key is looked up in this one."""
         return [] if self.ttl_ms is None else [self]
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
         """What its stored state depends on. `delay_ms`: how far its time is behind its task's."""
-        return (facts.RowsOf(table.name) for table in self.tables_of_rows)
+        return (wiring.RowsOf(table.name) for table in self.tables_of_rows)
 
     def lookup(self, context: StepContext) -> Callable[..., Any]:
         """A function that returns a key's value or None, and the row's time.
@@ -734,7 +733,6 @@ class UserStateNode(StoreNode):
 
     @property
     def has_state_type(self) -> bool:
-        """Whether the user has named such a type."""
         return True
 
     def check(self) -> None:
@@ -817,7 +815,7 @@ class ScheduleNode(SideStoreNode):
     """Keeps timers, or updates that are held back."""
 
     def declare_rows(self) -> StoreLayout:
-        if self.served_step.folds:
+        if self.served_step.folding:
             return row_per_key(Expiry.WHEN_DUE)
         return StoreLayout(
             RowKind("timer", key_of_timer, Expiry.WHEN_DUE, end=PARKED),

@@ -13,10 +13,11 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.operators.changing_rows.row_changes import CHANGES, NO_KEY, RowChange, pack
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.topology.graph import wiring as facts
+from flowlog.streams.topology.graph import wiring
 from flowlog.streams.topology.graph.table_rows import moved_rows, repeatable
 
 from .base import Node
+from .facts import CodeFacts, KeyingFacts, RowFacts
 from .joins import JoinInputNode
 from .stateless import MergeNode
 
@@ -34,7 +35,7 @@ class ChangesNode(Node):
 
     row_serde: Serde[Any]
     value_serde: Serde[Any] | None = CHANGES
-    own_wiring: tuple[facts.Fact, ...] = ()
+    own_wiring: tuple[wiring.Fact, ...] = ()
 
     emits_changes = takes_changes = True
 
@@ -42,6 +43,19 @@ class ChangesNode(Node):
     def only_grows(self) -> bool:
         """Whether it never retracts a row."""
         return all(isinstance(one, ChangesNode) and one.only_grows for one in self.parents)
+
+    @property
+    def repeated_functions(self) -> list[Callable[..., Any]]:
+        """See `RowFacts`."""
+        return []
+
+    @property
+    def rows(self) -> RowFacts:
+        return RowFacts(self.only_grows, repeated_functions=self.repeated_functions)
+
+    @property
+    def given_serde(self) -> Serde[Any]:
+        return self.row_serde
 
     @property
     def public_name(self) -> str:
@@ -68,8 +82,12 @@ class StreamRowsNode(ChangeStepNode):
     identity_of: Callable[[Any], bytes] | None = None
 
     kind = "rows"
-    only_grows = keeps_records = True
+    only_grows = True
     takes_changes = False
+
+    @property
+    def rows(self) -> RowFacts:
+        return super().rows._replace(keeps_records=True)
 
     def changer(self) -> Changer:
         encode = with_round_trips(self.row_serde, "value", self.name).encode
@@ -100,6 +118,19 @@ class RowKeyNode(ChangeStepNode):
 
     kind = "group by"
     changes_key = True
+
+    @property
+    def code(self) -> CodeFacts:
+        return CodeFacts(key_of=self.key_of)
+
+    @property
+    def keying(self) -> KeyingFacts:
+        return KeyingFacts(
+            "changing rows",
+            self.partitions,
+            fields=self.key_fields,
+            key_of_identity=self.key_of_identity,
+        )
 
     @property
     def reads_old_rows(self) -> bool:
@@ -202,6 +233,18 @@ class RowMapNode(ChangeStepNode):
     tag: int | None = None
 
     kind = "map"
+
+    @property
+    def code(self) -> CodeFacts:
+        return CodeFacts(self.function)
+
+    @property
+    def rows(self) -> RowFacts:
+        return super().rows._replace(split_identity=None if self.tag is None else self._untagged)
+
+    def _untagged(self, identity: bytes) -> list[bytes | None]:
+        tag = pack(self.tag)
+        return [identity.removeprefix(tag) if identity.startswith(tag) else None]
 
     @property
     def reads_old_rows(self) -> bool:

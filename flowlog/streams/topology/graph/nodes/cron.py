@@ -11,6 +11,7 @@ from flowlog.streams.operators.steps.cron_schedule import CronSchedule
 from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
 
 from .base import Node, StoreNode
+from .facts import TimeFacts
 from .step_context import StepContext
 
 
@@ -25,9 +26,8 @@ class CronNode(StoreNode):
     is_clock = True
     is_table = False
     emits_results = True
-    has_wall_timers = True
     reads_values = False
-    own_delay_ms = None
+    time = TimeFacts(has_wall_timers=True)
 
     def declare_rows(self) -> StoreLayout:
         return StoreLayout(RowKind("last tick", PARTITION, Expiry.NEVER))

@@ -16,10 +16,11 @@ from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.state.entry import leading_key
 from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout, row_per_key
-from flowlog.streams.topology.graph import wiring as facts
+from flowlog.streams.topology.graph import wiring
 from flowlog.streams.topology.graph.topics import Topic
 
 from .base import SideStoreNode, UserStateNode
+from .facts import EventFacts, TimeFacts
 from .step_context import StepContext
 
 _ROW: Final = re.compile(rb'\{"version":(\d+),"state":(.*)\}', re.DOTALL)
@@ -54,9 +55,8 @@ class DeciderNode(UserStateNode):
 
     kind = "aggregate"
     emits_results = True
-    replays = True
     changes_values = False
-    own_delay_ms = None
+    time = TimeFacts()
     keyless_advice = "a command needs the key of its aggregate"
 
     @property
@@ -64,12 +64,9 @@ class DeciderNode(UserStateNode):
         return [self.ids]
 
     @property
-    def events_topic(self) -> str:
-        return self.model.topics.events
-
-    @property
-    def secrets_topic(self) -> str:
-        return self.model.secrets_topic
+    def events(self) -> EventFacts:
+        model = self.model
+        return EventFacts(model.topics.events, model.secrets_topic, model.events.data_type)
 
     @property
     def result_serde(self) -> Serde[Any]:
@@ -115,10 +112,10 @@ class DeciderNode(UserStateNode):
                     hint=f"add one under @{self.name}.event",
                 )
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield facts.Events()
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield wiring.Events()
         if self.model.secrets_topic:
-            yield facts.Erasable()
+            yield wiring.Erasable()
 
     def declare_rows(self) -> StoreLayout:
         return row_per_key(Expiry.NEVER)

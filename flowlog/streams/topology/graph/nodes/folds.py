@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
+from copy import copy
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from itertools import chain, repeat
@@ -33,7 +34,7 @@ from flowlog.streams.serdes.serde import INT, Serde
 from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.state.layout import StoreLayout, row_per_key
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.graph import wiring as facts
+from flowlog.streams.topology.graph import wiring
 from flowlog.streams.topology.graph.table_rows import repeatable
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
 from flowlog.streams.windows.keys import WAITING, flagged
@@ -50,6 +51,7 @@ from flowlog.streams.windows.panes import HOPS_MIN, Panes
 from flowlog.streams.windows.stored import is_closed
 
 from .base import SORT_FIRST, Node, StoreNode, UserStateNode
+from .facts import CodeFacts, FoldFacts, KeyingFacts, TimeFacts
 from .sources import key_origins
 from .step_context import StepContext
 
@@ -84,11 +86,37 @@ class FoldNode(UserStateNode):
     keyless_advice = "set a key in the producer, or fold by something else, with by="
     reuses_results = True
 
-    folds = has_user_keys = True
+    has_user_keys = True
 
     @property
-    def groups_own_hops(self) -> bool:
-        return self.takes_windows
+    def time(self) -> TimeFacts:
+        keeps_latest = self.aggregation is not None and self.aggregation.keeps_latest
+        has_due_sessions = self.emits_on_close and isinstance(self.window, SessionWindow)
+        return super().time._replace(
+            holds_rows=self.schedule is not None,
+            emits_updates_at_once=self.emit.when in (When.COMMIT, When.CHANGE),
+            keeps_latest=keeps_latest and not self.folds_rows,
+            own_delay_ms=self.emit.every_ms,
+            groups_own_hops=self.takes_windows,
+            pending_store=self.name if has_due_sessions else "",
+        )
+
+    @property
+    def code(self) -> CodeFacts:
+        return CodeFacts(self.function, self.undo)
+
+    @property
+    def folding(self) -> FoldFacts:
+        return FoldFacts(self.aggregation, self.folds_rows, self.keeps_latest)
+
+    @property
+    def follows_tables(self) -> bool:
+        return self.folds_rows
+
+    def as_updates(self) -> StoreNode:
+        own = copy(self)
+        own.emit = ON_UPDATE
+        return own
 
     @property
     def is_count(self) -> bool:
@@ -152,11 +180,6 @@ class FoldNode(UserStateNode):
         )
 
     @property
-    def refuses_ahead(self) -> bool:
-        keeps_latest = self.aggregation is not None and self.aggregation.keeps_latest
-        return self.depends_on_time or (keeps_latest and not self.folds_rows)
-
-    @property
     def order_remedy(self) -> str:
         if self.aggregation is not None and self.aggregation.needs_order:
             return f"use fl.earliest and fl.latest for fl.first and fl.last, or {SORT_FIRST}"
@@ -164,27 +187,19 @@ class FoldNode(UserStateNode):
 
     @property
     def group_fold(self) -> GroupFold | None:
-        if self.function is not None or self.folds_rows or self.measures_gaps:
+        if self.function is not None or self.folds_rows or self.time.measures_gaps:
             return None
-        if any(child.keeps_versions for child in self.children):
+        if self.has_history:
             return None
         return COUNT_GROUPS if self.aggregation is None else self.aggregation.in_groups
 
-    @property
-    def holds_results(self) -> bool:
-        return self.waits_for_time and self.emit.when not in (When.COMMIT, When.CHANGE)
-
-    @property
-    def own_delay_ms(self) -> int | None:
-        return self.emit.every_ms
-
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield from super().wiring(delay_ms)
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield from super().wiring_facts(delay_ms)
         yield from key_origins(self)
         if not self.folds_rows:
-            yield facts.Input("stream")
+            yield wiring.Input("stream")
         if self.emit.when is When.TIME:
-            yield facts.EmitsEvery()
+            yield wiring.EmitsEvery()
 
     def columns_not_in(self, state: bytes) -> list[str]:
         if self.aggregation is None:
@@ -250,10 +265,6 @@ class FoldNode(UserStateNode):
     def takes_replays(self) -> bool:
         return not self.parents[0].carries_rows
 
-    @property
-    def pending_store(self) -> str:
-        return self.name if self.emits_on_close and isinstance(self.window, SessionWindow) else ""
-
 
 @dataclass(eq=False, kw_only=True)
 class KeyedFoldNode(FoldNode):
@@ -288,8 +299,11 @@ class ExpiringFoldNode(KeyedFoldNode):
 
     ttl_ms: int
 
-    measures_gaps = True
     needs_order = True
+
+    @property
+    def time(self) -> TimeFacts:
+        return super().time._replace(measures_gaps=True)
 
     def lookup(self, context: StepContext) -> Callable[..., Any]:
         return context.operator_of(self, ExpiringTable).lookup_at
@@ -328,10 +342,14 @@ class WindowedFoldNode(FoldNode):
     window: WindowKind
 
     @property
-    def own_delay_ms(self) -> int | None:
-        if isinstance(self.window, SlidingWindow):
-            return self.window.size_ms + self.window.grace_ms
-        return self.window.wait_ms
+    def time(self) -> TimeFacts:
+        window = self.window
+        delay_ms = (
+            window.size_ms + window.grace_ms
+            if isinstance(window, SlidingWindow)
+            else window.wait_ms
+        )
+        return super().time._replace(own_delay_ms=delay_ms)
 
     @property
     def group_fold(self) -> GroupFold | None:
@@ -356,11 +374,11 @@ class WindowedFoldNode(FoldNode):
             )
         super().check()
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield from super().wiring(delay_ms)
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield from super().wiring_facts(delay_ms)
         if self.emits_on_close:
             grace = to_text(self.window.grace_ms + delay_ms)
-            yield facts.ClosesAfter(window_text(self.window), grace)
+            yield wiring.ClosesAfter(window_text(self.window), grace)
 
     def declare_rows(self) -> StoreLayout:
         return window_layout(self.window, self.state_serde.format)
@@ -420,6 +438,18 @@ class TableKeyNode(Node):
     changes_key = True
     carries_rows = True
     reads_values = False
+
+    @property
+    def code(self) -> CodeFacts:
+        return CodeFacts(key_of=self.key_of)
+
+    @property
+    def keying(self) -> KeyingFacts:
+        return KeyingFacts("table rows", self.partitions)
+
+    @property
+    def given_serde(self) -> Serde[Any]:
+        return self.row_serde
 
     def check(self) -> None:
         """Check that every step after it can subtract a row."""

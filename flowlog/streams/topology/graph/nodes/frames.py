@@ -29,7 +29,7 @@ class FrameNode(FunctionNode, OperatorNode):
     input_value_serde: Serde[Any]
 
     kind = "frame map"
-    takes_frames = takes_replays = True
+    takes_frames = takes_replays = skips_deletes = True
     poll_records = 32_000  # A call with a frame costs as much as 1,000 records.
     changes_key = True
     changes_values = False

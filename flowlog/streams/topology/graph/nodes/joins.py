@@ -27,11 +27,12 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import partial_decoder
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, leading_key
 from flowlog.streams.state.layout import Expiry, KeyAfter, RowKind, StoreLayout
-from flowlog.streams.topology.graph import wiring as facts
+from flowlog.streams.topology.graph import wiring
 from flowlog.streams.windows.kinds import WindowKind
 from flowlog.streams.windows.layout import rows_layout
 
 from .base import FunctionNode, Node, OperatorNode, StoreNode
+from .facts import CodeFacts, PairingFacts, TimeFacts
 from .folds import without_expired_rows
 from .sources import key_origins, source_topics
 from .step_context import StepContext
@@ -44,6 +45,7 @@ class JoinInputNode(Node):
     side: int
 
     is_side = True
+    has_own_name = False
 
     keeps_values = True
 
@@ -69,7 +71,6 @@ class StreamJoinNode(FunctionNode, StoreNode):
 
     kind = "join"
     is_table = False
-    has_windows = True
 
     @property
     def knows_new_layout(self) -> bool:
@@ -84,22 +85,27 @@ class StreamJoinNode(FunctionNode, StoreNode):
         return self.parents[1]
 
     @property
-    def own_delay_ms(self) -> int | None:
-        return max(self.before_ms, self.after_ms, 0) + self.grace_ms
+    def time(self) -> TimeFacts:
+        awaits_partners = self.keeps_versions or self.how != "inner"
+        return super().time._replace(
+            has_windows=True,
+            own_delay_ms=max(self.before_ms, self.after_ms, 0) + self.grace_ms,
+            missed_after_ms=self.grace_ms if awaits_partners else None,
+        )
 
     @property
-    def missed_after_ms(self) -> int | None:
-        return self.grace_ms if self.keeps_versions or self.how != "inner" else None
+    def pairing(self) -> PairingFacts:
+        return PairingFacts(self.grace_ms, self.how == "inner")
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield facts.JoinOption("history" if self.keeps_versions else "within")
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield wiring.JoinOption("history" if self.keeps_versions else "within")
         if self.keeps_versions or self.how != "inner":
             grace_ms = self.grace_ms + delay_ms
-            yield facts.HeldToJoin(self.after_ms + grace_ms, self.before_ms + grace_ms)
+            yield wiring.HeldToJoin(self.after_ms + grace_ms, self.before_ms + grace_ms)
         for parent in self.parents:
-            side: facts.Side = "left" if parent is self.parents[0] else "right"
-            yield from (facts.OnSide(topic, side) for topic in source_topics(parent))
-            yield from (facts.OnSide(keys.text, side) for keys in key_origins(parent))
+            side: wiring.Side = "left" if parent is self.parents[0] else "right"
+            yield from (wiring.OnSide(topic, side) for topic in source_topics(parent))
+            yield from (wiring.OnSide(keys.text, side) for keys in key_origins(parent))
 
     def build(self, context: StepContext) -> Operator:
         left, right = (
@@ -152,6 +158,10 @@ class TableJoinNode(StoreNode):
         return "table" if len(self.parents) == 1 else "join"
 
     @property
+    def code(self) -> CodeFacts:
+        return CodeFacts(self.function)
+
+    @property
     def input_serdes(self) -> Sequence[Serde[Any] | None]:
         return None, None
 
@@ -171,8 +181,8 @@ class TableJoinNode(StoreNode):
     def expiring_tables(self) -> list[StoreNode]:
         return [table for side in self.tables for table in side.expiring_tables]
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield facts.JoinedTables(self.tables[0].name, self.tables[1].name, self.how)
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield wiring.JoinedTables(self.tables[0].name, self.tables[1].name, self.how)
 
     def lookup(self, context: StepContext) -> Callable[..., Any]:
         expiring = [context.operator_of(table, ExpiringTable) for table in self.expiring_tables]
@@ -207,9 +217,12 @@ class SubscribeNode(Node):
     row_serde: Serde[Any]
 
     kind = "subscribe"
-    changes_key = True
-    carries_rows = True
+    changes_key = carries_rows = orders_by_commit = True
     reads_values = False
+
+    @property
+    def code(self) -> CodeFacts:
+        return CodeFacts(key_of=self.key_of, key_field=self.key_field)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -233,6 +246,10 @@ class SubscriptionsNode(StoreNode):
         return "inner" if self.is_inner else "left"
 
     @property
+    def code(self) -> CodeFacts:
+        return CodeFacts(self.function)
+
+    @property
     def input_serdes(self) -> Sequence[Serde[Any] | None]:
         return None, None
 
@@ -244,11 +261,11 @@ class SubscriptionsNode(StoreNode):
     def right_side(self) -> Node | None:
         return self.table
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield from super().wiring(delay_ms)
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield from super().wiring_facts(delay_ms)
         fields = (one.key_field for one in self.parents if isinstance(one, SubscribeNode))
-        yield from (facts.ForeignKey(field) for field in fields if field)
-        yield facts.ForeignTable(self.table.name, self.how)
+        yield from (wiring.ForeignKey(field) for field in fields if field)
+        yield wiring.ForeignTable(self.table.name, self.how)
 
     def declare_rows(self) -> StoreLayout:
         """A row belongs to the foreign key. The key of the row that refers to it follows."""
@@ -274,6 +291,7 @@ class ForeignKeyJoinNode(StoreNode):
     """The joined table: the newest answer for each row."""
 
     kind = "join"
+    follows_tables = starts_from_rows = True
 
     def stored_value(self, stored: bytes) -> tuple[int, bytes]:
         return result_of(stored)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
@@ -14,9 +14,10 @@ from flowlog.streams.operators.steps.stateful_step import StatefulStep
 from flowlog.streams.operators.tables.source_table import SourceTable
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.layout import Expiry, StoreLayout, row_per_key
-from flowlog.streams.topology.graph import wiring as facts
+from flowlog.streams.topology.graph import wiring
 
 from .base import Node, SideStoreNode, StoreNode
+from .facts import CodeFacts, FoldFacts, TimeFacts
 from .folds import KeyedFoldNode
 from .sources import key_origins
 from .stateful import StatefulNode
@@ -36,30 +37,27 @@ class SorterNode(StoreNode):
     kind = "sort"
     keyless_advice = "set a key in the producer, or with by"
     is_table = runs_ahead = False
-    emits_results = waits_for_time = passes_on = True
+    emits_results = passes_on = True
 
     @property
     def sorted_by(self) -> Node | None:
         return self
 
     @property
-    def lateness_ms(self) -> int | None:
-        return self.wait_ms
-
-    @property
-    def own_delay_ms(self) -> int | None:
-        return self.wait_ms
+    def time(self) -> TimeFacts:
+        wait_ms = self.wait_ms
+        return super().time._replace(holds_rows=True, own_delay_ms=wait_ms, lateness_ms=wait_ms)
 
     @property
     def needs_order(self) -> bool:
         return self.ties == "arrival"
 
     @property
-    def more_code(self) -> Sequence[object]:
-        return (self.ties,)
+    def code(self) -> CodeFacts:
+        return CodeFacts(options=(self.ties,))
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield facts.HeldToSort(self.wait_ms + delay_ms)
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield wiring.HeldToSort(self.wait_ms + delay_ms)
         yield from key_origins(self)
 
     def declare_rows(self) -> StoreLayout:
@@ -87,7 +85,7 @@ class SequenceNode(StatefulNode):
     """
 
     method: str
-    own_wiring: tuple[facts.Fact, ...]
+    own_wiring: tuple[wiring.Fact, ...]
     given: tuple[object, ...]
     takes_peers: bool = False
 
@@ -104,11 +102,11 @@ class SequenceNode(StatefulNode):
         return self.parents[0].sorted_by
 
     @property
-    def more_code(self) -> Sequence[object]:
-        return self.given
+    def code(self) -> CodeFacts:
+        return super().code._replace(options=self.given)
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield from super().wiring(delay_ms)
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield from super().wiring_facts(delay_ms)
         yield from self.own_wiring
 
     def build(self, context: StepContext) -> StatefulStep:
@@ -142,15 +140,22 @@ class LatestNode(KeyedFoldNode):
     ties: Ties
 
     order_remedy = ""
-    refuses_ahead = True
 
     @property
     def needs_order(self) -> bool:
         return self.ties == "arrival"
 
     @property
-    def more_code(self) -> Sequence[object]:
-        return (self.ties,)
+    def time(self) -> TimeFacts:
+        return super().time._replace(keeps_latest=True)
+
+    @property
+    def code(self) -> CodeFacts:
+        return super().code._replace(options=(self.ties,))
+
+    @property
+    def folding(self) -> FoldFacts:
+        return super().folding._replace(keeps_last_record=False)
 
     @property
     def side_stores(self) -> list[SideStoreNode]:

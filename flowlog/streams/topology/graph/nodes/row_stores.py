@@ -4,11 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 from flowlog.streams.operators.changing_rows.group_table import GroupTable, SortedColumn
-from flowlog.streams.operators.changing_rows.row_changes import CHANGES, pair_serde
+from flowlog.streams.operators.changing_rows.row_changes import (
+    CHANGES,
+    joined_identities,
+    pair_serde,
+    ranked_identity,
+)
 from flowlog.streams.operators.changing_rows.row_copies import RowCopies
 from flowlog.streams.operators.changing_rows.row_join import (
     ROW_JOIN_LAYOUT,
@@ -25,13 +30,14 @@ from flowlog.streams.serdes.serde import BYTES, Serde
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.entry import leading_key
 from flowlog.streams.state.layout import Expiry, Retention, RowKind, StoreLayout
-from flowlog.streams.topology.graph import wiring as facts
+from flowlog.streams.topology.graph import wiring
 from flowlog.streams.topology.graph.table_rows import repeatable
 from flowlog.streams.windows.kinds import WindowKind
 from flowlog.streams.windows.layout import rows_layout
 
 from .base import Node, SideStoreNode, StoreNode
 from .changes import ChangesNode, steps_since_stores
+from .facts import RowFacts, TimeFacts
 from .folds import KeyedFoldNode, check_undo
 from .step_context import StepContext
 
@@ -48,14 +54,22 @@ class RowStoreNode(StoreNode):
         return []
 
     @property
-    def repeated_functions(self) -> list[Callable[..., Any]]:
-        earlier = (one for step in steps_since_stores(self) for one in step.repeated_functions)
-        return [*self.own_functions, *earlier]
+    def rows(self) -> RowFacts:
+        return RowFacts(repeated_functions=_repeated_up_to(self))
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield from super().wiring(delay_ms)
+    @property
+    def follows_tables(self) -> bool:
+        return not self.rows.record_sides
+
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield from super().wiring_facts(delay_ms)
         for step in self, *steps_since_stores(self):
             yield from step.own_wiring if isinstance(step, ChangesNode) else ()
+
+
+def _repeated_up_to(store: RowStoreNode) -> list[Callable[..., Any]]:
+    earlier = (one for step in steps_since_stores(store) for one in step.repeated_functions)
+    return [*store.own_functions, *earlier]
 
 
 @dataclass(eq=False, kw_only=True)
@@ -101,6 +115,10 @@ class PrivateRowsNode(ChangesNode, RowStoreNode):
     is_table = emits_deletes = False
 
     @property
+    def repeated_functions(self) -> list[Callable[..., Any]]:
+        return _repeated_up_to(self)
+
+    @property
     def growing_sides(self) -> tuple[int, ...]:
         parents = enumerate(self.parents)
         return tuple(side for side, x in parents if isinstance(x, ChangesNode) and x.only_grows)
@@ -124,12 +142,14 @@ class TopRowsNode(PrivateRowsNode):
     only_grows = False
 
     @property
-    def record_sides(self) -> tuple[int, ...]:
-        return self.growing_sides
+    def time(self) -> TimeFacts:
+        return super().time._replace(forgets_windows=self.expires_with is not None)
 
     @property
-    def depends_on_time(self) -> bool:
-        return self.expires_with is not None
+    def rows(self) -> RowFacts:
+        return super().rows._replace(
+            record_sides=self.growing_sides, split_identity=lambda one: [ranked_identity(one)]
+        )
 
     @property
     def own_functions(self) -> list[Callable[..., Any]]:
@@ -141,12 +161,12 @@ class TopRowsNode(PrivateRowsNode):
         assert isinstance(parent, ChangesNode), parent.name
         return parent
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield from super().wiring(delay_ms)
-        kind = facts.TopRowsWithRanks if self.rules.is_numbered else facts.TopRows
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield from super().wiring_facts(delay_ms)
+        kind = wiring.TopRowsWithRanks if self.rules.is_numbered else wiring.TopRows
         yield kind(self.rules.size, "greatest" if self.rules.ties_descend else "least")
         if self._input.only_grows:
-            yield facts.GrowingInput()
+            yield wiring.GrowingInput()
 
     def declare_rows(self) -> StoreLayout:
         return _lists_layout(self.expires_with)
@@ -194,13 +214,13 @@ class RowJoinNode(PrivateRowsNode):
         return self.how in ("inner", "semi") and super().only_grows
 
     @property
-    def record_sides(self) -> tuple[int, ...]:
-        return self.growing_sides
-
-    @property
-    def compared_serde(self) -> Serde[Any]:
-        """For the pairs that its condition gets."""
-        return pair_serde(*(one.row_serde for one in self.parents if isinstance(one, ChangesNode)))
+    def rows(self) -> RowFacts:
+        serdes = [one.row_serde for one in self.parents if isinstance(one, ChangesNode)]
+        return super().rows._replace(
+            record_sides=self.growing_sides,
+            split_identity=joined_identities,
+            pair_serde=partial(pair_serde, *serdes),
+        )
 
     @property
     def input_serdes(self) -> Sequence[Serde[Any] | None]:
@@ -210,12 +230,12 @@ class RowJoinNode(PrivateRowsNode):
     def own_functions(self) -> list[Callable[..., Any]]:
         return [] if self.condition is None else [self.condition]
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield from super().wiring(delay_ms)
-        yield (facts.RowJoin if self.condition is None else facts.RowJoinWithCondition)(self.how)
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield from super().wiring_facts(delay_ms)
+        yield (wiring.RowJoin if self.condition is None else wiring.RowJoinWithCondition)(self.how)
         left, right = (parent.tables_of_rows for parent in self.parents)
-        yield from (facts.OnSide(table.name, "left") for table in left)
-        yield from (facts.OnSide(table.name, "right") for table in right)
+        yield from (wiring.OnSide(table.name, "left") for table in left)
+        yield from (wiring.OnSide(table.name, "right") for table in right)
 
     def declare_rows(self) -> StoreLayout:
         return ROW_JOIN_LAYOUT
@@ -225,7 +245,7 @@ class RowJoinNode(PrivateRowsNode):
             self.name,
             context.stores[self.name],
             JoinRules(
-                self.how, self._encoded_condition(context), self.record_sides, self.only_grows
+                self.how, self._encoded_condition(context), self.growing_sides, self.only_grows
             ),
             on_failure=context.on_failure,
             cache_entries=context.cache_entries,
@@ -300,6 +320,10 @@ class GroupFoldNode(KeyedFoldNode, RowStoreNode):
         return [*super().side_stores, self.lists]
 
     @property
+    def rows(self) -> RowFacts:
+        return super().rows._replace(is_total=self.is_total)
+
+    @property
     def columns(self) -> Sequence[SortedColumn]:
         return () if self.aggregation is None else self.aggregation.sorted_columns
 
@@ -311,10 +335,10 @@ class GroupFoldNode(KeyedFoldNode, RowStoreNode):
         check_undo(self)
         super().check()
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield from super().wiring(delay_ms)
-        yield facts.DropsEmpty(self.drops_empty)
-        yield from (facts.SortedList(column.name) for column in self.columns)
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield from super().wiring_facts(delay_ms)
+        yield wiring.DropsEmpty(self.drops_empty)
+        yield from (wiring.SortedList(column.name) for column in self.columns)
 
     def _table(self, context: StepContext, *arguments: Any, **options: Any) -> Table:
         [parent] = self.parents

@@ -9,7 +9,7 @@ from typing import Any
 from flowlog.streams.errors import StateError
 from flowlog.streams.operators.tables.source_table import EachRowTable, SourceTable
 from flowlog.streams.state.layout import Expiry, StoreLayout, row_per_key
-from flowlog.streams.topology.graph import wiring as facts
+from flowlog.streams.topology.graph import wiring
 from flowlog.streams.topology.graph.topics import Topic
 
 from .base import Node, StoreNode
@@ -27,7 +27,12 @@ class SourceNode(Node):
     rewrites_keys: bool = False
 
     decodes_stream = True
+    has_own_name = False
     replay_role = "source"
+
+    @property
+    def read_topic(self) -> Topic[Any, Any]:
+        return self.topic
 
     @property
     def changes_key(self) -> bool:
@@ -51,6 +56,16 @@ class GlobalTableNode(Node):
     topic: Topic[Any, Any]
     history_ms: int | None = None
 
+    is_global = True
+
+    @property
+    def read_topic(self) -> Topic[Any, Any]:
+        return self.topic
+
+    @property
+    def has_history(self) -> bool:
+        return self.history_ms is not None
+
 
 @dataclass(eq=False, kw_only=True)
 class TableSourceNode(StoreNode):
@@ -64,6 +79,10 @@ class TableSourceNode(StoreNode):
 
     kind = "table"
     mirrors_topic = True
+
+    @property
+    def read_topic(self) -> Topic[Any, Any]:
+        return self.topic
 
     def refusal_as_new(self, topic: str) -> StateError:
         lack = "would lack the records that the app has read as a stream"
@@ -88,17 +107,17 @@ class TableSourceNode(StoreNode):
 
 def source_topics(node: Node) -> list[str]:
     """The topics that a step gets its records from, however far away."""
-    if isinstance(node, SourceNode | TableSourceNode):
-        return [node.topic.name]
+    if topic := node.read_topic:
+        return [topic.name]
     return list(dict.fromkeys(name for parent in node.parents for name in source_topics(parent)))
 
 
-def key_origins(node: Node) -> Iterator[facts.Input]:
+def key_origins(node: Node) -> Iterator[wiring.Input]:
     """For each way to a step, whether its keys were placed by the app or by their producers."""
     for parent in node.parents:
         if parent.changes_key:
-            yield facts.Input("repartitioned")
-        elif isinstance(parent, SourceNode | TableSourceNode):
-            yield facts.Input("direct")
+            yield wiring.Input("repartitioned")
+        elif parent.read_topic:
+            yield wiring.Input("direct")
         else:
             yield from key_origins(parent)

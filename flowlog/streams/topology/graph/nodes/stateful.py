@@ -25,9 +25,10 @@ from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import leading_key
 from flowlog.streams.state.layout import RowKind, StoreLayout, row_per_key
-from flowlog.streams.topology.graph import wiring as facts
+from flowlog.streams.topology.graph import wiring
 
 from .base import SORT_FIRST, FunctionNode, Node, ScheduleNode, SideStoreNode, UserStateNode
+from .facts import TimeFacts
 from .sources import key_origins
 from .step_context import Pulse, StepContext
 
@@ -40,8 +41,8 @@ class StateMapNode(SideStoreNode, UserStateNode):
 
     rename_advice = "the old name of the step and its parameter"
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
-        yield facts.MapKeys(self.entry_key_serde.name)
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
+        yield wiring.MapKeys(self.entry_key_serde.name)
 
     def declare_rows(self) -> StoreLayout:
         return StoreLayout(RowKind("entry of a map", leading_key, self.ttl_expiry))
@@ -71,7 +72,7 @@ class StatefulNode(FunctionNode, UserStateNode):
     needs_order = True
     order_remedy = SORT_FIRST
 
-    has_user_keys = True
+    has_user_keys = skips_deletes = True
 
     @property
     def is_table(self) -> bool:
@@ -86,22 +87,21 @@ class StatefulNode(FunctionNode, UserStateNode):
         return self.is_table
 
     @property
-    def measures_gaps(self) -> bool:
-        return self.schedule is not None or self.ttl_ms is not None
-
-    @property
-    def own_delay_ms(self) -> int | None:
-        return None if self.schedule is None else 0
-
-    @property
-    def has_wall_timers(self) -> bool:
-        return self.wall_schedule is not None
+    def time(self) -> TimeFacts:
+        has_timers = self.schedule is not None
+        return super().time._replace(
+            has_timers=has_timers,
+            measures_gaps=has_timers or self.ttl_ms is not None,
+            own_delay_ms=0 if has_timers else None,
+            has_wall_timers=self.wall_schedule is not None,
+            pending_store="" if self.schedule is None else self.schedule.name,
+        )
 
     @property
     def functions(self) -> list[Function]:
         return [self.function, *self.timers.values(), *self.wall_timers.values()]
 
-    def wiring(self, delay_ms: int) -> Iterator[facts.Fact]:
+    def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
         return key_origins(self)
 
     def declare_rows(self) -> StoreLayout:
@@ -178,10 +178,6 @@ class StatefulNode(FunctionNode, UserStateNode):
     @property
     def takes_replays(self) -> bool:
         return not self.parents[0].carries_rows
-
-    @property
-    def pending_store(self) -> str:
-        return "" if self.schedule is None else self.schedule.name
 
 
 def set_ttl(step: Node, ttl: Duration) -> None:

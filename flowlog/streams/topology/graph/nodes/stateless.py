@@ -14,6 +14,7 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.graph.topics import Topic
 
 from .base import FunctionNode, Node, StoreNode
+from .facts import CodeFacts, KeyingFacts, TimeFacts
 from .sources import GlobalTableNode
 
 CONCURRENCY: Final = 16
@@ -45,7 +46,11 @@ class MapNode(FunctionNode):
     keeps_order: bool = False
     backdates_ms: int = 0
 
-    takes_replays = True
+    takes_replays = skips_deletes = True
+
+    @property
+    def time(self) -> TimeFacts:
+        return TimeFacts(backdates_ms=self.backdates_ms)
 
     @property
     def sorted_by(self) -> Node | None:
@@ -91,6 +96,14 @@ class MapNode(FunctionNode):
         return () if self.table is None else (self.table,)
 
     @property
+    def global_table_read(self) -> Node | None:
+        return self.global_table
+
+    @property
+    def history_read(self) -> StoreNode | None:
+        return self.history
+
+    @property
     def right_side(self) -> Node | None:
         return self.table
 
@@ -122,7 +135,12 @@ class FilterNode(Node):
     function: Callable[[Any], Any]
 
     kind = replay_role = "filter"
-    keeps_values = passes_on = takes_replays = True
+    keeps_values = passes_on = takes_replays = skips_deletes = True
+    has_own_name = False
+
+    @property
+    def code(self) -> CodeFacts:
+        return CodeFacts(self.function)
 
     @property
     def sorted_by(self) -> Node | None:
@@ -146,7 +164,8 @@ class MergeNode(Node):
     """Emits the records of several steps."""
 
     kind = "merge"
-    keeps_values = True
+    is_merge = keeps_values = True
+    has_own_name = False
 
     @property
     def used_fields(self) -> set[str] | None:
@@ -167,7 +186,15 @@ class KeyNode(Node):
     key_fields: str = ""
 
     replay_role = "key"
-    changes_key = keeps_values = passes_on = takes_replays = True
+    changes_key = keeps_values = passes_on = takes_replays = skips_deletes = True
+
+    @property
+    def code(self) -> CodeFacts:
+        return CodeFacts(key_of=self.key_of)
+
+    @property
+    def keying(self) -> KeyingFacts:
+        return KeyingFacts("records", self.partitions, self.key_of is None, self.key_fields)
 
     @property
     def kind(self) -> str:
@@ -199,6 +226,7 @@ class SinkNode(Node):
     backfill: bool = False
 
     kind = "sink"
+    has_own_name = False
     feeds_table_sink = False
     """Whether only a table's sink reads the topic, and so the app may add headers of its own."""
 

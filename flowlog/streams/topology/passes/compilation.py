@@ -1,0 +1,58 @@
+"""What the passes hand to each other."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, TypeVar
+
+from flowlog.streams.topology.graph.nodes import (
+    Node,
+    SourceNode,
+    TableSourceNode,
+)
+from flowlog.streams.topology.graph.topics import Topic
+from flowlog.streams.topology.graph.walks import (
+    steps_in_task,
+)
+from flowlog.streams.topology.topology import (
+    Topology,
+)
+
+Root = SourceNode | TableSourceNode
+N = TypeVar("N", bound=Node)
+
+
+@dataclass
+class Compilation:
+    """An app on its way from the declared steps to a `Topology`.
+
+    roots: the steps that read the app's topics.
+    steps: all of them, each after its inputs.
+    declared: the topics that the app names, also if no step uses them.
+    topology: the result so far.
+    repartitions: by the step that writes it, each repartition topic.
+    readers: the step that reads each such topic, with the one that writes it.
+    parts: the roots and readers of each sub-topology.
+    """
+
+    roots: Sequence[Root]
+    steps: Sequence[Node]
+    declared: Sequence[Topic[Any, Any]]
+    topology: Topology
+    repartitions: dict[Node, Topic[Any, Any]] = field(default_factory=dict)
+    readers: dict[Node, Node] = field(default_factory=dict)
+    parts: list[list[Root]] = field(default_factory=list)
+
+    def steps_of(self, kind: type[N]) -> list[N]:
+        """For a pass that rewrites the steps of one kind. Any other pass asks for facts."""
+        return [step for step in self.steps if isinstance(step, kind)]
+
+    def steps_behind(self, roots: Iterable[Node]) -> list[Node]:
+        """The steps of the task that reads these, in order."""
+        found = {step for root in roots for step in steps_in_task(root, self.repartitions)}
+        return [step for step in self.steps if step in found]
+
+    def update(self, **fields: Any) -> None:
+        """Set fields of the result."""
+        self.topology = replace(self.topology, **fields)

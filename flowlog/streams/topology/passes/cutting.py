@@ -1,0 +1,92 @@
+"""Passes that cut the graph into sub-topologies.
+
+Where the key has changed and state follows, a repartition topic is written and read again. What stays
+connected is a sub-topology: it reads all its topics together, partition by partition.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.serdes.round_trip import with_round_trips
+from flowlog.streams.topology.graph.names import repartition_topic
+from flowlog.streams.topology.graph.nodes import (
+    Node,
+    SourceNode,
+)
+from flowlog.streams.topology.graph.topics import Topic
+from flowlog.streams.topology.graph.walks import (
+    leads_to_state,
+    steps_in_task,
+)
+
+from .compilation import Compilation, Root
+
+
+def add_repartitions(app: Compilation) -> None:
+    """Give each step that changes the key before a store a repartition topic."""
+    for step in app.steps:
+        if step.changes_key and any(map(leads_to_state, step.children)):
+            app.repartitions[step] = _repartition(app.topology.app, step)
+
+
+def group_sources(app: Compilation) -> None:
+    """Group the sources whose records meet in a table or a join, in the order of their first sources.
+
+    Streams that are only merged do not have to be read together, nor to have as many partitions.
+    """
+    readers = {_reader(topic, writer): writer for writer, topic in app.repartitions.items()}
+    app.readers.update(readers.items())
+    roots: list[Root] = [*app.roots, *readers]
+    parts: list[tuple[list[Root], set[Node]]] = []
+    for root in roots:
+        steps = steps_in_task(root, app.repartitions)
+        members, stores = [root], {step for step in steps if step.has_store}
+        stores |= {table for step in steps for table in step.tables_read}
+        separate = []
+        for part in parts:
+            if part[1].isdisjoint(stores):
+                separate.append(part)
+            else:
+                members, stores = part[0] + members, part[1] | stores
+        parts = [*separate, (members, stores)]
+    order = {root: at for at, root in enumerate(roots)}
+    found = [sorted(members, key=order.__getitem__) for members, _ in parts]
+    app.parts = sorted(found, key=lambda members: order[members[0]])
+
+
+def check_aggregates_alone(app: Compilation) -> None:
+    """An aggregate's topics are not read in the order of time, which a join would need."""
+    for roots in app.parts:
+        owners = {root.owner for root in roots}
+        for step in (one for one in app.steps_behind(roots) if one.events and owners != {one}):
+            raise TopologyError(
+                f"the events of {step.name} are combined with other input in the same task",
+                hint=f'use {step.name}.events.repartition(name="...") there',
+            )
+
+
+def _repartition(app: str, node: Node) -> Topic[Any, Any]:
+    if node.key_serde is None or node.value_serde is None:
+        raise TopologyError(
+            f"the output types of {node.name} are not known",
+            code="TYPE_UNKNOWN",
+            hint="annotate the result of the step before, and pass key= for the key",
+        )
+    return Topic(
+        repartition_topic(app, node.name),
+        key_serde=node.key_serde,
+        value_serde=with_round_trips(node.value_serde, "value", node.name),
+    )
+
+
+def _reader(topic: Topic[Any, Any], writer: Node) -> SourceNode:
+    """The step that reads a repartition topic and feeds the writer's stateful branches."""
+    return SourceNode(
+        name=writer.name,
+        key_serde=topic.key_serde,
+        value_serde=topic.value_serde,
+        topic=topic,
+        children=[child for child in writer.children if leads_to_state(child)],
+    )

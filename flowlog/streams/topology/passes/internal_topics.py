@@ -1,0 +1,51 @@
+"""The pass that lists the topics which the app makes for itself."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from flowlog.streams.topology.graph.nodes import (
+    Node,
+    source_topics,
+)
+from flowlog.streams.topology.topology import (
+    DELETES_KEPT_MS,
+    EVENT_TIMES,
+    REPARTITION_CONFIG,
+    InternalTopic,
+    SubTopology,
+)
+
+from .compilation import Compilation
+
+_CHANGELOG: Final = {
+    "cleanup.policy": "compact",
+    "delete.retention.ms": str(DELETES_KEPT_MS),
+    **EVENT_TIMES,
+}
+
+
+def add_internal_topics(app: Compilation) -> None:
+    """The repartition topics first, as the changelogs are partitioned like them."""
+    parts = app.topology.sub_topologies
+    topics = [topic for part in parts for topic in _repartition_topics(part, app.readers)]
+    for part in parts:
+        like = tuple(source.topic.name for source in part.sources)
+        names = map(app.topology.changelog_of, part.stores)
+        topics += (InternalTopic(name, "changelog", _CHANGELOG, like) for name in names)
+    app.update(internal_topics=tuple(topics))
+
+
+def _repartition_topics(part: SubTopology, readers: Mapping[Node, Node]) -> Iterator[InternalTopic]:
+    """They are partitioned like the topics that are read with them, or else like their sources."""
+    own = [source for source in part.sources if source.is_repartition]
+    writers = [readers[source.node] for source in own]
+    direct = [source.topic.name for source in part.sources if not source.is_repartition]
+    like = direct or dict.fromkeys(name for writer in writers for name in source_topics(writer))
+    given = (writer.keying.partitions for writer in writers if writer.keying)
+    partitions = next((count for count in given if count is not None), None)
+    for source in own:
+        yield InternalTopic(
+            source.topic.name, "repartition", REPARTITION_CONFIG, tuple(like), partitions
+        )

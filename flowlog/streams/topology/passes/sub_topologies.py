@@ -1,0 +1,114 @@
+"""The pass that makes each sub-topology, with the code that its tasks run."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import Final
+
+from flowlog.streams.topology.analysis.delays import (
+    holders,
+    is_awaited,
+    output_delay_ms,
+)
+from flowlog.streams.topology.analysis.rekeying import grace_behind_ms
+from flowlog.streams.topology.analysis.used_fields import Repartitions
+from flowlog.streams.topology.code.fuse import Fuser
+from flowlog.streams.topology.code.stages import compile_stage, joins_own_table, tables_looked_up
+from flowlog.streams.topology.graph.nodes import (
+    Node,
+)
+from flowlog.streams.topology.graph.topics import TopicPattern
+from flowlog.streams.topology.graph.walks import (
+    steps_in_task,
+    with_side_stores,
+)
+from flowlog.streams.topology.topology import (
+    Repartition,
+    Source,
+    SubTopology,
+    shares_time,
+)
+
+from .compilation import Compilation, Root
+
+log: Final = logging.getLogger("flowlog.streams.topology")
+
+
+def generate_code(app: Compilation) -> None:
+    """Turn each group of sources into a sub-topology."""
+    app.update(sub_topologies=tuple(_sub_topology(app, at) for at in range(len(app.parts))))
+
+
+def warn_of_borrowed_time(app: Compilation) -> None:
+    """A table's rows do not move time if a stream meets the table."""
+    for part in app.topology.sub_topologies:
+        if all(source.moves_time for source in part.sources):
+            continue
+        for step in part.stores:
+            if step.time.waits and not _has_stream(step):
+                log.warning(
+                    "%s gets only the changes of a table, but a stream that meets the table moves its time:"
+                    ' it stands still while that stream is quiet. Put .repartition(name="...") before it',
+                    step.name,
+                )
+
+
+def _sub_topology(app: Compilation, number: int) -> SubTopology:
+    roots, readers, repartitions = app.parts[number], app.readers, app.repartitions
+    steps = app.steps_behind(roots)
+    steps += dict.fromkeys(history for step in steps if (history := step.history_read))
+    looked_up = tables_looked_up(steps)
+    moves_time = {root: _moves_time(readers.get(root, root), steps) for root in roots}
+    has_marks = any(root in readers for root in roots)
+    is_shared = shares_time([(root in readers, moves_time[root]) for root in roots])
+
+    def source(root: Root) -> Source:
+        fuser = Fuser(root.topic.name, repartitions, has_marks=has_marks, shares_time=is_shared)
+        behind = steps_in_task(root, repartitions)
+        return Source(
+            root,
+            fuser.fuse_source(root, is_repartition=root in readers, moves_time=moves_time[root]),
+            is_repartition=root in readers,
+            is_one_by_one=joins_own_table(behind),
+            is_looked_up=not looked_up.isdisjoint(behind),
+            moves_time=moves_time[root],
+        )
+
+    return SubTopology(
+        number,
+        tuple(map(source, roots)),
+        stages=tuple(
+            compile_stage(step, repartitions, has_marks=has_marks, shares_time=is_shared)
+            for step in with_side_stores(steps)
+            if step.buffers
+        ),
+        writes=tuple(_written(step, repartitions) for step in repartitions if step in steps),
+        pattern=roots[0].topic if isinstance(roots[0].topic, TopicPattern) else None,
+    )
+
+
+def _moves_time(origin: Node, nodes: Sequence[Node]) -> bool:
+    """Whether a topic's timestamps move stream time: not those of a table beside a stream.
+
+    A table is loaded first. Customers that were written today would make all older orders late.
+    """
+    if origin.owner is not None:
+        return False
+    return _has_stream(origin) or not any(map(_has_stream, nodes))
+
+
+def _has_stream(node: Node) -> bool:
+    """Whether a step receives any records other than the changes of a table's topic."""
+    return node.decodes_stream or any(map(_has_stream, node.parents))
+
+
+def _written(node: Node, repartitions: Repartitions) -> Repartition:
+    return Repartition(
+        repartitions[node],
+        output_delay_ms(node, repartitions),
+        grace_behind_ms(node),
+        node,
+        is_awaited=is_awaited(node),
+        holders=frozenset(holders(node, repartitions)),
+    )
