@@ -22,7 +22,7 @@ its retraction. Every store takes that. Stores find a row by its identity, not b
 
 **Functions** are called again for a retraction, and must give the same result. One that raises for a new row is
 reported under the step's `on_error`, and the row goes no further. A worker refuses changed code for such a
-function. For what the code does not show, such as a generated function's constants, set the node's `facts`.
+function. For what the code does not show, such as a generated function's constants, set the node's `own_wiring`.
 A `map_rows` that leads only to `rows_table`, with keys that do not come from the row, is called once.
 
 **Backfills.** Set `backfill` on the first stores behind the tables; the later ones follow. The steps between

@@ -30,7 +30,7 @@ Returns the function that removes it again."""
 
 
 class StepTimers(Protocol):
-    """See `operators.timers.Timers`."""
+    """See `operators.steps.timers.Timers`."""
 
     def now_ms(self, name: str, timestamp_ms: int) -> int: ...
 

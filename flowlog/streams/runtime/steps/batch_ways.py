@@ -1,4 +1,4 @@
-"""The fast paths that take a batch of messages as columns; `topology/batch_plan` says where they apply.
+"""The fast paths that take a batch of messages as columns; `topology/code/batch_plan.py` says where they apply.
 
 They bypass the generated code, so they take only batches in which no record fails to decode or needs
 a closer look at its time. Any other batch goes the usual way, which also reports the errors.

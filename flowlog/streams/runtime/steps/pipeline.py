@@ -40,9 +40,9 @@ from .task_calls import TaskCalls
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
 InputsRead = dict[str, tuple[str, int]]
+"""By topic: its id, and the next offset to read."""
 COMMIT_END_OFFSETS = 16
 """The record that has ended a commit is among the last so many offsets. A marker follows it."""
-"""By topic: its id, and the next offset to read."""
 
 TimeArguments = Callable[[Segment, str], Mapping[str, Any]]
 """Returns what a segment needs to keep time. The topic is the one it reads; "" after a stage."""

@@ -30,7 +30,7 @@ row, and only after it has yielded the retraction of the old one."""
 class ChangesNode(Node):
     """Emits `RowChange`s of rows that have this serde.
 
-    own_wiring: what its results depend on, beyond its functions' code. They join the next store's `wiring`.
+    own_wiring: what its results depend on, beyond its functions' code. They join the next store's `wiring_facts`.
     """
 
     row_serde: Serde[Any]
