@@ -29,7 +29,7 @@ SECTIONS: Final = {
     "Streams and tables": ("stream", "table"),
     "Inside a step": ("context", "records"),
     "Windows": ("kinds", "calendar", "emit"),
-    "Aggregates": ("aggregates",),
+    "Aggregates": ("aggregation",),
     "Queries": ("reading", "indexes", "ranking_feed"),
     "Binary numbers": ("serde",),
     "Connectors": (),
