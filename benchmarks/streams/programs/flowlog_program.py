@@ -11,7 +11,6 @@ from typing import Any
 import flowlog as fl
 from benchmarks.streams.programs import flowlog_jobs, flowlog_views
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.topology.code.writer import CodeWriter
 
 
 class RestoreTime(logging.Handler):
@@ -47,7 +46,9 @@ def main() -> None:
     job, bootstrap, source, target, name, folder = options.arguments
     if options.librdkafka:
         os.environ["FLOWLOG_TRANSPORT"] = "librdkafka"
-    if options.no_counts:
+    if options.no_counts:  # An older checkout has the class elsewhere.
+        from flowlog.streams.topology.code.writer import CodeWriter
+
         CodeWriter._count = lambda writer, *_: writer._line("pass")  # type: ignore[method-assign]
     logging.basicConfig(level=logging.WARNING)
     restore_log = logging.getLogger("flowlog.streams.restore")
