@@ -9,11 +9,12 @@ import pytest
 
 from flowlog.errors import FlowlogError
 from flowlog.io.reading import file_rows
-from flowlog.io.reading.csv import inference as csv_inference
+from flowlog.io.reading.csv import column_types as csv_inference
 from flowlog.io.reading.csv import table as csv_table
-from flowlog.io.reading.csv.inference import CsvKinds
+from flowlog.io.reading.csv.column_types import CsvKinds
+from flowlog.io.reading.csv.options import CsvOptions
 from flowlog.io.reading.csv.rows import CsvConverter, named_columns
-from flowlog.io.reading.csv.table import CsvOptions, CsvTable
+from flowlog.io.reading.csv.table import CsvTable
 from flowlog.io.reading.csv.text_columns import TextColumn
 from flowlog.io.reading.json_rows import array_rows
 from flowlog.schema import spellings

@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.errors import ConfigError
-from flowlog.io.reading.csv.table import CsvError, CsvOptions, CsvTable
+from flowlog.io.reading.csv.options import CsvError, CsvOptions
+from flowlog.io.reading.csv.table import CsvTable
 from tests.io.driving import Driver
 
 

@@ -22,7 +22,7 @@ from flowlog.cli.common.progress import progress
 from flowlog.errors import FlowlogError
 from flowlog.frames.json_values import from_json
 from flowlog.io.files_source.formats import format_of
-from flowlog.io.reading.csv.inference import CsvKinds
+from flowlog.io.reading.csv.column_types import CsvKinds
 from flowlog.io.reading.csv.rows import CsvConverter, named_columns
 from flowlog.io.reading.csv.table import CsvTable, places_of
 from flowlog.io.reading.file_pattern import FilePattern, path_text

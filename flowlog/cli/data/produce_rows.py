@@ -28,9 +28,10 @@ from flowlog.cli.common.text import plural
 from flowlog.client.cluster import Cluster
 from flowlog.client.records import OutgoingRecord
 from flowlog.errors import FlowlogError
-from flowlog.io.reading.csv.inference import CsvKinds
+from flowlog.io.reading.csv.column_types import CsvKinds
+from flowlog.io.reading.csv.options import CsvOptions
 from flowlog.io.reading.csv.rows import CsvConverter, named_columns
-from flowlog.io.reading.csv.table import CsvOptions, CsvTable, places_of
+from flowlog.io.reading.csv.table import CsvTable, places_of
 from flowlog.io.reading.file_rows import RowBlock, content_blocks
 from flowlog.io.reading.json_rows import (
     array_rows,

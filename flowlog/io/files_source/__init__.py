@@ -13,7 +13,7 @@ from typing import Any, Literal, TypedDict, TypeVar, Unpack, overload
 from flowlog.base.extras import require
 from flowlog.base.text_values import parse_duration
 from flowlog.errors import ConfigError
-from flowlog.io.reading.csv.table import CsvOptions
+from flowlog.io.reading.csv.options import CsvOptions
 from flowlog.io.reading.decimals import finite_decoder
 from flowlog.io.reading.file_pattern import FilePattern
 from flowlog.io.reading.text_rows import with_lines

@@ -14,9 +14,10 @@ import msgspec.inspect
 
 from flowlog.base.extras import require
 from flowlog.errors import ConfigError
-from flowlog.io.reading.csv.inference import CsvKinds
+from flowlog.io.reading.csv.column_types import CsvKinds
+from flowlog.io.reading.csv.options import CsvOptions
 from flowlog.io.reading.csv.rows import CsvConverter, declared_column, named_columns
-from flowlog.io.reading.csv.table import CsvOptions, CsvTable, places_of
+from flowlog.io.reading.csv.table import CsvTable, places_of
 from flowlog.io.reading.file_problems import log
 from flowlog.io.reading.file_rows import RowBlock, RowErrors, content_blocks, in_stored_form
 from flowlog.io.reading.json_rows import array_rows, holds_array, line_rows, members_of

@@ -1,6 +1,6 @@
 """Compiles the user's steps into a topology. `PASSES` is the whole compiler, in the order of the work.
 
-A worker applies two more once it knows its cluster: `passes.routing.with_placement` and
+A worker applies two more once it knows its cluster: `passes.input_routers.with_placement` and
 `passes.patterns.with_matches`.
 """
 
@@ -26,6 +26,7 @@ from .passes import (
     loops,
     patterns,
     regrouped_windows,
+    repartitions,
     steps,
     sub_topologies,
     time_checks,
@@ -53,7 +54,7 @@ PASSES: Final[tuple[Callable[[Compilation], None], ...]] = (
     external_topics.check_partitioners,
     patterns.check_patterns,
     # Tasks
-    cutting.add_repartitions,
+    repartitions.add_repartitions,
     cutting.group_sources,
     cutting.check_aggregates_alone,
     sub_topologies.generate_code,

@@ -97,7 +97,7 @@ class Source:
     is_one_by_one: finish each message before the next, which may read state that it changed.
     is_looked_up: its records update a table that other steps look values up in.
     moves_time: false for the rows of a table beside a stream.
-    route: the repartition topic that it reads in place of its node's topic; see `routing`.
+    route: the repartition topic that it reads in place of its node's topic; see `input_routers`.
     is_partial: its segment leaves out steps or checks each record; see `switched_off`.
     """
 

@@ -10,7 +10,7 @@ import flowlog as fl
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.control.watches.compaction import CompactionWatch
 from flowlog.streams.losses import noted_losses
-from flowlog.streams.topology.passes.routing import with_placement
+from flowlog.streams.topology.passes.input_routers import with_placement
 from flowlog.streams.topology.placement import Placement
 
 NOW_MS, KEPT_S = 10**12, 100

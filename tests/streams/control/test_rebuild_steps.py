@@ -43,7 +43,7 @@ from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.positions import Backfill, RowWalk, TaskPosition
 from flowlog.streams.stored.versions import HeldCut, MissedRange, PreviousVersion, Versions
 from flowlog.streams.topology.graph.names import definition_topic, reset_topic
-from flowlog.streams.topology.passes.routing import with_placement
+from flowlog.streams.topology.passes.input_routers import with_placement
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.topology import DELETES_KEPT_MS
 from flowlog.streams.transports.memory.log import Transaction

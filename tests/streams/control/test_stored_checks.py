@@ -45,7 +45,7 @@ from flowlog.streams.topology.graph.names import (
     definition_topic,
     reset_topic,
 )
-from flowlog.streams.topology.passes.routing import with_placement
+from flowlog.streams.topology.passes.input_routers import with_placement
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.upkeep.row_paths import migrations_id
 from tests.streams.control.apps import built, copying, spending

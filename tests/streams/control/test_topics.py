@@ -18,7 +18,7 @@ from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.ports import ClusterShape, Committed
 from flowlog.streams.topology.identity.definition import Definition
-from flowlog.streams.topology.passes.routing import with_placement
+from flowlog.streams.topology.passes.input_routers import with_placement
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.transports.memory.log import Message
 from tests.streams.control.bench import Bench, error, failing

@@ -24,7 +24,8 @@ from flowlog.schema.model import DataField
 from flowlog.schema.spellings import ANY, DATE_ORDERS, MISSING, PLAIN, PlainForm
 from flowlog.schema.text_reading import Option, TextReader, TwoMeaningsError
 
-from .table import CsvBlock, CsvError, CsvTable
+from .options import CsvError
+from .table import CsvBlock, CsvTable
 from .text_columns import TextColumn
 from .times import IN_PARTS, IsoTimes, without_clocks
 

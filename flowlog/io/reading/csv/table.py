@@ -1,74 +1,29 @@
-"""A CSV file as a header and rows of cells: its separator, where its table begins, and its bad rows."""
+"""A CSV file as a header and rows of cells: where its table begins, and its bad rows."""
 
 from __future__ import annotations
 
 import csv
 import re
 import unicodedata
-from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
 
 from flowlog.base.logs import shortened
-from flowlog.base.text_files import LINE_MAX_BYTES, check_encoding, has_mark, line_blocks
-from flowlog.errors import ConfigError, FlowlogError
+from flowlog.base.text_files import has_mark, line_blocks
 from flowlog.schema.spellings import number_readings
-from flowlog.schema.text_reading import Conventions
 
 from . import header as csv_header
+from .cells import CsvRow, RowParser, filled_count, lines_of, parse, usual_width
+from .options import CsvError, CsvOptions
+from .separator import Parsed, likely_separator, parse_each_way, refuse_other_reading
 from .text_columns import TextColumn
 
 BLOCK_BYTES: Final = 2**20
 _SHOWN_CHARACTERS: Final = 60
-_SEPARATORS: Final = ",;\t|"
 _SAMPLE_LINES: Final = 200
 _SAMPLE_CHARACTERS: Final = 2**20
-_SEPARATOR_LINE: Final = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
 _TOTAL: Final = re.compile(r"(grand )?(totals?|sum|summe|gesamt):?", re.IGNORECASE)
-
-
-class CsvError(FlowlogError):
-    """The file cannot be read without a guess, or lacks a column."""
-
-    def __init__(self, message: str, *, hint: str = "") -> None:
-        super().__init__(message, code="INVALID_CSV", hint=hint)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CsvOptions(Conventions):
-    """What the user says of a file. None is found out from the file.
-
-    header: False if the file has none, or else the names of the columns of such a file. With None, a
-        first row that looks like data is data; with True, it is an error.
-    """
-
-    separator: str | None = None
-    encoding: str | None = None
-    header: bool | tuple[str, ...] | None = True
-    header_line: int | None = None
-    max_line_bytes: int = LINE_MAX_BYTES
-
-    def __post_init__(self) -> None:
-        if self.encoding is not None:
-            check_encoding(self.encoding)
-        if self.separator is not None and (len(self.separator) != 1 or self.separator in '"\r\n'):
-            raise ConfigError(f"{self.separator!r} is not a separator", hint="give one character")
-        Conventions.__post_init__(self)
-        if self.header_line is not None and self.header not in (True, None):
-            raise ConfigError("a file without a header has no header line")
-        if self.header_line is not None and self.header_line < 1:
-            raise ConfigError("the header's line is counted from 1")
-
-
-class CsvRow(NamedTuple):
-    """line: where it begins. text: as in the file. problem: why it is no row of the table."""
-
-    line: int
-    cells: list[str]
-    text: str
-    problem: str = ""
 
 
 class CsvBlock(NamedTuple):
@@ -120,10 +75,8 @@ class CsvTable:
         # The limit is the process's, and 128 KiB at first.
         csv.field_size_limit(max(csv.field_size_limit(), min(options.max_line_bytes, 2**31 - 1)))
         sample = self._sample()
-        stated = _SEPARATOR_LINE.fullmatch(sample[0]) if sample else None
-        separators = options.separator or (stated[1] if stated else _SEPARATORS)
         self._skips_spaces = False
-        parsed = {one: list(_parse(sample, one, False))[bool(stated) :] for one in separators}
+        parsed = parse_each_way(sample, options.separator)
         self.lacks_header = options.header not in (True, None)
         self._may_be_data = False
         self.separator, header = self._find_header(parsed, set(map(_folded, expected)))
@@ -132,12 +85,12 @@ class CsvTable:
         """The lines with text above the header."""
         if len(header.cells) > 1 and all(cell.startswith(" ") for cell in header.cells[1:]):
             self._skips_spaces = True
-            header = next(_parse([header.text], self.separator, True))
+            header = next(parse([header.text], self.separator, True))
         self._header = header.cells
         self.written_names = [cell.strip() for cell in header.cells]
         """Empty for a file without text. A column without a name has ""."""
         if self.lacks_header and header.line:
-            width = _usual_width(parsed[self.separator])[0]
+            width = usual_width(parsed[self.separator])[0]
             given = options.header if isinstance(options.header, tuple) else ()
             self.written_names = list(given) or [f"column_{at + 1}" for at in range(width)]
             self._header, self.header_line = self.written_names, header.line - 1
@@ -168,8 +121,8 @@ class CsvTable:
                 yield block
                 line += line_count
                 continue
-            parser, size = _RowParser(self.separator, self._skips_spaces, line), 0
-            for row in parser.rows(_lines_of(text), (_lines_of(one) for one, _ in texts)):
+            parser, size = RowParser(self.separator, self._skips_spaces, line), 0
+            for row in parser.rows(lines_of(text), (lines_of(one) for one, _ in texts)):
                 # Files that were joined with `cat` repeat their header.
                 if row.line <= self.header_line or (row.cells == self._header and row.cells[1:]):
                     continue
@@ -199,7 +152,7 @@ class CsvTable:
         except ImportError:
             return None
         last_start = max(text.rfind(b"\n", 0, -2), text.rfind(b"\r", 0, -2)) + 1
-        last_rows = _parse(_lines_of(text[last_start:]), self.separator, False)
+        last_rows = parse(lines_of(text[last_start:]), self.separator, False)
         if any(_is_total(row.cells) for row in last_rows):
             return None
         if (columns := split_block(text, self.separator, self._header)) is None:
@@ -224,7 +177,7 @@ class CsvTable:
 
     def _sample(self) -> list[str]:
         lines, size = [], 0
-        every_line = (line for text, _ in self._texts() for line in _lines_of(text))
+        every_line = (line for text, _ in self._texts() for line in lines_of(text))
         for line in islice(every_line, _SAMPLE_LINES + (self.options.header_line or 0)):
             lines.append(line)
             if (size := size + len(line)) > _SAMPLE_CHARACTERS:
@@ -234,15 +187,15 @@ class CsvTable:
     def _fitted(self, row: CsvRow) -> CsvRow:
         """Separators at the end of the header or of a row make no column."""
         width, count = len(self.names), len(row.cells)
-        if any(self.names[count:]) or _filled(row.cells[width:]):
+        if any(self.names[count:]) or filled_count(row.cells[width:]):
             return row._replace(problem=f"the row has {count} cells, and the header has {width}")
         return row._replace(cells=(row.cells + [""] * width)[:width])
 
-    def _find_header(self, parsed: dict[str, list[CsvRow]], names: set[str]) -> tuple[str, CsvRow]:
+    def _find_header(self, parsed: Parsed, names: set[str]) -> tuple[str, CsvRow]:
         if not any(parsed.values()):
             return ",", CsvRow(0, [], "")
         if self.lacks_header:
-            separator = self._likely_separator(parsed)
+            separator = likely_separator(parsed, self.name, self.options)
             return separator, parsed[separator][0]
         if line := self.options.header_line:
             parsed = {
@@ -258,46 +211,18 @@ class CsvTable:
         count, separator, header = max(matches, key=lambda match: match[0])
         if count:
             return separator, header
-        separator = self._likely_separator(parsed)
+        separator = likely_separator(parsed, self.name, self.options)
         rows = parsed[separator]
         header = rows[0] if line or names else self._likely_header(rows)
-        self._refuse_other_reading(parsed, separator, header)
+        refuse_other_reading(parsed, separator, header, self.name, self.options)
         return separator, header
-
-    def _likely_separator(self, parsed: dict[str, list[CsvRow]]) -> str:
-        """The one that gives most rows the same number of cells."""
-        scores = {}
-        for separator, rows in parsed.items():
-            width, count = _usual_width(rows)
-            scores[separator] = (count, width) if width > 1 else (0, int(separator == ","))
-        best = [one for one, score in scores.items() if score == max(scores.values())]
-        if len(best) > 1:
-            raise self._unclear_separator(best)
-        return best[0]
-
-    def _refuse_other_reading(
-        self, parsed: dict[str, list[CsvRow]], separator: str, header: CsvRow
-    ) -> None:
-        """Raises CsvError if another separator splits the header or a title further, and a row too."""
-        counts = {row.line: _filled(row.cells) for row in parsed[separator]}
-        for other, rows in parsed.items():
-            split = [row for row in rows if _filled(row.cells) > 1]
-            for row in split[:-1]:
-                if row.line <= header.line and _filled(row.cells) > counts.get(row.line, 0):
-                    raise self._unclear_separator([separator, other], f" in line {row.line}")
-
-    def _unclear_separator(self, separators: list[str], place: str = "") -> CsvError:
-        return CsvError(
-            f"the separator of {self.name}{place} may be {' or '.join(map(repr, separators))}",
-            hint=f"give {self.options.spelled('separator', *separators)}",
-        )
 
     def _likely_header(self, rows: list[CsvRow]) -> CsvRow:
         """The first row that is as full as the data. A column of row numbers may have no name."""
-        width, _ = _usual_width(rows)
-        full = max(_filled(row.cells) for row in rows if len(row.cells) == width)
+        width, _ = usual_width(rows)
+        full = max(filled_count(row.cells) for row in rows if len(row.cells) == width)
         for row in rows:
-            count = _filled(row.cells)
+            count = filled_count(row.cells)
             if count + bool(row.cells and not row.cells[0].strip()) >= full:
                 break
             if count * 2 > full:
@@ -322,67 +247,6 @@ class CsvTable:
             hint=f"give the header's line, as in {self.options.spelled('header_line', row.line)},"
             f" or {self._no_header} if there is no header",
         )
-
-
-def _lines_of(text: bytes) -> list[str]:
-    return [line.decode().removeprefix("\ufeff") for line in text.splitlines(keepends=True)]
-
-
-def _parse(lines: list[str], separator: str, skips_spaces: bool) -> Iterator[CsvRow]:
-    return _RowParser(separator, skips_spaces).rows(lines, iter(()))
-
-
-@dataclass(slots=True)
-class _RowParser:
-    """`line` is the number of the next line."""
-
-    separator: str
-    skips_spaces: bool
-    line: int = 1
-
-    def rows(self, lines: list[str], more: Iterator[list[str]]) -> Iterator[CsvRow]:
-        """The rows that are not empty. `more` is read only while a row is unfinished.
-
-        A stray quote spoils only its line: the next ones are read again.
-        """
-        waiting, taken = deque(lines), list[str]()
-
-        def feed() -> Iterator[str]:
-            while True:
-                if taken and not waiting:
-                    waiting.extend(next(more, ()))
-                if not waiting:
-                    return
-                taken.append(text := waiting.popleft())
-                yield text
-
-        while waiting:
-            try:
-                for cells in csv.reader(
-                    feed(),
-                    delimiter=self.separator,
-                    skipinitialspace=self.skips_spaces,
-                    strict=True,
-                ):
-                    if "".join(cells).strip():
-                        yield CsvRow(self.line, cells, "".join(taken))
-                    self.line += len(taken)
-                    taken.clear()
-            except csv.Error as error:
-                yield CsvRow(self.line, [], taken[0], f"the quotes do not match ({error})")
-                waiting.extendleft(reversed(taken[1:]))
-                self.line += 1
-                taken.clear()
-
-
-def _usual_width(rows: list[CsvRow]) -> tuple[int, int]:
-    """The most common number of cells, and how many rows have it. Titles are narrower."""
-    counts = Counter(len(row.cells) for row in rows)
-    return max(counts.items(), key=lambda item: (item[1], item[0]), default=(0, 0))
-
-
-def _filled(cells: list[str]) -> int:
-    return sum(1 for cell in cells if cell.strip())
 
 
 def _is_total(cells: list[str]) -> bool:

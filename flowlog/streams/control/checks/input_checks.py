@@ -14,7 +14,7 @@ from flowlog.streams.topology.analysis.history import history_topics
 from flowlog.streams.topology.graph.names import types_topic
 from flowlog.streams.topology.graph.nodes import Node, source_topics
 from flowlog.streams.topology.graph.walks import leads_to_state
-from flowlog.streams.topology.passes.routing import routable_inputs
+from flowlog.streams.topology.passes.input_routers import routable_inputs
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.backfill import is_backfilled, targets_of
 

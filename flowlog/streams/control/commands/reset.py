@@ -51,7 +51,7 @@ from flowlog.streams.topology.graph.names import (
     reset_topic,
 )
 from flowlog.streams.topology.identity.definition import Definition, output_topics
-from flowlog.streams.topology.passes.routing import with_placement
+from flowlog.streams.topology.passes.input_routers import with_placement
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.topology import Topology
 

@@ -7,7 +7,7 @@ import msgspec
 from flowlog.client.offsets import Partition
 from flowlog.streams.ports import Admin, AdminTransaction
 from flowlog.streams.topology.graph.names import name_and_version, placement_topic
-from flowlog.streams.topology.passes.routing import with_placement
+from flowlog.streams.topology.passes.input_routers import with_placement
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.topology import Topology
 

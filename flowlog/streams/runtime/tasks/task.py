@@ -26,7 +26,7 @@ from flowlog.streams.state.store import Store
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.analysis.progress import plan_input, plan_progress
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
-from flowlog.streams.topology.passes.routing import checks_key_order
+from flowlog.streams.topology.passes.input_routers import checks_key_order
 from flowlog.streams.topology.segment import Segment
 from flowlog.streams.topology.topology import Source, SubTopology, TaskId
 from flowlog.streams.topology.upkeep.row_paths import compile_rows

@@ -1,7 +1,7 @@
 """Passes that cut the graph into sub-topologies.
 
-Where the key has changed and state follows, a repartition topic is written and read again. What stays
-connected is a sub-topology: it reads all its topics together, partition by partition.
+What stays connected without a repartition topic is a sub-topology:
+ it reads all its topics together, partition by partition.
 """
 
 from __future__ import annotations
@@ -9,8 +9,6 @@ from __future__ import annotations
 from typing import Any
 
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.serdes.round_trip import with_round_trips
-from flowlog.streams.topology.graph.names import repartition_topic
 from flowlog.streams.topology.graph.nodes import (
     Node,
     SourceNode,
@@ -22,13 +20,6 @@ from flowlog.streams.topology.graph.walks import (
 )
 
 from .compilation import Compilation, Root
-
-
-def add_repartitions(app: Compilation) -> None:
-    """Give each step that changes the key before a store a repartition topic."""
-    for step in app.steps:
-        if step.changes_key and any(map(leads_to_state, step.children)):
-            app.repartitions[step] = _repartition(app.topology.app, step)
 
 
 def group_sources(app: Compilation) -> None:
@@ -65,20 +56,6 @@ def check_aggregates_alone(app: Compilation) -> None:
                 f"the events of {step.name} are combined with other input in the same task",
                 hint=f'use {step.name}.events.repartition(name="...") there',
             )
-
-
-def _repartition(app: str, node: Node) -> Topic[Any, Any]:
-    if node.key_serde is None or node.value_serde is None:
-        raise TopologyError(
-            f"the output types of {node.name} are not known",
-            code="TYPE_UNKNOWN",
-            hint="annotate the result of the step before, and pass key= for the key",
-        )
-    return Topic(
-        repartition_topic(app, node.name),
-        key_serde=node.key_serde,
-        value_serde=with_round_trips(node.value_serde, "value", node.name),
-    )
 
 
 def _reader(topic: Topic[Any, Any], writer: Node) -> SourceNode:

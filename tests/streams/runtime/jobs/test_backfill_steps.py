@@ -18,7 +18,7 @@ from flowlog.streams.runtime.jobs.history import HistoryHold, HistoryJob
 from flowlog.streams.runtime.jobs.job import Need
 from flowlog.streams.state.store import StorePosition
 from flowlog.streams.stored.positions import END_UNKNOWN, Backfill, RowWalk, TaskPosition
-from flowlog.streams.topology.passes.routing import with_placement
+from flowlog.streams.topology.passes.input_routers import with_placement
 from flowlog.streams.topology.placement import Placement
 from flowlog.streams.topology.topology import TaskId
 from tests.streams.runtime.jobs.bench import away, job_of, never, next_pass

@@ -17,7 +17,7 @@ from flowlog.streams.stored.failures import record_of
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.versions import DeferredRecord, Versions
 from flowlog.streams.topology.graph.names import replay_topic
-from flowlog.streams.topology.passes.routing import with_placement
+from flowlog.streams.topology.passes.input_routers import with_placement
 from flowlog.streams.topology.placement import Placement
 from tests.streams.control.bench import letter as make_letter
 from tests.streams.runtime.jobs.bench import always, away, job_of, never, set_role

@@ -27,7 +27,7 @@ from flowlog.streams.partitioner import PARTITIONERS, KeyPartitioner
 from flowlog.streams.ports import Admin, AdminTransaction
 from flowlog.streams.stored.positions import TaskPosition, encode_position
 from flowlog.streams.topology.graph.names import name_and_version
-from flowlog.streams.topology.passes.routing import routable_inputs
+from flowlog.streams.topology.passes.input_routers import routable_inputs
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .changelog_split import fitting_partitioners, split_partition

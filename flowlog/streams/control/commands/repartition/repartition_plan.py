@@ -17,7 +17,7 @@ from flowlog.streams.progress.routed_input import RECENT_KEYS
 from flowlog.streams.refusals import RESET, unfinished_reset
 from flowlog.streams.stored.versions import Versions, role_of
 from flowlog.streams.topology.graph.names import name_and_version
-from flowlog.streams.topology.passes.routing import (
+from flowlog.streams.topology.passes.input_routers import (
     checks_key_order,
     routable_inputs,
     with_placement,

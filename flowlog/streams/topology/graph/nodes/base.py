@@ -143,7 +143,7 @@ class Node:
     is_global = False
     """Whether it keeps all rows of a topic in every worker."""
     is_router = False
-    """Whether it only copies an input to a routed topic; see `routing`."""
+    """Whether it only copies an input to a routed topic; see `input_routers`."""
     has_store = False
     has_own_name = True
     """Whether a topic or a store may be named after it, so that its name must be unique."""

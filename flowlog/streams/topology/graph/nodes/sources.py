@@ -41,7 +41,7 @@ class SourceNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class RouterNode(SourceNode):
-    """Copies a topic's records to the tasks that have their keys; see `routing`."""
+    """Copies a topic's records to the tasks that have their keys; see `input_routers`."""
 
     is_router = True
 

@@ -1,0 +1,39 @@
+"""The pass that places repartition topics: where the key has changed, and state follows."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flowlog.streams.errors import TopologyError
+from flowlog.streams.serdes.round_trip import with_round_trips
+from flowlog.streams.topology.graph.names import repartition_topic
+from flowlog.streams.topology.graph.nodes import (
+    Node,
+)
+from flowlog.streams.topology.graph.topics import Topic
+from flowlog.streams.topology.graph.walks import (
+    leads_to_state,
+)
+
+from .compilation import Compilation
+
+
+def add_repartitions(app: Compilation) -> None:
+    """Give each step that changes the key before a store a repartition topic."""
+    for step in app.steps:
+        if step.changes_key and any(map(leads_to_state, step.children)):
+            app.repartitions[step] = _repartition(app.topology.app, step)
+
+
+def _repartition(app: str, node: Node) -> Topic[Any, Any]:
+    if node.key_serde is None or node.value_serde is None:
+        raise TopologyError(
+            f"the output types of {node.name} are not known",
+            code="TYPE_UNKNOWN",
+            hint="annotate the result of the step before, and pass key= for the key",
+        )
+    return Topic(
+        repartition_topic(app, node.name),
+        key_serde=node.key_serde,
+        value_serde=with_round_trips(node.value_serde, "value", node.name),
+    )
