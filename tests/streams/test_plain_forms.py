@@ -187,3 +187,51 @@ def test_the_guide_shows_the_kinds_of_join():
         hows, options = (one.strip() for one in row.split("|")[2:4])
         assert hows == ", ".join(kind.hows)
         assert options == ", ".join(f"`{one}=`" for one in kind.options if one != "fk")
+
+
+def test_a_field_in_key_warns_that_it_does_not_group_and_a_type_does_not_warn():
+    app, orders, _ = shop()
+    with pytest.warns(FutureWarning, match="write by='customer'") as caught:
+        app.table(orders, key="customer", agg=fl.count(), name="slip")
+    assert caught[0].filename == __file__
+    app.table(orders, key=str, agg=fl.count(), name="typed")
+
+
+@pytest.mark.parametrize(
+    ("declare", "text"),
+    [
+        (lambda app, _: fl.sum(None), "not the name of one field"),
+        (lambda app, _: fl.count(["item"]), "not the name of one field"),
+        (lambda app, _: app.topic("t", value=Order, ts=["amount"]), "not the name of one field"),
+        (lambda app, _: app.topic("t", value=Order, key="item"), "takes the type of the keys"),
+        (
+            lambda app, x: app.table(x, agg=fl.sum("amont"), name="t"),
+            "name one of amount, customer",
+        ),
+        (lambda app, x: app.join(app.table("t", value=str), x), "put the stream first"),
+        (
+            lambda _, x: x.count(name="t", window=fl.tumbling("1m"), late=fl.io.csv("late.csv")),
+            "late= takes a topic",
+        ),
+    ],
+)
+def test_a_slip_in_a_declaration_is_explained(declare, text):
+    app, orders, _ = shop()
+    with pytest.raises(fl.ConfigError) as caught:
+        declare(app, orders)
+    assert text in f"{caught.value} {caught.value.hint}"
+
+
+def test_a_joins_on_error_applies_to_its_foreign_key_and_the_row_leaves_its_partner():
+    app = fl.App("shop")
+    orders, cities = app.table("orders", value=Order), app.table("cities", value=str)
+
+    @app.join(orders, cities, on=lambda one: one.customer or 5, on_error="skip", to="out")
+    def placed(order: Order, city: str) -> str:
+        return city
+
+    with app.test() as t:
+        t.send("cities", "Oslo", key="ann")
+        t.send("orders", Order("ann"), key="1")
+        t.send("orders", Order(None), key="1")
+        assert [value for _, value in results(t)] == ["Oslo", None]

@@ -104,6 +104,14 @@ class Column:
     size: int = 0
     scale: int | None = None
 
+    def __post_init__(self) -> None:
+        needs_no_field = self.of is None and self.kind in ("count", "key")
+        if not (needs_no_field or isinstance(self.of, str | type) or callable(self.of)):
+            raise ConfigError(
+                f"{self.of!r} is not the name of one field, or a function of the value",
+                hint='as in fl.sum("amount"), or fl.sum(lambda order: order.net + order.tax)',
+            )
+
 
 GROUP_KEY: Final = Column("key")
 """The encoded key of a group without windows, for a result that includes it. The table sets it."""
@@ -651,7 +659,11 @@ class _Generator:
             kind = field_annotations(self._value_type).get(of, kind)
         if kind is UNSET:
             if isinstance(of, str) and not by_key:
-                raise ConfigError(f"{column}: {type_name(self._value_type)} has no field {of!r}")
+                known = ", ".join(sorted(field_annotations(self._value_type)))
+                raise ConfigError(
+                    f"{column}: {type_name(self._value_type)} has no field {of!r}",
+                    hint=f"name one of {known}, or pass a function" if known else "pass a function",
+                )
             if not isinstance(of, str):
                 raise ConfigError(
                     f"{column}: cannot infer the return type of its function",

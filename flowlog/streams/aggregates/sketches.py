@@ -106,7 +106,7 @@ def count_estimator() -> Callable[[Registers], int]:
         "datasketch",
         extra="sketches",
         needed_by="fl.count_distinct",
-        alternative="count exactly with fl.distinct",
+        alternative="count exactly with exact=True",
     ).HyperLogLogPlusPlus
     import numpy  # datasketch depends on it.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, overload
 
@@ -24,7 +25,7 @@ from .decorators import (
     add_aggregation,
 )
 from .event_sourcing import Aggregate
-from .selectors import Fields, Selected, Selector
+from .selectors import Fields, Selected, Selector, is_selector
 from .stream import StreamLike, Topic
 from .stream_steps import checked_emit
 from .table import GlobalTable, Table, WindowedTable
@@ -204,6 +205,8 @@ class TableMethods(AppCore):
         Args:
             by: a field, several fields, or a function of the value; the record's key unless given. On a table it folds
                 rows, as `table.by(...)` does: a fold then needs an `@fold.undo`.
+            key: the type of the keys, where it cannot be inferred. To choose them, use `by`.
+            value: the type of a topic that is given by its name.
             window: fold per key and window: `fl.tumbling("1m", grace="10s")`, `fl.hopping`,
                 `fl.sliding`, `fl.session`.
             agg: aggregates in place of a function, as `fl.agg(n=fl.count(), mean=fl.mean("ms"))` or `fl.sum("ms")`;
@@ -239,6 +242,9 @@ class TableMethods(AppCore):
             source = self._declared(source, None if by else key, value)
             key = key if by else None
         source = self._stream(source, "@app.table(topic)")
+        if by is None and is_selector(key):  # Released programs may have such a key= and be right.
+            message = f"key={key!r} does not group a table, and is ignored: write by={key!r}"
+            warnings.warn(message, FutureWarning, stacklevel=2)
         if on_error is not None:
             policies.checked(on_error)
         options = TableOptions(

@@ -727,6 +727,11 @@ def first_state(step: str, state_type: Any, init: Callable[[], Any] | None) -> C
 def late_topic(
     app: AppCore, parent: Node, late: str | DeclaredTopic[Any, Any] | None
 ) -> DeclaredTopic[Any, Any] | None:
+    if not isinstance(late, str | DeclaredTopic | None):
+        raise ConfigError(
+            "late= takes a topic or its name",
+            hint='for a file, add app.topic("late", ...).to(sink)',
+        )
     known = app._topics.get(late) if isinstance(late, str) else late
     if known and any(isinstance(one, Converted) for one in (known.key_serde, known.value_serde)):
         raise ConfigError(

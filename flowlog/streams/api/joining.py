@@ -143,7 +143,9 @@ def _kind_of(left: object, right: object, options: JoinOptions) -> join_kinds.Jo
     if not isinstance(right, Table):
         raise ConfigError(
             f"{right!r} is a stream: two streams are joined within some time of each other",
-            hint='within="5m"',
+            hint="to look a table up for each record, put the stream first"
+            if isinstance(left, Table)
+            else 'within="5m"',
         )
     if not isinstance(left, Table):
         return join_kinds.LOOKUP
@@ -456,6 +458,7 @@ class TableJoinDecorator(Generic[K, A, B]):
             foreign_key=_lookup_key(key_of, right),
             key_field=fk if isinstance(fk, str) else None,
             row_serde=left.result_serde,
+            on_error=self._options.on_error,
         )
         left.add(subscribe)
         subscriptions = SubscriptionsNode(

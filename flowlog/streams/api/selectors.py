@@ -7,6 +7,7 @@ import re
 import typing
 from collections.abc import Callable
 from functools import cache
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from flowlog.errors import ConfigError
@@ -47,6 +48,11 @@ def function_of(selector: Selector, serde: Serde[Any] | None) -> Callable[[Any],
         check_field(name, serde)
     reads = [_read(name, by_key=is_dict(serde.type)) for name in names]
     return _compiled(reads[0] if isinstance(selector, str) else f"({', '.join(reads)},)")
+
+
+def is_selector(given: object) -> bool:
+    """Whether it is meant to select from a value, and is not a type."""
+    return isinstance(given, str | tuple | list | FunctionType)
 
 
 def check_field(name: str, serde: Serde[Any]) -> None:

@@ -47,6 +47,11 @@ def key_serde_for(key_type: Any) -> Serde[Any]:
     Raises:
         ConfigError: also for a set, whose order differs between processes.
     """
+    if isinstance(key_type, str):
+        raise ConfigError(
+            f"key={key_type!r}: key= takes the type of the keys here, and no field",
+            hint=f"write key=str. To group by that field, use by={key_type!r}",
+        )
     if any((typing.get_origin(one) or one) in (set, frozenset, Set) for one in types_in(key_type)):
         raise ConfigError(
             f"{type_name(key_type)} cannot be a key: equal sets would give different bytes",

@@ -576,9 +576,7 @@ class Fuser(TimeWriter):
         function = self._constant(
             "subscriptions", subscriber(node.name, node.foreign_key, node.row_serde)
         )
-        self._open(
-            f"for {key}, {subscription} in {function}(key, value, raw, old, version(), fail):"
-        )
+        self._open(f"for {key}, {subscription} in {function}(key, value, raw, old, version()):")
         self._children_of_pair(node, cursor, key=key, value=subscription)
         self._indent = outside
 

@@ -119,17 +119,19 @@ def subscriber(
         now: bytes | None,
         before: bytes | None,
         version: Version,
-        fail: Callable[[Exception, Any, Any], None],
     ) -> Iterable[tuple[bytes, Subscription]]:
         if now is not None:
             value = decode(now)
+        errors: list[Exception] = []
         for foreign_key, subscription, _ in subscribe(
             [(key, value, 0, now, before)],
             foreign_key_of=foreign_key_of,
             decode=decode,
             version=version,
-            on_failure=lambda error, row: fail(error, None, row),
+            on_failure=lambda error, _: errors.append(error),
         ):
             yield (NO_FOREIGN_KEY + key if foreign_key is None else foreign_key), subscription
+        if errors:  # The row has left its earlier partner first.
+            raise errors[0]
 
     return subscriptions

@@ -135,6 +135,8 @@ def timestamp_reader(ts: str | Callable[[Any], Any] | None, value_type: Any) -> 
     if callable(ts):
         read = ts
         return _made_from(ts, lambda value: event_time_ms_of(read(value)))
+    if not isinstance(ts, str):
+        raise ConfigError(f"ts={ts!r} is not the name of one field, or a function of the value")
     return _field_reader(ts, value_type.type if isinstance(value_type, Serde) else value_type)
 
 
