@@ -429,6 +429,7 @@ def test_a_list_is_not_read_from_its_start_again_and_its_cache_is_bounded():
     for number in range(200):
         lists.add(prefix, number.to_bytes(2), 1, 0)
     commit(lists, store)
+    lists = SortedRows(store, cache_entries=40)  # After a restart, any list may be in the store.
     scan, store.scan = store.scan, lambda begin, end: begins.append(begin) or scan(begin, end)
     for number in range(200):
         [(name, _)] = lists.first(prefix, 1)

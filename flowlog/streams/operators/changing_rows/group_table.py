@@ -15,9 +15,10 @@ from typing import Any
 
 from flowlog.streams.operators.fold import Fold
 from flowlog.streams.operators.rows import LEFT, OnFailure, Row
-from flowlog.streams.operators.tables.keyed_table import KeyedTable
-from flowlog.streams.records import UNSET
+from flowlog.streams.operators.tables.keyed_table import KeyedStates
+from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.state.entry import Entry
 from flowlog.streams.state.store import Store
 
 from .row_changes import report_unknown_row
@@ -39,7 +40,19 @@ class SortedColumn:
     size: int = 1
 
 
-class GroupTable(KeyedTable):
+@dataclass(slots=True)
+class _Group:
+    """A group during one batch. Its list "#" is written once, at the end."""
+
+    entry: Entry
+    size: int
+    stored_size: int
+    has_failed_rows: bool | None = None
+    """None until a retraction has asked."""
+    time_ms: int = 0
+
+
+class GroupTable(KeyedStates):
     """One partition of such a fold. It takes `RowChange`s."""
 
     def __init__(
@@ -55,56 +68,94 @@ class GroupTable(KeyedTable):
         on_failure: OnFailure,
         **options: Any,
     ) -> None:
-        super().__init__(store, serde, fold, on_failure=_raise, **options)
-        self._lists, self._decode_row, self._report = lists, decode_row, on_failure
+        super().__init__(store, serde, fold, on_failure=on_failure, **options)
+        self._lists, self._decode_row = lists, decode_row
         self._columns = [(one, b"=%b\0" % one.name.encode()) for one in columns]
         self._drops_empty = drops_empty
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         self._read_ahead(rows)
-        lists, changed = self._lists, dict[bytes, None]()
+        lists, groups = self._lists, dict[bytes, _Group]()
         for row in rows:
             key, (old, new, identity, count), time_ms, _, _ = row
             if key is None:
                 self.dropped_count += 1
                 continue
-            changed[key], failed = None, list_of(key, b"!")
+            group = groups.get(key) or groups.setdefault(key, self._open(key))
             if old is not None:
-                for _ in range(count - lists.add(failed, identity, -count, time_ms)):
-                    self._apply(key, row, old, -1)
+                if group.has_failed_rows is None:
+                    group.has_failed_rows = bool(lists.first(list_of(key, b"!"), 1))
+                failed_count = 0
+                if group.has_failed_rows:
+                    failed_count = lists.add(list_of(key, b"!"), identity, -count, time_ms)
+                for _ in range(count - failed_count):
+                    self._apply(group, row, old, -1)
             for _ in range(0 if new is None else count):
-                if not self._apply(key, row, new, 1):
-                    lists.add(failed, identity, 1, time_ms)
-        for key in changed if self._columns else ():
-            self._read_columns(key)
+                if not self._apply(group, row, new, 1):
+                    lists.add(list_of(key, b"!"), identity, 1, time_ms)
+                    group.has_failed_rows = True
+        for key, group in groups.items():
+            if group.size != group.stored_size:
+                lists.add(list_of(key, b"#"), b"", group.size - group.stored_size, group.time_ms)
+            if self._columns:
+                self._read_columns(key)
 
-    def _apply(self, key: bytes, row: Row, encoded: bytes, weight: int) -> bool:
+    def _open(self, key: bytes) -> _Group:
+        counted = self._lists.get(list_of(key, b"#"), b"") if self._drops_empty else None
+        size = 0 if counted is None else counted.count
+        return _Group(self._young.get(key) or self._load(key), size, size)
+
+    def _apply(self, group: _Group, row: Row, encoded: bytes, weight: int) -> bool:
         """Add or subtract one row. If that fails, it is reported and nothing has changed."""
         _, (_, _, identity, _), time_ms, message, now_ms = row
+        entry, fold, before = group.entry, self._fold, None
+        key, state, columns = entry.key, entry.value, self._columns
         try:
             value = self._decode_row(encoded)
-            entries = [column.entry_of(value, identity) for column, _ in self._columns]
-            change = (None, value) if weight > 0 else (value, None)
-            super().process(((key, change, time_ms, message, now_ms),))
+            found = [one.entry_of(value, identity) for one, _ in columns] if columns else ()
+            if state is UNSET:
+                state = fold.init()
+            elif fold.needs_guard:
+                before = self._serde.encode(state)
+            if fold.bind is not None:
+                fold.bind(message, key, time_ms)
+            if (
+                state := fold.function(state, (None, value) if weight > 0 else (value, None))
+            ) is None:
+                fold.refuse_none()
         except Exception as error:
-            self._report(error, (key, (None, encoded, identity, 1), time_ms, message, now_ms))
+            if before is not None:
+                entry.value = self._serde.decode(before)
+            self._on_failure(error, (key, (None, encoded, identity, 1), time_ms, message, now_ms))
             return False
-        group = self._young[key]
-        for (column, name), entry in zip(self._columns, entries, strict=True):
+        entry.value, group.time_ms = UNSET if state is Tombstone else state, time_ms
+        if time_ms > entry.timestamp_ms:
+            entry.timestamp_ms = time_ms
+        if not entry.is_dirty:
+            entry.is_dirty = True
+            self._dirty.append(entry)
+        if found:
+            self._sort_in(entry, found, weight, time_ms)
+        if self._drops_empty:
+            if (size := group.size + weight) < 0:
+                report_unknown_row(fold.name)
+            if size <= 0:
+                entry.value, size = UNSET, 0
+            group.size = size
+        return True
+
+    def _sort_in(
+        self, group: Entry, found: Sequence[tuple[bytes, bytes] | None], weight: int, time_ms: int
+    ) -> None:
+        """Add or subtract a row's entries in the lists of the sorted columns."""
+        for (column, name), entry in zip(self._columns, found, strict=True):
             if entry is None:
                 continue
-            count = self._lists.add(list_of(key, name), entry[0], weight, time_ms, entry[1])
+            count = self._lists.add(list_of(group.key, name), entry[0], weight, time_ms, entry[1])
             if count + weight < 0:
                 report_unknown_row(self._fold.name)
             elif column.value_of is None and 0 in (count, count + weight):
                 setattr(group.value, column.field, getattr(group.value, column.field) + weight)
-        if self._drops_empty:
-            count = self._lists.add(list_of(key, b"#"), b"", weight, time_ms)
-            if count + weight < 0:
-                report_unknown_row(self._fold.name)
-            if count + weight <= 0:
-                group.value = UNSET
-        return True
 
     def _read_columns(self, key: bytes) -> None:
         group = self._young.get(key)
@@ -114,7 +165,3 @@ class GroupTable(KeyedTable):
             if column.value_of is not None:
                 first = self._lists.first(list_of(key, name), column.size)
                 setattr(group.value, column.field, column.value_of([one for _, one in first]))
-
-
-def _raise(error: Exception, _row: Any) -> None:
-    raise error

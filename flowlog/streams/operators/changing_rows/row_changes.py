@@ -48,6 +48,8 @@ def row_json(serde: Serde[Any], row: Any) -> bytes:
 def pair_serde(left: Serde[Any], right: Serde[Any]) -> Serde[tuple[Any, Any]]:
     """For the rows of a join: the left and the right row, or None for one of them."""
 
+    decode_left, decode_right = left.decode, right.decode
+
     def encode(pair: tuple[Any, Any]) -> bytes:
         both = zip((left, right), pair, strict=True)
         return pack([None if row is None else serde.encode(row) for serde, row in both])
@@ -55,8 +57,8 @@ def pair_serde(left: Serde[Any], right: Serde[Any]) -> Serde[tuple[Any, Any]]:
     def decode(data: bytes) -> tuple[Any, Any]:
         one, other = _unpack_pair(data)
         return (
-            None if one is None else left.decode(one),
-            None if other is None else right.decode(other),
+            None if one is None else decode_left(one),
+            None if other is None else decode_right(other),
         )
 
     def to_json(pair: tuple[Any, Any]) -> bytes:
@@ -121,6 +123,10 @@ class NetChanges:
         """Their values are `RowChange`s."""
         updates: list[Update] = []
         for identity, (key, (old, had), (new, has), time_ms) in self._states.items():
+            if not had:
+                if has:
+                    updates.append((key, (None, new, identity, has), time_ms, None, None))
+                continue
             if (kept := min(had, has)) < had:
                 updates.append((key, (old, None, identity, had - kept), time_ms, None, None))
             if kept and old != new:

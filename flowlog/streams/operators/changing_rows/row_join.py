@@ -26,7 +26,7 @@ from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout
 from flowlog.streams.state.store import Store
 
 from .row_changes import NO_KEY, NO_ROW, Copies, NetChanges, pack, report_unknown_row
-from .sorted_rows import SPARE_ENTRIES, Counted, SortedRows, list_of, read_entry
+from .sorted_rows import SPARE_ENTRIES, Counted, Named, SortedRows, list_of, read_entry
 
 RowHow = Literal["inner", "left", "outer", "semi", "anti"]
 
@@ -111,16 +111,19 @@ class RowJoin(SortedRows):
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         needs_row = self._has_pairs or side == LEFT or self._rules.condition is not None
+        fresh = self._fresh
         for key, (old, new, identity, count), time_ms, _, _ in rows:
             if key is None:
                 self.dropped_count += 1
                 continue
-            if (work := self._fresh.get((key, side, identity))) is None:
-                work = self._fresh[key, side, identity] = _Work(key, side, identity)
-            work.weight += count * ((new is not None) - (old is not None))
-            work.time_ms = max(work.time_ms, time_ms)
-            if new is not None:
-                work.row = new if needs_row else b""
+            weight = (0 if old is None else -count) if new is None else count if old is None else 0
+            row = new if needs_row or new is None else b""
+            work = _Work(key, side, identity, weight, row, time_ms if time_ms > 0 else 0)
+            if (known := fresh.setdefault((key, side, identity), work)) is not work:
+                known.weight += weight
+                known.time_ms = max(known.time_ms, time_ms)
+                if row is not None:
+                    known.row = row
 
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
         """Retract the records of these rows' keys, also those that wait. A table's rows follow their table."""
@@ -158,7 +161,7 @@ class RowJoin(SortedRows):
         """`limit` counts the rows that it reads, because they may give no results."""
         queue = self._queue
         while queue and limit > 0:
-            read_count, is_done = self._apply(queue[0], min(limit, PAGE_ROWS))
+            read_count, is_done = self._apply(queue[0], limit)
             limit -= 1 + read_count
             if is_done and (work := queue.popleft()).number >= 0:
                 self._store_work(work, count=0)
@@ -173,7 +176,9 @@ class RowJoin(SortedRows):
 
     def _apply(self, work: _Work, limit: int) -> tuple[int, bool]:
         """Let a change meet some rows. Returns how many, and whether those were the last."""
-        own, other = list_of(work.key, _SIDES[work.side]), list_of(work.key, _SIDES[1 - work.side])
+        key, side = work.key, work.side
+        start = len(key).to_bytes(4) + key  # As `list_of`.
+        own, other = start + _SIDES[side], start + _SIDES[1 - side]
         before = self.get(own, work.identity)
         old: Copies = NO_ROW if before is None else (before.row, before.count)
         if (count := old[1] + work.weight) < 0:
@@ -181,18 +186,18 @@ class RowJoin(SortedRows):
         new: Copies = (old[0] if work.row is None else work.row, count) if count > 0 else NO_ROW
         if old == new:
             return 0, True
-        read_count, has_key = 0, not work.key.startswith(NO_KEY)
-        is_only = has_key and self._is_only(work, own, old, new)
+        read_count, has_key = 0, not key.startswith(NO_KEY)
+        is_only = has_key and self._alone[1 - side] and self._is_only(work, own, old, new)
         if has_key and (self._has_pairs or is_only or self._rules.condition is not None):
             if work.next_name:
-                rows = self.page(other, work.next_name, limit)
+                rows = self.page(other, work.next_name, limit := min(limit, PAGE_ROWS))
             else:
-                rows = self.first(other, limit := min(limit, SPARE_ENTRIES))
-            for name, entry in rows:
-                self._meet(work, old, new, other, name, entry, is_only=is_only)
-            if (read_count := len(rows)) == limit:
-                work.next_name = rows[-1][0] + b"\0"
-                return read_count, False
+                rows = self.first(other, limit := limit if limit < SPARE_ENTRIES else SPARE_ENTRIES)
+            if rows:
+                self._meet(work, old, new, other, rows, is_only=is_only)
+                if (read_count := len(rows)) == limit:
+                    work.next_name = rows[-1][0] + b"\0"
+                    return read_count, False
         note = None
         if self._alone[work.side]:
             if self._rules.condition is None:
@@ -211,7 +216,7 @@ class RowJoin(SortedRows):
 
     def _is_only(self, work: _Work, own: bytes, old: Copies, new: Copies) -> bool:
         """Whether the other side's rows, which all have the same matches, get their first or lose their last."""
-        if self._rules.condition is not None or not self._alone[1 - work.side]:
+        if self._rules.condition is not None:
             return False
         comes_or_goes = not (old[1] and new[1])
         return comes_or_goes and all(name == work.identity for name, _ in self.first(own, 2))
@@ -222,31 +227,55 @@ class RowJoin(SortedRows):
         old: Copies,
         new: Copies,
         prefix: bytes,
-        name: bytes,
-        entry: Counted,
+        rows: list[Named],
         *,
         is_only: bool,
     ) -> None:
-        """Emit what a change means for one entry of the other side."""
-        side, time_ms = work.side, max(work.time_ms, entry.time_ms)
-        matched = self._matches(work, old[0], name, entry.row, is_new=False)
-        matches = self._matches(work, new[0], name, entry.row, is_new=True)
-        work.match_count += matches
-        if self._has_pairs and (matched or matches):
-            was = (_pair(side, old[0], entry.row), old[1] * entry.count) if matched else NO_ROW
-            now = (_pair(side, new[0], entry.row), new[1] * entry.count) if matches else NO_ROW
-            self._note(work, work.identity, name, was, now, time_ms)
-        if matched == matches or not self._alone[1 - side]:
-            return
+        """Emit what a change means for these entries of the other side."""
+        key, own, is_left = work.key, work.identity, work.side == LEFT
+        (old_row, had), (new_row, has), rules = old, new, self._rules
+        matched, matches = old_row is not None, new_row is not None
+        for name, entry in rows:
+            row, time_ms = (
+                entry.row,
+                entry.time_ms if entry.time_ms > work.time_ms else work.time_ms,
+            )
+            if rules.condition is not None:
+                matched = self._matches(work, old_row, name, row, is_new=False)
+                matches = self._matches(work, new_row, name, row, is_new=True)
+                work.match_count += matches
+            if self._has_pairs and (matched or matches):
+                was = now = NO_ROW
+                if matched:
+                    was = pack((old_row, row) if is_left else (row, old_row)), had * entry.count
+                if matches:
+                    now = pack((new_row, row) if is_left else (row, new_row)), has * entry.count
+                if not (rules.only_grows and now[1] < was[1]):
+                    identity = pack((key, own, name) if is_left else (key, name, own))
+                    self._results.note(key, identity, was, now, time_ms)
+            if matched != matches and self._alone[1 - work.side]:
+                self._count_match(work, prefix, name, entry, matches, is_only=is_only)
+
+    def _count_match(
+        self,
+        work: _Work,
+        prefix: bytes,
+        name: bytes,
+        entry: Counted,
+        matches: bool,
+        *,
+        is_only: bool,
+    ) -> None:
+        """An entry that may be a result by itself gets or loses a match."""
         if self._rules.condition is not None:
-            match_count = entry.note + matches - matched
+            match_count = entry.note + (1 if matches else -1)
             is_only = not (match_count and entry.note)
             counted = Counted(entry.count, entry.row, match_count, entry.time_ms)
             self.put(prefix, name, counted, is_new=False)
         if is_only:
-            copies = entry.row, entry.count
-            was, now = (self._if_alone(1 - side, copies, one) for one in (matched, matches))
-            self._note(work, None, name, was, now, time_ms)
+            copies, side = (entry.row, entry.count), 1 - work.side
+            was, now = (self._if_alone(side, copies, one) for one in (not matches, matches))
+            self._note(work, None, name, was, now, max(work.time_ms, entry.time_ms))
 
     def _matches(
         self, work: _Work, own: bytes | None, name: bytes, other: bytes, *, is_new: bool

@@ -6,6 +6,7 @@ A key has one or more *lists*, such as the two sides of a join. A list is sorted
 
 Only the beginnings of lists are cached. Each knows where it ends, and is refilled from there. So if the
 first entry is removed again and again, no scan passes RocksDB's tombstones of the earlier ones.
+A store that was empty at the start is not read at all, until a list has to leave the cache.
 """
 
 from __future__ import annotations
@@ -20,13 +21,15 @@ from typing import Any, Final
 import msgspec
 
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, PendingWrites, unpack_value
+from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, pack_timestamp, unpack_value
 from flowlog.streams.state.store import Store, prefix_end
 
 from .row_changes import pack
 
 SPARE_ENTRIES: Final = 16
 """How many more entries of a list are read than were asked for."""
+HEAD_ENTRIES: Final = 256
+"""Of a list that it has written itself, it caches so many entries if the cache is large."""
 
 
 class Counted(msgspec.Struct, array_like=True, gc=False):
@@ -40,6 +43,7 @@ class Counted(msgspec.Struct, array_like=True, gc=False):
 
 Named = tuple[bytes, Counted]
 
+_name_of: Final = itemgetter(0)
 _decode: Final = msgspec.msgpack.Decoder(Counted).decode
 
 
@@ -55,65 +59,80 @@ def read_entry(stored: bytes) -> Counted:
     return entry
 
 
-class _Head:
-    """All entries of a list whose names are below `end`; if that is None, the whole list."""
+class _Head(msgspec.Struct, gc=False):
+    """All entries of a list whose names are below `end`; if that is None, the whole list.
 
-    __slots__ = ("end", "entries", "names", "size")
+    size: how many entries its readers need, at most.
+    """
 
-    def __init__(self) -> None:
-        self.names: list[bytes] = []
-        self.entries: dict[bytes, Counted] = {}
-        self.end: bytes | None = b""
-        self.size = 0
-
-    def covers(self, name: bytes) -> bool:
-        return self.end is None or name < self.end
-
-    def put(self, name: bytes, entry: Counted | None) -> None:
-        if entry is None:
-            del self.entries[name], self.names[bisect_left(self.names, name)]
-            return
-        if name not in self.entries:
-            insort(self.names, name)
-        self.entries[name] = entry
-        if len(self.names) > self.size:
-            self.end = self.names.pop()
-            del self.entries[self.end]
+    names: list[bytes]
+    entries: dict[bytes, Counted]
+    end: bytes | None
+    size: int = 0
 
 
 class SortedRows(Operator):
     """One partition of such a store. Reads see the changes that are not committed yet."""
 
-    def __init__(self, store: Store, cache_entries: int = CACHE_ENTRIES) -> None:
+    def __init__(
+        self, store: Store, cache_entries: int = CACHE_ENTRIES, *, is_swept: bool = False
+    ) -> None:
+        """`is_swept`: its `after_flush` deletes expired entries, which a head would keep."""
         super().__init__(cache_entries)
         self._store = store
-        self._writes = PendingWrites()
-        self._unwritten: dict[bytes, dict[bytes, Counted | None]] = {}
         self._heads = OrderedDict[bytes, _Head]()
         self._cached_count = 0
+        self._has_all_heads = not is_swept and next(iter(store.scan(b"", None)), None) is None
+        """Whether a list without a head is empty."""
+        self._pending: dict[bytes, Counted] = {}
+        """What the next flush writes, by its key in the store. A count of 0 deletes."""
+        self._new: set[bytes] = set()
+        """Those of these keys that the store does not have."""
+        self._changed_heads: dict[bytes, _Head] = {}
+        """They have entries that the store lacks, and so are neither shortened nor evicted."""
+        self._beyond_heads: dict[bytes, dict[bytes, Counted]] = {}
+        """By list, the other entries that the store lacks."""
 
     def get(self, prefix: bytes, name: bytes) -> Counted | None:
-        if (head := self._heads.get(prefix)) is not None and head.covers(name):
+        if (head := self._heads.get(prefix)) is None:
+            if self._has_all_heads:
+                return None
+        elif head.end is None or name < head.end:
             return head.entries.get(name)
-        if name in (unwritten := self._unwritten.get(prefix, {})):
-            return unwritten[name]
+        if (unwritten := self._beyond_heads.get(prefix)) and (entry := unwritten.get(name)):
+            return entry if entry.count else None
         stored = self._store.get(prefix + name)
         return None if stored is None else read_entry(stored)
 
     def put(self, prefix: bytes, name: bytes, entry: Counted, *, is_new: bool) -> None:
         """Write an entry. One with a count of 0 deletes the entry that is there."""
+        at, pending = prefix + name, self._pending
         if entry.count:
-            value = pack((entry.count, entry.row, entry.note))
-            self._writes.put(prefix + name, value, entry.time_ms, is_new=is_new)
+            if is_new and at not in pending:
+                self._new.add(at)
+            pending[at] = entry
         elif is_new:
             return
+        elif at in self._new:
+            self._new.remove(at)
+            del pending[at]
         else:
-            self._writes.delete(prefix + name, entry.time_ms)
-        kept = self._unwritten.setdefault(prefix, {})[name] = entry if entry.count else None
-        if (head := self._heads.get(prefix)) is not None and head.covers(name):
-            self._cached_count -= len(head.names)
-            head.put(name, kept)
-            self._cached_count += len(head.names)
+            pending[at] = entry
+        if (head := self._heads.get(prefix)) is None and self._has_all_heads:
+            head = self._heads[prefix] = _Head([], {}, None)
+            self._cached_count += 1
+        if head is None or not (head.end is None or name < head.end):
+            self._beyond_heads.setdefault(prefix, {})[name] = entry
+            return
+        self._changed_heads[prefix], entries = head, head.entries
+        if entry.count:
+            if name not in entries:
+                insort(head.names, name)
+                self._cached_count += 1
+            entries[name] = entry
+        else:
+            del entries[name], head.names[bisect_left(head.names, name)]
+            self._cached_count -= 1
 
     def add(
         self,
@@ -138,48 +157,91 @@ class SortedRows(Operator):
 
     def first(self, prefix: bytes, limit: int) -> list[Named]:
         """The beginning of a list, which it then caches."""
-        if (head := self._heads.get(prefix)) is None:
+        if (head := self._heads.get(prefix)) is not None:
+            self._heads.move_to_end(prefix)
+        elif self._has_all_heads:
+            return []
+        else:
             self._evict()
-            head = self._heads[prefix] = _Head()
+            head = self._heads[prefix] = _Head([], {}, b"")
             self._cached_count += 1
-        self._heads.move_to_end(prefix)
-        if len(head.names) < limit and head.end is not None:
+        names, entries = head.names, head.entries
+        if head.end is None:
+            if len(names) <= 1 <= limit:  # Most lists of a join are so short.
+                return [*entries.items()]
+        elif len(names) < limit:
             # Each read passes all unwritten entries, so with many of those it reads more at once.
-            spare = max(SPARE_ENTRIES, len(self._unwritten.get(prefix, ())) // SPARE_ENTRIES)
-            head.size, wanted = max(head.size, limit + 2 * spare), limit - len(head.names) + spare
-            more = self.page(prefix, head.end, wanted)
-            head.names += (name for name, _ in more)
-            head.entries.update(more)
-            head.end = head.names[-1] + b"\0" if len(more) == wanted else None
+            spare = max(SPARE_ENTRIES, len(self._beyond_heads.get(prefix, ())) // SPARE_ENTRIES)
+            head.size, wanted = max(head.size, limit + 2 * spare), limit - len(names) + spare
+            more = self._read(prefix, head.end, wanted)
+            names += map(_name_of, more)
+            entries.update(more)
+            head.end = names[-1] + b"\0" if len(more) == wanted else None
             self._cached_count += len(more)
-        return [(name, head.entries[name]) for name in head.names[:limit]]
+        return [(name, entries[name]) for name in names[:limit]]
 
     def page(self, prefix: bytes, begin: bytes, limit: int) -> list[Named]:
         """The entries of a list from a name on."""
-        unwritten, size = self._unwritten.get(prefix, {}), len(prefix)
-        changed = [(name, x) for name, x in unwritten.items() if x is not None and name >= begin]
-        changed.sort(key=itemgetter(0))
-        stored = (
-            (key[size:], read_entry(value))
-            for key, value in self._store.scan(prefix + begin, prefix_end(prefix))
-            if key[size:] not in unwritten
-        )
-        return list(islice(merge(changed, stored, key=itemgetter(0)) if changed else stored, limit))
+        if (head := self._heads.get(prefix)) is None:
+            return self._read(prefix, begin, limit)
+        at = bisect_left(head.names, begin)
+        found = [(name, head.entries[name]) for name in head.names[at : at + limit]]
+        if head.end is not None and len(found) < limit:
+            found += self._read(prefix, max(begin, head.end), limit - len(found))
+        return found
+
+    def _read(self, prefix: bytes, begin: bytes, limit: int) -> list[Named]:
+        """Like `page`, from a name beyond the list's head."""
+        unwritten, size = self._beyond_heads.get(prefix), len(prefix)
+        rows = self._store.scan(prefix + begin, prefix_end(prefix))
+        if not unwritten:
+            return [(key[size:], read_entry(value)) for key, value in islice(rows, limit)]
+        changed = [(name, x) for name, x in unwritten.items() if x.count and name >= begin]
+        changed.sort(key=_name_of)
+        stored = ((key[size:], read_entry(x)) for key, x in rows if key[size:] not in unwritten)
+        return list(islice(merge(changed, stored, key=_name_of), limit))
 
     def dirty_count(self) -> int:
-        return len(self._writes)
+        return len(self._pending)
 
     def flush(self) -> Flushed:
-        return self._writes.flush()
+        changelog: list[Any] = [
+            (at, pack((x.count, x.row, x.note)) if x.count else None, x.time_ms)
+            for at, x in self._pending.items()
+        ]
+        self._pending, self._new = {}, set()
+        return Flushed([(at, x and pack_timestamp(ms) + x) for at, x, ms in changelog], changelog)
 
     def cached_count(self) -> int:
         return self._cached_count
 
     def written(self, stream_time_ms: int) -> None:
-        if not self._writes:
-            self._unwritten.clear()
+        if not self._pending:
+            self._shorten_changed_heads()
+            self._beyond_heads.clear()
         self._evict()
 
+    def _shorten_changed_heads(self) -> None:
+        usual_size = min(HEAD_ENTRIES, self.cache_entries // SPARE_ENTRIES)
+        for prefix, head in self._changed_heads.items():
+            names = head.names
+            if not names and head.end is None and self._has_all_heads:
+                del self._heads[prefix]
+                self._cached_count -= 1
+            elif len(names) > usual_size and len(names) > (size := max(usual_size, head.size)):
+                head.end = names[size]
+                self._cached_count -= len(names) - size
+                del names[size:]
+                head.entries = {name: head.entries[name] for name in names}
+        self._changed_heads = {}
+
     def _evict(self) -> None:
-        while self._cached_count > self.cache_entries:
-            self._cached_count -= 1 + len(self._heads.popitem(last=False)[1].names)
+        """Forget the lists that were read the longest time ago."""
+        heads, changed = self._heads, self._changed_heads
+        while self._cached_count > self.cache_entries and len(heads) > len(changed):
+            prefix, head = heads.popitem(last=False)
+            if prefix in changed:
+                heads[prefix] = head
+            else:
+                self._cached_count -= 1 + len(head.names)
+                self._has_all_heads = False

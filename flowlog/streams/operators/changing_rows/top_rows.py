@@ -54,7 +54,7 @@ class TopRows(SortedRows):
         `retention_ms`: each identity ends with the start of a window that is kept for so long. So does
         its entry's name, for `ExpiredRows`. A row of an expired window is late: its rivals may be gone.
         """
-        super().__init__(store, cache_entries)
+        super().__init__(store, cache_entries, is_swept=retention_ms is not None)
         self._name, self._order_of, self._rules = name, order_of, rules
         self._only_grows, self._retention_ms = only_grows, retention_ms
         self._on_failure = on_failure

@@ -9,7 +9,14 @@ from flowlog.streams.operators.operator import Table
 from flowlog.streams.operators.rows import LEFT, Row
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import BYTES, Serde
-from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed, Update, pack_value, unpack_value
+from flowlog.streams.state.entry import (
+    CACHE_ENTRIES,
+    TIMESTAMP_BYTES,
+    Flushed,
+    Update,
+    pack_timestamp,
+    unpack_value,
+)
 from flowlog.streams.state.store import Store
 
 
@@ -87,11 +94,9 @@ class SourceTable(Table):
         return len(self._latest)
 
     def flush(self) -> Flushed:
-        flushed = Flushed(updates=self._updates())
-        for key, (value, timestamp_ms) in self._latest.items():
-            stored = None if value is None else pack_value(timestamp_ms, value)
-            flushed.changes.append((key, stored))
-            flushed.changelog.append((key, value, timestamp_ms))
+        changelog: list[Any] = [(key, value, ms) for key, (value, ms) in self._latest.items()]
+        changes = [(key, x if x is None else pack_timestamp(ms) + x) for key, x, ms in changelog]
+        flushed = Flushed(changes, changelog, self._updates())
         if self._looked_up:
             for key in self._latest:
                 self._looked_up.pop(key, None)
@@ -100,7 +105,16 @@ class SourceTable(Table):
 
     def _updates(self) -> list[Update]:
         """The updates to emit at a commit: one for each changed key."""
-        return [self._update(key, *row) for key, row in self._latest.items()]
+        before: dict[bytes, bytes | None] = {}
+        if self._keeps_old and self._store is not None:
+            unknown = [*self._latest.keys() - self._flushed.keys()]
+            found = zip(unknown, self._store.get_many(unknown), strict=True)
+            before = {key: stored[TIMESTAMP_BYTES:] for key, stored in found if stored is not None}
+            before |= {key: row[0] for key, row in self._flushed.items()}
+        return [
+            (key, Tombstone if value is None else value, time_ms, value, before.get(key))
+            for key, (value, time_ms) in self._latest.items()
+        ]
 
     def written(self, stream_time_ms: int) -> None:
         self._flushed = {}
@@ -110,13 +124,6 @@ class SourceTable(Table):
 
     def cached_count(self) -> int:
         return max(len(self._decoded), len(self._looked_up))
-
-    def _update(self, key: bytes, value: bytes | None, timestamp_ms: int) -> Update:
-        before = self._emitted(key) if self._keeps_old else None
-        return key, Tombstone if value is None else value, timestamp_ms, value, before
-
-    def _emitted(self, key: bytes) -> bytes | None:
-        return (self._looked_up.get(key) or self._look_up(key))[0]
 
     def _look_up(self, key: bytes) -> tuple[bytes | None, int]:
         found = self._flushed.get(key)
@@ -148,5 +155,8 @@ class EachRowTable(SourceTable):
         updates, self._erased = self._erased, []
         return updates
 
-    def _emitted(self, key: bytes) -> bytes | None:
-        return self._latest[key][0] if key in self._latest else super()._emitted(key)
+    def _update(self, key: bytes, value: bytes | None, timestamp_ms: int) -> Update:
+        before = None
+        if self._keeps_old:
+            before = (self._latest.get(key) or self._looked_up.get(key) or self._look_up(key))[0]
+        return key, Tombstone if value is None else value, timestamp_ms, value, before

@@ -42,6 +42,7 @@ from flowlog.streams.state.store import Store, StoreReader
 from flowlog.streams.topology.graph import wiring
 from flowlog.streams.topology.graph.indexes import TableIndex
 from flowlog.streams.topology.graph.migrations import StateMigration, chained
+from flowlog.streams.topology.graph.table_rows import repeatable
 from flowlog.streams.topology.graph.topics import Topic
 from flowlog.streams.windows.keys import SPAN_BYTES
 from flowlog.streams.windows.kinds import SessionWindow, WindowKind
@@ -326,6 +327,11 @@ class Node:
     def selector(self) -> Callable[[Any], Any] | None:
         """Its function, if all that it does is to filter records, or to give them a new key."""
         return None
+
+    def repeatable(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """See `table_rows.repeatable`. What a view generates by itself needs no such guard."""
+        is_generated = self.in_view is not None and not self.in_view.functions
+        return function if is_generated else repeatable(self.name, function)
 
     # Dead letters and backfills
 

@@ -14,7 +14,7 @@ from flowlog.streams.operators.changing_rows.row_changes import CHANGES, NO_KEY,
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.graph import wiring
-from flowlog.streams.topology.graph.table_rows import moved_rows, repeatable
+from flowlog.streams.topology.graph.table_rows import moved_rows
 
 from .base import Node
 from .facts import CodeFacts, KeyingFacts, RowFacts
@@ -147,19 +147,28 @@ class RowKeyNode(ChangeStepNode):
         if self.key_of is None:
             spell = _respeller(self.key_serde) if self.has_sql_nulls else lambda key: key
             return lambda key, one: () if one[0] is one[1] is None else ((spell(key), one),)
-        key_of, encode = repeatable(self.name, self.key_of), self.key_serde.encode
+        key_of, encode = self.repeatable(self.key_of), self.key_serde.encode
         decode, keyless = self.row_serde.decode, NO_KEY if self.keeps_keyless else None
         has_sql_nulls = self.has_sql_nulls
 
         def group_of(row: bytes) -> bytes | None:
             key = key_of(decode(row))
+            if type(key) is int or type(key) is str:
+                return encode(key)
             is_null = key is None or (has_sql_nulls and isinstance(key, tuple) and None in key)
             return keyless if is_null else encode(one_spelling(key) if has_sql_nulls else key)
 
-        def rekey(_key: Any, change: RowChange) -> Iterator[tuple[Any, RowChange]]:
+        def move(change: RowChange) -> Iterator[tuple[Any, RowChange]]:
             before, now, identity, count = change
             for key, (old, new) in moved_rows(group_of, now, before):
                 yield key + identity if key is NO_KEY else key, (old, new, identity, count)
+
+        def rekey(_key: Any, change: RowChange) -> Iterable[tuple[Any, RowChange]]:
+            if change[0] is not None or change[1] is None:
+                return move(change)
+            if (key := group_of(change[1])) is None:  # Most changes only add a row.
+                return ()
+            return ((key + change[2] if key is NO_KEY else key, change),)
 
         return rekey
 
@@ -262,7 +271,7 @@ class RowMapNode(ChangeStepNode):
             tag = pack(self.tag)
             return lambda key, change: ((key, (*change[:2], tag + change[2], change[3])),)
         reads_old, decode = self.reads_old_rows, parent.row_serde.decode
-        function = repeatable(self.name, self.function) if reads_old else self.function
+        function = self.repeatable(self.function) if reads_old else self.function
         encode = with_round_trips(self.row_serde, "value", self.name).encode
 
         decode_key = self.key_serde.decode if self.takes_key and self.key_serde else None
@@ -272,7 +281,7 @@ class RowMapNode(ChangeStepNode):
             result = function(value) if decode_key is None else function(value, decode_key(key))
             return None if result is None else encode(result)
 
-        def map_change(key: Any, change: RowChange) -> Iterator[tuple[Any, RowChange]]:
+        def replace_row(key: Any, change: RowChange) -> Iterator[tuple[Any, RowChange]]:
             old, new, identity, count = change
             if old is not None:
                 try:
@@ -287,6 +296,13 @@ class RowMapNode(ChangeStepNode):
                 raise
             if old != new or (new is not None and not reads_old):
                 yield key, (old, new, identity, count)
+
+        def map_change(key: Any, change: RowChange) -> Iterable[tuple[Any, RowChange]]:
+            old, new, identity, count = change
+            if old is not None or new is None:
+                return replace_row(key, change)
+            new = mapped(key, new)  # Most changes only add a row.
+            return () if new is None else ((key, (None, new, identity, count)),)
 
         return map_change
 

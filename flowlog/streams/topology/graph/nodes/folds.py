@@ -35,7 +35,6 @@ from flowlog.streams.serdes.shapes import without_shape
 from flowlog.streams.state.layout import StoreLayout, row_per_key
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.graph import wiring
-from flowlog.streams.topology.graph.table_rows import repeatable
 from flowlog.streams.windows.emit import ON_UPDATE, Emit, When
 from flowlog.streams.windows.keys import WAITING, flagged
 from flowlog.streams.windows.kinds import (
@@ -580,7 +579,7 @@ def _row_fold(node: FoldNode, context: Ctx | None) -> Callable[[Any, tuple[Any, 
             return state
         return function(init() if state is Tombstone else state, new)
 
-    return repeatable(node.name, fold)
+    return node.repeatable(fold)
 
 
 def _count_rows(table: str, count: int, change: tuple[Any, Any]) -> int:

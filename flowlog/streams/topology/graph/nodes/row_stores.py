@@ -31,7 +31,6 @@ from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.entry import leading_key
 from flowlog.streams.state.layout import Expiry, Retention, RowKind, StoreLayout
 from flowlog.streams.topology.graph import wiring
-from flowlog.streams.topology.graph.table_rows import repeatable
 from flowlog.streams.windows.kinds import WindowKind
 from flowlog.streams.windows.layout import rows_layout
 
@@ -87,7 +86,8 @@ class SortedRowsNode(SideStoreNode):
         return self.declare_rows()
 
     def build(self, context: StepContext) -> SortedRows:
-        lists = SortedRows(context.stores[self.name], context.cache_entries)
+        is_swept = self.expires_with is not None
+        lists = SortedRows(context.stores[self.name], context.cache_entries, is_swept=is_swept)
         lists.after_flush = _sweep(self, self.expires_with, context)
         return lists
 
@@ -172,7 +172,7 @@ class TopRowsNode(PrivateRowsNode):
         return _lists_layout(self.expires_with)
 
     def build(self, context: StepContext) -> TopRows:
-        order_of, decode = repeatable(self.name, self.order_of), self._input.row_serde.decode
+        order_of, decode = self.repeatable(self.order_of), self._input.row_serde.decode
         top = TopRows(
             self.name,
             context.stores[self.name],
@@ -254,7 +254,7 @@ class RowJoinNode(PrivateRowsNode):
     def _encoded_condition(self, context: StepContext) -> Callable[[bytes, bytes], object] | None:
         if self.condition is None:
             return None
-        condition = repeatable(self.name, self.condition)
+        condition = self.repeatable(self.condition)
         left, right = (one.row_serde.decode for one in self.parents if isinstance(one, ChangesNode))
         return context.pulse.before(lambda one, other: condition(left(one), right(other)))
 
