@@ -124,6 +124,7 @@ ALWAYS_INLINE bool read_fields(const Part *whole, const Part *part, Cursor *text
     do {
         Field name;
         if ((at = take_known_label(text, part, at + 1)) >= 0) seen |= (uint64_t)1 << at;
+        else if (part->traits & HAS_ONLY_FIELDS) return false;
         else if (!take_text(text, true, &name) || !take_word(text, ":")) return false;
         const Part *field = at < 0 ? &unknown : &part->fields[at];
         if (!set_field(object, field, read_part(whole, field, text))) return false;

@@ -41,7 +41,7 @@ class Trait(IntFlag):
     IS_UNUSED = 32
     """It is checked, but not kept."""
     HAS_ONLY_FIELDS = 64
-    """An object with further attributes goes to the fallback."""
+    """An object with further attributes, or JSON with further members, goes to the fallback."""
     IS_STAND_IN = 128
     """The class is called with the JSON, and then the fields that are used."""
     IS_IN_CLASS = 256
@@ -84,8 +84,13 @@ def is_in_class(kind: type, name: str) -> bool:
     return hasattr(kind, name) and not inspect.ismemberdescriptor(getattr(kind, name))
 
 
-def fast_decoder(value_type: Any, fallback: Decode, stand_in: Any = None) -> Decode:
-    """A function like `fallback`. It may give objects of the class `stand_in`; see `StandIn`."""
+def fast_decoder(
+    value_type: Any, fallback: Decode, stand_in: Any = None, *, only_fields: bool = False
+) -> Decode:
+    """A function like `fallback`. It may give objects of the class `stand_in`; see `StandIn`.
+
+    With `only_fields`, it gives none for JSON that has members which the class lacks.
+    """
     if not (codec and _is_plain_class(value_type)):
         return fallback
     whole = _describe(value_type, lambda kind: msgspec.json.Decoder(kind).decode)
@@ -94,6 +99,7 @@ def fast_decoder(value_type: Any, fallback: Decode, stand_in: Any = None) -> Dec
         used = stand_in.__struct_fields__
         fields = (one if one.name in used else _unused(one) for one in whole.fields)
         whole = whole._replace(traits=Trait.IS_STAND_IN, dataclass=stand_in, fields=tuple(fields))
+    whole = _with_only_fields(whole) if only_fields else whole
     return typing.cast(Decode, codec.DataclassJson(whole, fallback).decode)
 
 
@@ -109,6 +115,13 @@ def fast_encoder(value_type: Any, fallback: Encode, *, only_exact: bool = False)
 
     whole = _describe(value_type, encoder_of, only_fields=only_exact)
     return typing.cast(Encode, codec.DataclassJson(whole, fallback).encode)
+
+
+def _with_only_fields(part: _Part) -> _Part:
+    return part._replace(
+        traits=part.traits | Trait.HAS_ONLY_FIELDS,
+        fields=tuple(map(_with_only_fields, part.fields)),
+    )
 
 
 def _unused(part: _Part) -> _Part:

@@ -9,12 +9,16 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Set
 from functools import partial
-from typing import Any, ClassVar
+from types import NoneType, UnionType
+from typing import Any, ClassVar, Final, get_args, get_type_hints
 
 import msgspec
 
 from .dataclass_json import Decode, fast_decoder, is_native
 from .serde import Serde
+from .typed_json import may_hold_datetimes
+
+_SCALARS: Final = NoneType, bool, int, float, str
 
 
 class StandIn(msgspec.Struct, gc=False):
@@ -27,9 +31,17 @@ class StandIn(msgspec.Struct, gc=False):
         return repr(whole_value(self))
 
 
-def partial_decoder(serde: Serde[Any], used: Set[str] | None) -> Decode:
-    """Like `serde.decode`, but it may give a stand-in with the `used` fields. None means all."""
-    if used is None or not is_native(serde.decode):
+def partial_decoder(serde: Serde[Any], used: Set[str] | None, *, is_stored: bool = False) -> Decode:
+    """Like `serde.decode`, but it may give a stand-in with the `used` fields. None means all.
+
+    `is_stored`: a step stores a stand-in's JSON as it is. So that must have no undeclared members,
+    and no time zones in its padding.
+    """
+    if (
+        used is None
+        or not is_native(serde.decode)
+        or (is_stored and may_hold_datetimes(serde.type))
+    ):
         return serde.decode
     names = [field.name for field in dataclasses.fields(serde.type)]
     if not used < set(names):  # A property may read any field.
@@ -42,7 +54,17 @@ def partial_decoder(serde: Serde[Any], used: Set[str] | None) -> Decode:
         bases=(StandIn,),
         namespace={**members, "_serde": serde},
     )
-    return fast_decoder(serde.type, serde.decode, stand_in)
+    return fast_decoder(serde.type, serde.decode, stand_in, only_fields=is_stored)
+
+
+def are_immutable(serde: Serde[Any], used: Set[str] | None) -> bool:
+    """Whether a function that reads only the `used` fields cannot change a value. None means all."""
+    if used is None or not is_native(serde.decode):
+        return serde.is_immutable
+    hints = get_type_hints(serde.type)
+    kinds = [hints.get(name) for name in used]  # A property has none, and may do anything.
+    members = (x for one in kinds for x in (get_args(one) if isinstance(one, UnionType) else [one]))
+    return all(one in _SCALARS for one in members)
 
 
 def whole_value(value: Any) -> Any:

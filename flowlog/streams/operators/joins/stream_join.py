@@ -25,6 +25,7 @@ from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import LEFT, RIGHT, How, Joined, OnFailure, Row
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.stand_ins import StandIn
 from flowlog.streams.state.entry import CACHE_ENTRIES, Flushed
 from flowlog.streams.state.store import Change, Store
 
@@ -37,8 +38,7 @@ _WAITING_BYTES: Final = 250  # a row without a partner, in its queue and its set
 class StreamJoin(Operator):
     """One partition of a stream-stream join.
 
-    Buffered values are kept as bytes and decoded for each call of `join`, which may therefore
-    change what it is given.
+    Buffered values are kept as bytes. If `join` may change a value, it is decoded for each call.
     """
 
     cache_scale = 10
@@ -52,6 +52,7 @@ class StreamJoin(Operator):
         *,
         how: How = "inner",
         readers: Sequence[Callable[[bytes], Any]] = (),
+        is_only_read: Sequence[bool] = (False, False),
         before_ms: int,
         after_ms: int,
         grace_ms: int = 0,
@@ -62,11 +63,13 @@ class StreamJoin(Operator):
         """`stream_time_ms` is the task's, as of the last commit; -1 before any record.
 
         `readers`: for each side, a faster way to decode a value that only `join` gets.
+        `is_only_read`: for each side, whether `join` can neither change a value nor return it.
         """
         assert before_ms + after_ms >= 0, f"nothing lies in [t - {before_ms}, t + {after_ms}]"
         super().__init__(cache_entries)
         self._serdes = left, right
         self._readers = readers or (left.decode, right.decode)
+        self._is_only_read = is_only_read
         self._join = join
         self._on_failure = on_failure
         # By side: the join range before and after a row; whether an unmatched row is emitted, and
@@ -97,6 +100,8 @@ class StreamJoin(Operator):
         join, pulse = inlined(self._join)
         encode = self._serdes[side].encode
         decode, decode_other = self._readers[side], self._readers[other]
+        shares_own, shares_others = self._is_only_read[side], self._is_only_read[other]
+        decoded: dict[int, Any] = {}
         before_ms, after_ms = self._reach[side]
         late_ms, other_wait_ms = self._late_ms, self._wait_ms[other]
         may_be_alone = self._may_be_alone[side]
@@ -125,7 +130,7 @@ class StreamJoin(Operator):
             result_count = len(results)
             matches = []
             try:
-                encoded = encode(value)
+                encoded = value._encoded if isinstance(value, StandIn) else encode(value)
                 for partner_ms, partner_sequence, _, partner in partners:
                     if partner_ms > to_ms:
                         break
@@ -139,11 +144,13 @@ class StreamJoin(Operator):
                         value = decode(encoded)
                     if pulse.is_due:
                         pulse.beat()
-                    if is_left:
-                        result = join(value, decode_other(partner))
-                    else:
-                        result = join(decode_other(partner), value)
-                    value = UNSET
+                    if (found := decoded.get(partner_sequence)) is None:
+                        found = decode_other(partner)
+                        if shares_others:
+                            decoded[partner_sequence] = found
+                    result = join(value, found) if is_left else join(found, value)
+                    if not shares_own:
+                        value = UNSET
                     result_ms = timestamp_ms if timestamp_ms > partner_ms else partner_ms
                     results.append((key, result, result_ms, message, stream_time_ms, None))
             except Exception as error:

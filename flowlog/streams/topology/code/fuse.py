@@ -176,7 +176,9 @@ class Fuser(TimeWriter):
                 cursor = self._decode_or_delete(cursor)
             elif topic.timestamp_of is not None or self._reads_value(source, cursor.serde):
                 used = used_fields(source, _known(cursor.serde, source), self._repartitions)
-                cursor = self._decode(cursor, used)
+                cursor = self._decode(
+                    cursor, used, is_stored=any(x.is_side for x in source.children)
+                )
             cursor = self._source_time(
                 cursor, moved, source, condition="leads and " * is_repartition
             )
@@ -721,8 +723,10 @@ class Fuser(TimeWriter):
                 return True
         return False
 
-    def _decode(self, cursor: Cursor, used: Set[str] | None = None) -> Cursor:
-        """`used`: the steps that follow read only these fields."""
+    def _decode(
+        self, cursor: Cursor, used: Set[str] | None = None, *, is_stored: bool = False
+    ) -> Cursor:
+        """See `partial_decoder`."""
         if cursor.value is not None:
             return cursor
         assert cursor.raw is not None, "a value is decoded, or its bytes are at hand"
@@ -731,7 +735,7 @@ class Fuser(TimeWriter):
         if cursor.serde == BYTES:
             self._line(f"{name} = {cursor.raw}")
         else:
-            lenient = partial_decoder(cursor.serde, used)
+            lenient = partial_decoder(cursor.serde, used, is_stored=is_stored)
             strict = strict_form(lenient)
             decode = self._constant("decode", strict)
             if strict is lenient:

@@ -24,7 +24,7 @@ from flowlog.streams.operators.operator import Operator, Table
 from flowlog.streams.operators.rows import How
 from flowlog.streams.operators.tables.expiring_table import ExpiringTable, read_at
 from flowlog.streams.serdes.serde import Serde
-from flowlog.streams.serdes.stand_ins import partial_decoder
+from flowlog.streams.serdes.stand_ins import are_immutable, partial_decoder
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, leading_key
 from flowlog.streams.state.layout import Expiry, KeyAfter, RowKind, StoreLayout
 from flowlog.streams.topology.graph import wiring
@@ -55,6 +55,15 @@ class JoinInputNode(Node):
         assert isinstance(join, OperatorNode), join.name
         return not join.follows_rows
 
+    @property
+    def used_fields(self) -> set[str] | None:
+        """A join of streams stores a stand-in's JSON, so no function before it may have had the value."""
+        [parent], [join] = self.parents, self.children
+        is_first = parent.decodes_stream or parent.changes_key
+        if not (is_first and isinstance(join, StreamJoinNode)) or join.keeps_versions:
+            return None
+        return fields_read(join.function.call, self.side)
+
 
 @dataclass(eq=False, kw_only=True)
 class StreamJoinNode(FunctionNode, StoreNode):
@@ -79,6 +88,11 @@ class StreamJoinNode(FunctionNode, StoreNode):
     @property
     def input_serdes(self) -> Sequence[Serde[Any] | None]:
         return self.side_serdes
+
+    @property
+    def used_fields(self) -> set[str] | None:
+        """Each side names its own."""
+        return None if self.keeps_versions else set()
 
     @property
     def right_side(self) -> Node | None:
@@ -111,17 +125,15 @@ class StreamJoinNode(FunctionNode, StoreNode):
         left, right = (
             self.checked_serde(context, one, keeps_shapes=True) for one in self.side_serdes
         )
-        readers = [
-            partial_decoder(serde, fields_read(self.function.call, side))
-            for side, serde in enumerate((left, right))
-        ]
+        sides = [(x, fields_read(self.function.call, at)) for at, x in enumerate((left, right))]
         return StreamJoin(
             context.stores[self.name],
             left,
             right,
             context.pulse.before(self.function.call),
             how=self.how,
-            readers=readers,
+            readers=[partial_decoder(serde, used) for serde, used in sides],
+            is_only_read=[are_immutable(serde, used) for serde, used in sides],
             before_ms=self.before_ms,
             after_ms=self.after_ms,
             grace_ms=self.grace_ms,
