@@ -22,7 +22,9 @@ DUE_FORMAT: Final = 4
 """Of commits, only while a step owes results: an earlier release would never emit them."""
 LAYOUT_FORMAT: Final = 5
 """Of commits, while the app's stores may have packs of a join, sessions by their start, or panes."""
-NEWEST_FORMAT: Final = LAYOUT_FORMAT
+BLOCK_FORMAT: Final = 6
+"""Of commits, once the app's sorters may store packs."""
+NEWEST_FORMAT: Final = BLOCK_FORMAT
 """The highest that this release reads in a commit."""
 UNNUMBERED: Final = 2
 """The format of data that has no number."""

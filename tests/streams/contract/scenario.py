@@ -10,6 +10,7 @@ import flowlog as fl
 from flowlog.records.native import codec
 from flowlog.streams.operators.changing_rows.row_changes import NO_KEY
 from flowlog.streams.operators.operator import Operator
+from flowlog.streams.operators.ordering.sorter import Sorter
 from flowlog.streams.partitioner import partition_of
 from flowlog.streams.runtime.jobs import due_results, scheduler
 from flowlog.streams.runtime.restoring.standbys import POLL_INTERVAL_S, Standbys
@@ -163,6 +164,7 @@ class Scenario(ExitStack):
             self.patch(budget, "ROWS_MAX", self.seed % 2)
         if self.disturbance in (tiny_cache, crash, takeover):  # Results also fall due in steps.
             self.patch(Operator, "step_rows", 2)
+            self.patch(Sorter, "pack_rows_min", 2)
             self.patch(due_results, "CHUNK_ROWS", 1)
             self.patch(scheduler, "WORK_S", 0)
         self.settle()  # The tables are loaded, and a cron has its start.

@@ -67,6 +67,26 @@ def test_a_new_app_does_not_wait_even_if_it_gets_a_use_for_the_format_later(site
     assert site.click() == {5}
 
 
+def test_a_sorter_stores_packs_only_after_the_wait(site):
+    def rows_after_a_burst():
+        for _ in range(100):
+            site.simulation.write("clicks", (b"a", b"1", 20_000, None, None))
+        site.simulation.settle(0.5)
+        tasks = [x for one in site.simulation.sessions() for x in one.tasks.running.values()]
+        stores = [task.stores.get("sorted") for task in tasks]
+        return sum(len(list(one.scan(b"", None))) for one in stores if one)
+
+    app = fl.App("app", partitions=2)
+    app.topic("clicks", key=str, value=int).in_order(grace="1h", name="sorted").to("sorted")
+    site.restart(is_old=True, app=app)
+    assert site.click() == {2}
+    site.restart(app=app)
+    assert rows_after_a_burst() == 101
+    site.run_for(WAIT_S + 6)
+    assert rows_after_a_burst() == 102
+    assert site.click() == {6}
+
+
 @pytest.mark.thorough
 def test_the_wait_outlasts_restarts_and_begins_again_when_an_earlier_worker_returns(site, caplog):
     caplog.set_level("INFO")

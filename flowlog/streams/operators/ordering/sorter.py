@@ -6,6 +6,11 @@ Records stay in memory only until the next commit. Those that still wait then ar
 again when they are due, so the sorter keeps nothing between commits. The changelog's keys are the same.
 
     timestamp ms, uint64 | key length, uint32 | key … | sequence, uint64  ->  the record, in MessagePack
+
+With `BLOCK_FORMAT`, a commit stores many records as *packs* of such rows. A pack is opened and deleted
+when its first row is due. Its rows that still wait at the next commit are then stored singly.
+
+    0xff | first timestamp ms, uint64 | first sequence, uint64  ->  the rows in order, in MessagePack
 """
 
 from __future__ import annotations
@@ -15,7 +20,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from operator import itemgetter
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import msgspec
 
@@ -26,19 +31,46 @@ from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import TIMESTAMP_BYTES, Flushed, pack_timestamp
-from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout
+from flowlog.streams.state.layout import PARTITION, Expiry, RowKind, StoreLayout
 from flowlog.streams.state.store import Store
 
 ROW_MAX_BYTES: Final = 1_000_000
 """A changelog takes no larger record."""
 
+PACK_ROWS: Final = 256
+PACK_BYTES_MAX: Final = 256 << 10
+
+_PACKS: Final = b"\xff"
 _HEAD: Final = struct.Struct(">QI")
 _SEQUENCE_BYTES: Final = 8
+_key_of: Final = itemgetter(0)
 _time_of: Final = itemgetter(2)
 _key_and_time: Final = itemgetter(0, 2)
 
+_Stored = tuple[bytes, bytes]
+"""A row's key, and its record without the timestamp."""
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_pack: Final = msgspec.msgpack.Decoder(list[_Stored]).decode
+
+
+def _key_in(at: bytes) -> bytes:
+    return at[_HEAD.size : -_SEQUENCE_BYTES]
+
+
+class _Packs:
+    """See `Packing`."""
+
+    def owners(self, value: bytes) -> set[bytes]:
+        return {_key_in(at) for at, _ in _decode_pack(value)}
+
+    def only(self, value: bytes, is_kept: Callable[[bytes], bool]) -> bytes | None:
+        rows = [row for row in _decode_pack(value) if is_kept(_key_in(row[0]))]
+        return _encode(rows) if rows else None
+
+
 SORTER_LAYOUT: Final = StoreLayout(
-    RowKind("record to sort", lambda at: at[_HEAD.size : -_SEQUENCE_BYTES], Expiry.WHEN_DUE)
+    RowKind("record to sort", _key_in, Expiry.WHEN_DUE, end=_PACKS),
+    others=(RowKind("pack to sort", PARTITION, Expiry.WHEN_DUE, _PACKS, packing=_Packs()),),
 )
 
 Rank = Callable[[Any], Any]
@@ -54,12 +86,14 @@ class _Held(msgspec.Struct, array_like=True, gc=False):
     value: bytes | bool | None = True
 
 
-_encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(_Held).decode
 
 
 class Sorter(Operator):
     """One partition of `in_order`. The value of a delete is None on the way in."""
+
+    pack_rows_min: ClassVar[int] = 64
+    """Fewer rows are stored singly: their pack would be opened long before most of them are due."""
 
     def __init__(
         self,
@@ -85,10 +119,20 @@ class Sorter(Operator):
         """The rows that the next commit deletes."""
         self._first: bytes | None = None
         """The key of the first row that is not emitted. A scan from there meets no deleted rows."""
+        self._first_pack: bytes | None = None
+        """Likewise, of the first pack that is not opened."""
+        self._opened: list[_Stored] = []
+        """The rows of opened packs that are not emitted, in order."""
         self._last_ms = self._sequence = 0
-        for at, _ in store.scan(b"", None):
-            self._first, self._last_ms = self._first or at, _HEAD.unpack_from(at)[0]
-            self._sequence = max(self._sequence, int.from_bytes(at[-_SEQUENCE_BYTES:]))
+        for at, stored in store.scan(b"", None):
+            keys = [at]
+            if at < _PACKS:
+                self._first = self._first or at
+            else:
+                self._first_pack = self._first_pack or at
+                keys += (row[0] for row in _decode_pack(stored[TIMESTAMP_BYTES:]))
+            self._last_ms = max(self._last_ms, _time_in(keys[-1]))
+            self._sequence = max(self._sequence, *map(_sequence_in, keys))
 
     def process(self, rows: Iterable[Record], side: int = LEFT) -> None:
         keep, open_ms, grace_ms = self._fresh.append, self._open_ms, self._grace_ms
@@ -120,9 +164,8 @@ class Sorter(Operator):
             fresh.sort(key=_time_of)
             count = bisect_left(fresh, self._open_ms, key=_time_of)
         else:
-            assert self._first is not None, "rows are due"
             fresh.sort(key=_group_of)
-            count = bisect_left(fresh, self._first[:-_SEQUENCE_BYTES], key=_group_of)
+            count = bisect_left(fresh, self._next_group(), key=_group_of)
         if records and count:
             records = sorted(records + fresh[:count], key=_time_of)
         elif count:
@@ -138,12 +181,12 @@ class Sorter(Operator):
         return max(self._last_ms, *map(_time_of, self._fresh), 0) + self._grace_ms + 1
 
     def is_holding(self) -> bool:
-        return self._first is not None or bool(self._fresh)
+        return bool(self._fresh or self._first or self._first_pack or self._opened)
 
     # Commits
 
     def dirty_count(self) -> int:
-        return len(self._fresh) + len(self._emitted)
+        return len(self._fresh) + len(self._emitted) + len(self._opened)
 
     def expired_count(self) -> int:
         return len(self._emitted)
@@ -155,7 +198,7 @@ class Sorter(Operator):
         flushed = Flushed(
             [(at, None) for at in self._emitted], [(at, None, 0) for at in self._emitted]
         )
-        rows = self._unwritten
+        rows: list[_Stored] = []
         for record in self._fresh:
             try:
                 held = self._held(record)
@@ -163,16 +206,37 @@ class Sorter(Operator):
                 self._on_failure(error, record)
                 continue
             self._sequence += 1
-            at = _group_of(record) + self._sequence.to_bytes(_SEQUENCE_BYTES)
-            rows.append(row := (at, pack_timestamp(record[2]) + held))
+            rows.append((_group_of(record) + self._sequence.to_bytes(_SEQUENCE_BYTES), held))
+        rows.sort(key=_key_of)
+        if rows:
+            self._last_ms = max(self._last_ms, _time_in(rows[-1][0]))
+        singles, packs = self._packed(rows)
+        singles += self._opened
+        self._first = _least(self._first, singles)
+        self._first_pack = _least(self._first_pack, packs)
+        for at, value in (*singles, *packs):
+            time_ms = _time_in(at.removeprefix(_PACKS))
+            self._unwritten.append(row := (at, pack_timestamp(time_ms) + value))
             flushed.changes.append(row)
-            flushed.changelog.append((at, held, record[2]))
-            if self._first is None or at < self._first:
-                self._first = at
-            if record[2] > self._last_ms:
-                self._last_ms = record[2]
-        self._fresh, self._emitted = [], []
+            flushed.changelog.append((at, value, time_ms))
+        self._fresh, self._emitted, self._opened = [], [], []
         return flushed
+
+    def _packed(self, rows: list[_Stored]) -> tuple[list[_Stored], list[_Stored]]:
+        """The rows that are stored singly, and the packs of the others."""
+        if not self.may_use_blocks:
+            return rows, []
+        # No pack may lie before one that was opened, so rows that are due stay single.
+        first = bisect_left(rows, pack_timestamp(self._open_ms), key=_key_of)
+        singles, packs = rows[:first], list[_Stored]()
+        for start in range(first, len(rows), PACK_ROWS):
+            some = rows[start : start + PACK_ROWS]
+            if len(some) >= self.pack_rows_min and len(value := _encode(some)) <= PACK_BYTES_MAX:
+                at = some[0][0]
+                packs.append((_PACKS + at[:TIMESTAMP_BYTES] + at[-_SEQUENCE_BYTES:], value))
+            else:
+                singles += some
+        return singles, packs
 
     def written(self, stream_time_ms: int) -> None:
         self._unwritten = []
@@ -199,21 +263,30 @@ class Sorter(Operator):
 
     # Emitting
 
+    def _next_group(self) -> bytes:
+        """No stored record that is still to be emitted lies before this `_group_of`."""
+        firsts = self._first, self._opened[0][0] if self._opened else None
+        groups = [at[:-_SEQUENCE_BYTES] for at in firsts if at is not None]
+        if self._first_pack is not None:
+            groups.append(self._first_pack[len(_PACKS) : -_SEQUENCE_BYTES])
+        return min(groups, default=_PACKS)
+
     def _has_due_rows(self) -> bool:
-        return self._first is not None and _HEAD.unpack_from(self._first)[0] < self._open_ms
+        return self._next_group() < pack_timestamp(self._open_ms)
 
     def _read_due(self, limit: int) -> list[Record]:
+        open_ms, decode = self._open_ms, self._serde.decode
+        end = self._open_packs(pack_timestamp(open_ms), limit)
+        rows = self._take_singles(end, limit)
+        if self._first is not None:
+            end = min(end, self._first[:-_SEQUENCE_BYTES])
+        if count := bisect_left(self._opened, end, key=_key_of):
+            rows = sorted(rows + self._opened[:count], key=_key_of)
+            del self._opened[:count]
         records: list[Record] = []
-        emitted, open_ms, decode = self._emitted, self._open_ms, self._serde.decode
-        for at, stored in self._rows_from_first():
+        for at, stored in rows:
             timestamp_ms = _HEAD.unpack_from(at)[0]
-            if timestamp_ms >= open_ms or (
-                len(records) >= limit and at[:-_SEQUENCE_BYTES] != emitted[-1][:-_SEQUENCE_BYTES]
-            ):
-                self._first = at
-                return records
-            emitted.append(at)
-            held, key = _decode(stored[TIMESTAMP_BYTES:]), at[_HEAD.size : -_SEQUENCE_BYTES]
+            held, key = _decode(stored), at[_HEAD.size : -_SEQUENCE_BYTES]
             encoded, cause = held.value, held.message or held.timer
             if isinstance(encoded, bool):
                 encoded = None if held.message is None else held.message.value_bytes
@@ -223,15 +296,43 @@ class Sorter(Operator):
                 self._on_failure(error, (key, encoded, timestamp_ms, cause, open_ms))
                 continue
             records.append((key, value, timestamp_ms, cause, open_ms, held.headers))
-        self._first = None
         return records
 
-    def _rows_from_first(self) -> Iterator[tuple[bytes, bytes]]:
-        first = self._first or b""
-        rows = self._store.scan(first, None)
-        if not self._unwritten:
+    def _open_packs(self, end: bytes, limit: int) -> bytes:
+        """Open some that begin before this time. Returns the time before which no pack is left."""
+        if self._first_pack is None or self._first_pack >= _PACKS + end:
+            return end
+        packs, opened = self._rows_from(self._first_pack, None), self._opened
+        self._first_pack = None
+        for number, (at, stored) in enumerate(packs):
+            if at >= _PACKS + end or (number and len(opened) >= limit):
+                self._first_pack, end = at, min(end, at[len(_PACKS) : -_SEQUENCE_BYTES])
+                break
+            self._emitted.append(at)
+            opened += _decode_pack(stored[TIMESTAMP_BYTES:])
+        opened.sort(key=_key_of)
+        return end
+
+    def _take_singles(self, end: bytes, limit: int) -> list[_Stored]:
+        """Some of those before this time."""
+        rows: list[_Stored] = []
+        if self._first is None or self._first >= end:
             return rows
-        return iter(merge(rows, sorted(row for row in self._unwritten if row[0] >= first)))
+        stored, self._first = self._rows_from(self._first, _PACKS), None
+        for at, value in stored:
+            if at >= end or (
+                len(rows) >= limit and at[:-_SEQUENCE_BYTES] != rows[-1][0][:-_SEQUENCE_BYTES]
+            ):
+                self._first = at
+                break
+            rows.append((at, value[TIMESTAMP_BYTES:]))
+        self._emitted += map(_key_of, rows)
+        return rows
+
+    def _rows_from(self, first: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        rows = self._store.scan(first, end)
+        own = sorted(x for x in self._unwritten if x[0] >= first and (end is None or x[0] < end))
+        return iter(merge(rows, own)) if own else rows
 
     def _ranked(self, records: list[Record], rank: Rank) -> list[Record]:
         """Order each key's records of one time. If they cannot be compared, they fail."""
@@ -274,6 +375,18 @@ def _group_of(record: Record) -> bytes:
     """What the rows of a key's records of one time begin with."""
     key = record[0] or b""
     return _HEAD.pack(record[2], len(key)) + key
+
+
+def _time_in(at: bytes) -> int:
+    return int.from_bytes(at[:TIMESTAMP_BYTES])
+
+
+def _sequence_in(at: bytes) -> int:
+    return int.from_bytes(at[-_SEQUENCE_BYTES:])
+
+
+def _least(first: bytes | None, rows: list[_Stored]) -> bytes | None:
+    return min(filter(None, (first, *map(_key_of, rows))), default=None)
 
 
 def _has_ties(records: list[Record]) -> bool:

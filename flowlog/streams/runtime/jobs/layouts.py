@@ -1,4 +1,4 @@
-"""Lets the steps store rows of `LAYOUT_FORMAT` once the `FormatGate` allows that.
+"""Lets the steps store rows of `LAYOUT_FORMAT` and `BLOCK_FORMAT` once the `FormatGate` allows that.
 
 The earlier rows need no conversion: the steps read both layouts.
 With `OLD_LAYOUTS` set, joins and sessions convert the new rows back, some at each commit.
@@ -11,7 +11,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from flowlog.streams.formats import LAYOUT_FORMAT
+from flowlog.streams.formats import BLOCK_FORMAT, LAYOUT_FORMAT
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
@@ -30,6 +30,7 @@ class LayoutShare(Share):
     def __init__(self, task: Task, last: LayoutUse, *, is_wanted: bool, is_allowed: bool) -> None:
         super().__init__(task)
         self.is_allowed = is_allowed
+        self.has_blocks = False
         self._committed = last
         self._least = LayoutUse.READABLE if is_wanted else LayoutUse.UNKNOWN
         self._converting = [
@@ -49,6 +50,11 @@ class LayoutShare(Share):
         self.is_allowed = is_allowed
         for stage in self.task.pipeline.operator_stages:
             stage.operator.may_use_new_layout = is_allowed
+
+    def allow_blocks(self) -> None:
+        self.has_blocks = True
+        for stage in self.task.pipeline.operator_stages:
+            stage.operator.may_use_blocks = True
 
     def convert(self) -> None:
         """Take one step. The task must have nothing to commit before, and be committed after."""
@@ -98,6 +104,9 @@ class LayoutJob(Job[LayoutShare]):
         has_use = any(node.knows_new_layout for _, node in tools.around.topology.stores())
         self._is_wanted = has_use and not tools.links.formats.keeps_old_formats
         self._is_allowed = self._is_wanted and tools.links.formats.allows(LAYOUT_FORMAT)
+        self._wants_blocks = any(node.uses_blocks for _, node in tools.around.topology.stores())
+        if self._wants_blocks:  # An app without commits begins at once.
+            tools.links.formats.allows(BLOCK_FORMAT)
 
     def join(self, task: Task, last: TaskPosition) -> LayoutShare:
         self._is_allowed |= self._is_wanted and last.layouts is LayoutUse.STORED
@@ -111,6 +120,9 @@ class LayoutJob(Job[LayoutShare]):
         for share in shares if self._is_allowed else ():
             if not share.is_allowed:
                 share.allow(is_allowed=True)
+        waiting = [one for one in shares if not one.has_blocks] if self._wants_blocks else ()
+        for share in waiting if waiting and self._links.formats.allows(BLOCK_FORMAT) else ():
+            share.allow_blocks()
         return [
             one for one in shares if one.holds_input or (not self._is_wanted and one.is_outdated)
         ]

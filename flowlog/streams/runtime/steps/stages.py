@@ -266,9 +266,10 @@ class OperatorStage:
             self.operator.resume_due(self._due_until_ms, self._due_count)
 
     def _build_on(self, stores: Mapping[str, Store], now_ms: int) -> None:
-        may_use_new_layout = self.operator.may_use_new_layout
+        before = self.operator
         self.operator = self.node.build(replace(self._context, stores=stores, now_ms=now_ms))
-        self.operator.may_use_new_layout = may_use_new_layout
+        self.operator.may_use_new_layout = before.may_use_new_layout
+        self.operator.may_use_blocks = before.may_use_blocks
 
     @property
     def has_new_layout(self) -> bool:

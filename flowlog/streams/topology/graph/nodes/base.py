@@ -537,6 +537,8 @@ class StoreNode(OperatorNode, ABC):
     has_store = True
     has_user_keys = False
     """Whether its store has keys of a type that the user chose, and may change."""
+    uses_blocks = False
+    """Whether its store may get rows of `BLOCK_FORMAT`."""
     rename_advice = 'name="{}"'
     """What keeps the state that it had under another name."""
 
