@@ -51,6 +51,8 @@ class _Work(msgspec.Struct, array_like=True, gc=False):
 
     row: None if it was only retracted.
     next_name, match_count: the first of those rows that it has not met, and its matches until then.
+    first_retracted: how many copies the first of its changes took back. If the store lacks them,
+        they cancel no later addition.
     """
 
     key: bytes
@@ -62,6 +64,7 @@ class _Work(msgspec.Struct, array_like=True, gc=False):
     next_name: bytes = b""
     match_count: int = 0
     number: int = -1
+    first_retracted: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +120,7 @@ class RowJoin(SortedRows):
                 continue
             if (work := self._fresh.get((key, side, identity))) is None:
                 work = self._fresh[key, side, identity] = _Work(key, side, identity)
+                work.first_retracted = 0 if old is None else count
             work.weight += count * ((new is not None) - (old is not None))
             work.time_ms = max(work.time_ms, time_ms)
             if new is not None:
@@ -176,8 +180,9 @@ class RowJoin(SortedRows):
         own, other = list_of(work.key, _SIDES[work.side]), list_of(work.key, _SIDES[1 - work.side])
         before = self.get(own, work.identity)
         old: Copies = NO_ROW if before is None else (before.row, before.count)
-        if (count := old[1] + work.weight) < 0:
+        if old[1] + work.weight < 0:
             report_unknown_row(self._name)
+        count = max(old[1], work.first_retracted) + work.weight
         new: Copies = (old[0] if work.row is None else work.row, count) if count > 0 else NO_ROW
         if old == new:
             return 0, True
