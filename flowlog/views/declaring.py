@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -35,6 +36,7 @@ from .reading.queries import Reader
 from .reading.scopes import Scope
 from .reading.syntax import parse
 from .rewrites import rewritten
+from .rewrites.late_failures import with_late_failures
 from .rewrites.totals import causes_of
 from .sources import find_source, named_steps, steps_of
 from .terms import ref
@@ -67,9 +69,10 @@ def add_view(
     known_topics = set(app._topics)
     with _naming(name), _new_steps(app) as added:
         query = plan_of(app, sql, by_name, timing)
+        built = replace(query, plan=with_late_failures(query.plan))
         add = add_open_windows if timing.emit == "update" else add_result
         try:
-            result = add(builder, query, RowType.of(query, value))
+            result = add(builder, built, RowType.of(query, value))
         except UnsupportedSqlError as error:
             raise error.at(parse(sql)) from None
         steps, text, called = added(), plan_text(query), _called(query, by_name)
@@ -93,7 +96,7 @@ def add_view(
 
 
 def plan_of(app: AppCore, sql: str, functions: Functions, timing: Timing) -> Query:
-    """The plan that the steps are built from."""
+    """The plan whose text is stored."""
     reader = Reader(partial(find_source, app), functions, app.name)
     return rewritten(reader.query(parse(sql), Scope()), reader.namer, timing)
 

@@ -27,6 +27,7 @@ from flowlog.views.expressions import (
     compile_row,
     row_serde,
 )
+from flowlog.views.failing import FAILURES
 from flowlog.views.hints import JOINS_IN_TIME
 from flowlog.views.plan import Join, Plan
 from flowlog.views.terms import Output, Ref, all_of, inlined, ref, refs, title_of
@@ -96,6 +97,8 @@ def tuples(node: Node, columns: Sequence[Column]) -> Rows:
 def serde_of(exprs: Iterable[Expr], origins: Sequence[Expr] = ()) -> Serde[Any]:
     """Its `to_json` names the values for dead letters and late rows, by their `origins` if given."""
     exprs = list(exprs)
+    if any(map(_is_failure, exprs)):
+        return _with_failures(exprs, origins or exprs)
     names = [
         title_of(expr if any(one.title for one in origin.columns()) else origin)
         for expr, origin in zip(exprs, origins or exprs, strict=True)
@@ -105,6 +108,37 @@ def serde_of(exprs: Iterable[Expr], origins: Sequence[Expr] = ()) -> Serde[Any]:
         row_serde([one.type for one in exprs]),
         to_json=lambda row: msgspec.json.encode(dict(zip(names, row, strict=True))),
     )
+
+
+def _is_failure(expr: Expr) -> bool:
+    return isinstance(expr, Column) and expr.table == FAILURES
+
+
+def _with_failures(exprs: Sequence[Expr], origins: Sequence[Expr]) -> Serde[Any]:
+    """A row without a failure is stored as if those columns were not there."""
+    failures = [at for at, one in enumerate(exprs) if _is_failure(one)]
+    others = [at for at in range(len(exprs)) if at not in failures]
+    short = serde_of([exprs[at] for at in others], [origins[at] for at in others])
+    whole, to_json = row_serde([one.type for one in exprs]), short.to_json
+    assert to_json is not None
+
+    def shortened(row: Any) -> tuple[Any, ...]:
+        return tuple([row[at] for at in others])
+
+    def encode(row: Any) -> bytes:
+        has_failed = any(row[at] is not None for at in failures)
+        return whole.encode(row) if has_failed else short.encode(shortened(row))
+
+    def decode(data: bytes) -> tuple[Any, ...]:
+        try:
+            row = list(short.decode(data))
+        except msgspec.ValidationError:  # It is longer.
+            return whole.decode(data)
+        for at in failures:
+            row.insert(at, None)
+        return tuple(row)
+
+    return replace(short, encode=encode, decode=decode, to_json=lambda x: to_json(shortened(x)))
 
 
 class Builder:

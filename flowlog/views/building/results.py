@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
 
 from flowlog.streams.api import row_steps
 from flowlog.streams.serdes.serde import STR
 from flowlog.streams.topology.graph.nodes import Node, StoreNode, TableJoinNode, connect_join
 from flowlog.streams.topology.graph.nodes.changes import ChangesNode
-from flowlog.views.expressions import Call, Column, Expr, TupleInput, UnsupportedSqlError
+from flowlog.views.expressions import Column, Expr, TupleInput, UnsupportedSqlError
+from flowlog.views.failing import is_check, is_plainly_safe
 from flowlog.views.plan import Aggregate, Plan, Project, Query
 from flowlog.views.terms import by_ref, inlined, ref
 
@@ -19,13 +19,6 @@ from .groups import Shown, add_groups
 from .keys import TableKey, identity_key
 from .steps import rows_of
 from .values import RowType
-
-_NEVER_FAIL: Final = frozenset(
-    ("case", "coalesce", "nullif", "and", "or", "not", "is null", "=", "<>", "<", "<=", ">", ">=")
-)
-_NEVER_FAIL_AS_DOUBLE: Final = frozenset(
-    ("+", "-", "*", "/", "negate", "abs", "round", "implicit cast")
-)
 
 
 def add_result(builder: Builder, query: Query, row: RowType) -> Node:
@@ -76,17 +69,7 @@ def _as_fold(builder: Builder, query: Query, row: RowType) -> Node | None:
 
 
 def _row_may_fail(row: RowType, exprs: Sequence[Expr]) -> bool:
-    return row.convert is not None or any(_may_fail(part) for one in exprs for part in one.walk())
-
-
-def _may_fail(expr: Expr) -> bool:
-    if not isinstance(expr, Call):
-        return False
-    is_widened = expr.name == "implicit cast" and not expr.columns()
-    is_safe = expr.name in _NEVER_FAIL or (
-        expr.name in _NEVER_FAIL_AS_DOUBLE and expr.type.kind == "double"
-    )
-    return expr.function.is_python or not (is_safe or is_widened)
+    return row.convert is not None or not all(map(is_plainly_safe, exprs))
 
 
 def _under_same_keys(
@@ -94,12 +77,14 @@ def _under_same_keys(
 ) -> StoreNode:
     """Like `table.map`, in the task of the table.
 
-    A `map` keeps the old row if the new one fails, so it takes only safe expressions.
+    A `map` keeps the old row if the new one fails, so it takes only safe expressions. A check reads
+    only the key of a group here, so a row that fails it has no old one.
     """
     table = rows.node
     assert isinstance(table, StoreNode), table.name
     keys = replace(table.state_key_serde, key_names=tuple(key_names) or None)
-    if rows.needs_key(row.values) or _row_may_fail(row, [*rows.read(row.values), *rows.conditions]):
+    conditions = [one for one in rows.conditions if not is_check(one)]
+    if rows.needs_key(row.values) or _row_may_fail(row, [*rows.read(row.values), *conditions]):
         changes = builder.changes(rows, row.values, make=row.make, serde=row.serde, stays=True)
         return row_steps.rows_table(changes, name=builder.view, key_serde=keys)
     function = rows.function(row.values, row.make)
