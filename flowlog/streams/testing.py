@@ -94,9 +94,10 @@ class TopologyTestDriver:
         self._stack.enter_context(self._app._registry.in_memory(self._schemas))
         self._worker.start()
         self._attach()
-        has_cron = any(node.is_clock for _, node in self._worker.topology.stores())
-        # A cron stores the time of its first start. A backfill has to find that nothing came before.
-        if has_cron or any(task.shares.is_filling for task in self._worker.running().values()):
+        begins = any(node.is_clock or node.first_key for _, node in self._worker.topology.stores())
+        # A cron stores the time of its first start, and a total its row. A backfill has to find that
+        # nothing came before.
+        if begins or any(task.shares.is_filling for task in self._worker.running().values()):
             self._worker.run()
         return self
 

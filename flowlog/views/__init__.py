@@ -2,7 +2,7 @@
 
     reading       SQL -> a `plan`, with the app's `sources`. SQLGlot only parses; DuckDB is never called.
     rewrites      subqueries -> joins; conditions go down; joins get keys and an order; columns are pruned
-                  after the plan's text is taken: `late_failures` decides for which rows a condition may fail
+                  after the plan's text is taken: `late_failures` and `empty_totals` say which rows fail
     building      the plan -> steps, each marked with a `ViewPart`: the `plan_text`, and its store's bound
 
 `expressions` has the types, and generates the functions that the steps call. What goes by event time has its

@@ -36,6 +36,7 @@ from .reading.queries import Reader
 from .reading.scopes import Scope
 from .reading.syntax import parse
 from .rewrites import rewritten
+from .rewrites.empty_totals import empty_row_of, with_empty_totals_excused
 from .rewrites.late_failures import with_late_failures
 from .rewrites.totals import causes_of
 from .sources import find_source, named_steps, steps_of
@@ -69,19 +70,21 @@ def add_view(
     known_topics = set(app._topics)
     with _naming(name), _new_steps(app) as added:
         query = plan_of(app, sql, by_name, timing)
-        built = replace(query, plan=with_late_failures(query.plan))
+        built = replace(query, plan=with_empty_totals_excused(with_late_failures(query.plan), name))
         add = add_open_windows if timing.emit == "update" else add_result
         try:
             result = add(builder, built, RowType.of(query, value))
         except UnsupportedSqlError as error:
             raise error.at(parse(sql)) from None
         steps, text, called = added(), plan_text(query), _called(query, by_name)
-        causes = causes_of(query.plan)
+        causes, empty_row = causes_of(query.plan), empty_row_of(query)
         for step in steps:
             bound, time = builder.bounds.get(step, ""), _time_name(query) if step is result else ""
             step.on_error = policy
             needs = builder.needs.get(step)
-            step.in_view = ViewPart(name, text, called, bound, value, time, needs, causes)
+            step.in_view = ViewPart(
+                name, text, called, bound, value, time, needs, causes, empty_row
+            )
         if backfill:
             _set_backfill(name, steps)
     if timing.grace is not None:

@@ -33,6 +33,7 @@ class Source:
     time_column: the column that is the event time of a stream; "" if there is none.
     key_names: for the table of a view, the columns that its key consists of.
     causes: for a view that may stay empty although its sources have rows, those sources.
+    empty_row: for a view, the columns that come only from totals, and their values before any input.
     """
 
     name: str
@@ -43,6 +44,7 @@ class Source:
     time_column: str = ""
     key_names: tuple[str, ...] = ()
     causes: tuple[Source, ...] = ()
+    empty_row: tuple[tuple[str, Any], ...] = ()
 
     @property
     def record_key(self) -> DeclaredColumn:
@@ -96,8 +98,10 @@ def find_source(app: AppCore, name: str) -> Source:
         )
     if (step := steps.get(found[0])) is None:
         return _of_topic(app, found[0])
-    causes = step.in_view.causes if step.in_view else ()
-    return replace(_of_step(step), causes=tuple(find_source(app, one) for one in causes))
+    if (view := step.in_view) is None:
+        return _of_step(step)
+    causes = tuple(find_source(app, one) for one in view.causes)
+    return replace(_of_step(step), causes=causes, empty_row=view.empty_row)
 
 
 def _of_topic(app: AppCore, name: str) -> Source:

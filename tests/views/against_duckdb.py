@@ -60,7 +60,8 @@ class Run:
     def run(self) -> None:
         random = self.random
         with self.app.test(partitions=random.choice((1, 4))) as t:
-            with t.backlog():  # An aggregate without GROUP BY has no row before its first input.
+            self._check(t)
+            with t.backlog():
                 for name in self.rows:
                     self._send(t, name, random_row(random))
             self._check(t)

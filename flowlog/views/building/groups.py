@@ -36,7 +36,7 @@ from flowlog.views.sources import has_exact_values
 from flowlog.views.terms import all_of, inlined, is_call, ref, refs
 
 from .builder import Builder, Make, Rows, serde_of, tuples
-from .keys import TableKey, key_fields
+from .keys import ONLY_KEY, TableKey, key_fields
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +94,7 @@ def add_groups(
         input_value_serde=parent.value_serde,
         aggregation=ready,
         folds_rows=parent.emits_changes,
+        first_key=None if plan.groups else grouped.key_serde.encode(ONLY_KEY),
     )
     if isinstance(fold, GroupFoldNode):
         fold.drops_empty = bool(plan.groups)

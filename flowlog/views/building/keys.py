@@ -31,6 +31,7 @@ from flowlog.views.expressions import (
 from flowlog.views.expressions.declared import whole_value
 from flowlog.views.expressions.tree import Function
 
+ONLY_KEY: Final = "all"
 NULL_KEY: Final = "\\N"
 """A record without a key would be dropped. Text that ends like this gets a backslash before it."""
 
@@ -68,7 +69,7 @@ class TableKey:
         """From a row to its key, which is never None."""
         if len(values) > 1:
             return compile_key(values, source)
-        value = key_of(values[0]) if values else constant("all")
+        value = key_of(values[0]) if values else constant(ONLY_KEY)
         if self.has_nulls:
             code = _TEXT_OR_NULL if value.type.kind == "varchar" else _OR_NULL
             spelled = Function("key or null", code, bound=NULL_KEY, nulls="never", takes_nulls=True)

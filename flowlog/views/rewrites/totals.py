@@ -1,8 +1,7 @@
-"""Gives an aggregate without GROUP BY its one row even if no row reaches it.
+"""Has every row of its sources reach an aggregate without GROUP BY, where it may count for nothing.
 
-A fold has a state only once it got a row. So every row of the aggregate's sources must cause one to reach
-it, which then counts for nothing. Until a source has had a row, the aggregate has none.
-The sources of a view that it reads count as its own.
+The sources of a view that it reads count as its own. The fold has its row without that, by its
+`first_key`. But the stored plans of views have this form, and their stores depend on it.
 """
 
 from __future__ import annotations

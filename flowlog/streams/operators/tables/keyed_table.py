@@ -160,6 +160,15 @@ class KeyedStates(Table):
 class KeyedTable(KeyedStates):
     """A table without windows."""
 
+    def add_first_state(self, key: bytes) -> None:
+        """Give a key a state, unless it has one. Its time is before that of any record."""
+        entry = self._young.get(key) or self._load(key)
+        if entry.value is UNSET:
+            entry.value, entry.timestamp_ms = self._fold.init(), max(entry.timestamp_ms, 0)
+            if not entry.is_dirty:
+                entry.is_dirty = True
+                self._dirty.append(entry)
+
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; one whose function raises goes to `on_failure` and changes nothing."""
         self._read_ahead(rows)

@@ -33,6 +33,7 @@ from flowlog.streams.topology.upkeep.row_paths import compile_rows
 
 from .commit_stamp import CommitStamp
 from .copartitioning import PlacementCheck
+from .first_rows import FirstRows
 from .shares import JoinJobs, Shares
 from .time_checks import TimeChecks
 from .wall_timers import WallTimers
@@ -128,6 +129,7 @@ class Task:
         self._is_dirty = False
         self.pipeline.bind(self.time_arguments)
         self.shares.start()
+        self._first_rows = FirstRows(self.pipeline)
         self.wall_timers = WallTimers(
             (self.app, str(self.id)), self.pipeline, self.progress.hindrances.waits_for, wall_clock
         )
@@ -227,7 +229,11 @@ class Task:
     @property
     def is_dirty(self) -> bool:
         """Whether there is anything to commit."""
-        return self._is_dirty or self.progress.needs_commit
+        return self._is_dirty or self.progress.needs_commit or self._owes_first_rows
+
+    @property
+    def _owes_first_rows(self) -> bool:
+        return bool(self._first_rows) and not self.shares.holds_input
 
     @property
     def is_between_batches(self) -> bool:
@@ -253,6 +259,8 @@ class Task:
         for name, merged in self._merged.items():
             before = self.next_offsets.get(name, 0)  # it may count markers at the end
             self.next_offsets[name] = max(before, merged.next_offset)
+        if self._owes_first_rows and not self.pipeline.is_flushing:
+            self._first_rows.add()
         if not self.pipeline.flush(self._inputs_read(), self._stamp.number):
             return False
         self.progress.write_marks(joint_marks)

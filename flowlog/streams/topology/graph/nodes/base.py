@@ -91,7 +91,7 @@ class ViewPart:
     value_type: the class of the view's rows, if it has one.
     time_column: for the last step of a stream, the column that is its event time; "" if there is none.
     needs: what the step asks of each record, if anything.
-    causes: see `Source.causes` in `flowlog.views`.
+    causes, empty_row: see `Source` in `flowlog.views`.
     """
 
     view: str
@@ -102,6 +102,7 @@ class ViewPart:
     time_column: str = ""
     needs: RecordNeeds | None = None
     causes: tuple[str, ...] = ()
+    empty_row: tuple[tuple[str, Any], ...] = ()
 
     @property
     def fact(self) -> wiring.ViewSql:
@@ -517,6 +518,7 @@ class StoreNode(OperatorNode, ABC):
     backfilled_outputs: the topics that first get its existing rows.
     keeps_rows: its rows are those of the table that it is derived from, unchanged.
     indexes: its indexes and rankings, by name.
+    first_key: for a fold behind a repartition topic, a key that has a row even before any input.
     """
 
     state_key_serde: Serde[Any]
@@ -527,6 +529,7 @@ class StoreNode(OperatorNode, ABC):
     keeps_rows: bool = False
     own_migrations: list[StateMigration] = field(default_factory=list)
     indexes: dict[str, TableIndex] = field(default_factory=dict)
+    first_key: bytes | None = None
 
     has_store = True
     has_user_keys = False

@@ -1,0 +1,30 @@
+"""The rows that tables have before their first input, such as the total of no rows."""
+
+from __future__ import annotations
+
+from flowlog.streams.operators.tables.keyed_table import KeyedTable
+from flowlog.streams.runtime.steps.pipeline import Pipeline
+
+
+class FirstRows:
+    """Those that a task's stores lack. The store itself says so, and so each is committed once."""
+
+    def __init__(self, pipeline: Pipeline) -> None:
+        topics = [one.topic.name for one in pipeline.sub_topology.sources if one.is_repartition]
+        self._lacking = [
+            (stage, key)
+            for stage in pipeline.operator_stages
+            if (store := stage.node.store) and (key := store.first_key) and not stage.is_off
+            if pipeline.writer.partition_of(topics[0], key) == pipeline.id.partition
+            if pipeline.stores[store.name].get(store.stored_key(key)) is None
+        ]
+
+    def __bool__(self) -> bool:
+        return bool(self._lacking)
+
+    def add(self) -> None:
+        """Like a record, it must not come while a job holds the task's input."""
+        while self._lacking:
+            stage, key = self._lacking.pop()
+            assert isinstance(stage.operator, KeyedTable), stage.node.name
+            stage.operator.add_first_state(key)

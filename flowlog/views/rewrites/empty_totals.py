@@ -1,0 +1,85 @@
+"""Leaves out, with a warning, a row that fails while a total that it reads has no input.
+
+A total has its row from the app's first start, with a count of 0. A share of that count cannot be cast,
+and would stop the app before its first record. Like `late_failures`, this changes no store.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from flowlog.base.logs import RARELY
+from flowlog.views.expressions import (
+    Constant,
+    Expr,
+    SqlValueError,
+    call,
+    is_constant,
+    value_of,
+)
+from flowlog.views.expressions.sql_types import BOOLEAN
+from flowlog.views.expressions.tree import Function
+from flowlog.views.failing import can_fail, catching
+from flowlog.views.plan import Aggregate, Filter, Join, Mapped, Plan, Project, Query, Scan
+from flowlog.views.terms import Ref, inlined, joined, ref
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+_LEFT_OUT: Final = "view %s leaves out a row until a total has input: %s"
+
+
+def with_empty_totals_excused(plan: Plan, view: str) -> Plan:
+    plan = plan.map_inputs(lambda one: with_empty_totals_excused(one, view))
+    if isinstance(plan, Project) and (guard := _guard(plan, plan.expressions, view)):
+        return replace(plan, input=Filter(plan.input, (guard,)))
+    can_have = isinstance(plan, Filter | Join) and plan.conditions
+    if can_have and (guard := _guard(plan, [joined("and", plan.conditions)], view)):
+        return replace(plan, conditions=(guard, *plan.conditions))
+    return plan
+
+
+def empty_row_of(query: Query) -> tuple[tuple[str, Any], ...]:
+    """See `Source.empty_row`."""
+    values, named = _empty_values(query.plan), zip(query.names, query.columns, strict=True)
+    return tuple((name, values[ref(one)].value) for name, one in named if ref(one) in values)
+
+
+def _guard(plan: Plan, exprs: Sequence[Expr], view: str) -> Expr | None:
+    """A condition that is false for such rows; None if there can be none."""
+    empty = {at: value for one in plan.inputs for at, value in _empty_values(one).items()}
+    risky = [x for x in exprs if can_fail(x) and any(ref(one) in empty for one in x.columns())]
+    read = dict.fromkeys(one for x in risky for one in x.columns() if ref(one) in empty)
+    if not read:
+        return None
+    differs = partial(Function, "differs", "{0} != {k}", nulls="never", takes_nulls=True)
+    has_input = [differs(bound=empty[ref(one)].value).of([one], BOOLEAN) for one in read]
+    return call("or", joined("and", has_input), catching("works", partial(_works, view), risky))
+
+
+def _works(view: str, compute: Callable[[], Any]) -> bool:
+    try:
+        compute()
+    except Exception as error:  # The app's functions may raise anything.
+        log.warning(_LEFT_OUT, view, error, extra=RARELY)
+        return False
+    return True
+
+
+def _empty_values(plan: Plan) -> dict[Ref, Constant]:
+    """The columns that come only from totals, with the values that they have before any input."""
+    if isinstance(plan, Scan):
+        row = dict(plan.source.empty_row)
+        return {ref(x): Constant(row[x.name], x.type) for x in plan.columns if x.name in row}
+    if isinstance(plan, Aggregate) and not plan.groups:
+        return {ref(x): Constant(None if x.type.nullable else 0, x.type) for x in plan.columns}
+    values = {at: value for one in plan.inputs for at, value in _empty_values(one).items()}
+    for column, expr in plan.outputs if values and isinstance(plan, Mapped) else ():
+        if expr.columns() and is_constant(known := inlined(expr, values)):
+            with suppress(SqlValueError):
+                values[ref(column)] = Constant(value_of(known), column.type)
+    return {at: value for at, value in values.items() if at in plan.refs}
