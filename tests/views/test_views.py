@@ -137,11 +137,11 @@ def test_duplicates_stay_duplicates():
     assert list(found.values()) == [{"country": "NO"}] * 3
 
 
-def test_a_total_has_its_row_from_the_first_input_on():
+def test_a_total_has_its_row_before_the_first_input():
     app, view = shop("select count(*) as n from orders join customers c on customer = c._key")
     with app.test(partitions=2) as t:
         t.commit()
-        assert rows(view) == {}
+        assert rows(view) == {"all": {"n": 0}}
         t.send("customers", Customer("NO"), key="ann")
         assert rows(view) == {"all": {"n": 0}}
         t.send("customers", None, key="ann")
