@@ -9,7 +9,7 @@ from __future__ import annotations
 import keyword
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from itertools import count
@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from flowlog.schema.clock_times import local_in_utc
 from flowlog.streams.column_functions import PURE_SOURCE
 
 from . import numbers, texts, times
@@ -49,11 +50,15 @@ class TupleInput:
 
 @dataclass(frozen=True, slots=True)
 class ClassInput:
-    """Rows of a declared type, whose columns are those of `columns_of`, with this `table`."""
+    """Rows of a declared type, whose columns are those of `columns_of`, with this `table`.
+
+    local_time: in this timestamptz, a value without a zone is in local time and not in UTC.
+    """
 
     declared: Any
     table: str = ""
     may_be_none: bool = False
+    local_time: str = ""
 
     @property
     def columns(self) -> tuple[Column, ...]:
@@ -234,6 +239,8 @@ class _Writer:
             for at, source in enumerate(self._inputs):
                 is_own = isinstance(source, ClassInput) and source.table == expr.table
                 if is_own and (column := self._declared[at].get(expr.name)):
+                    if isinstance(source, ClassInput) and source.local_time == column.name:
+                        column = replace(column, convert=local_in_utc)
                     return self._attribute(_Value(f"row{at}", source.may_be_none), column), column
         elif isinstance(expr, Call) and expr.name == "struct_extract":
             struct = self._declared_place(expr.args[0])
