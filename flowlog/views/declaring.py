@@ -182,7 +182,8 @@ def _new_steps(app: AppCore) -> Iterator[Callable[[], list[Node]]]:
     roots, rekeyed, before = dict(app._roots), dict(app._rekeyed_tables), set(steps_of(app))
 
     def added() -> list[Node]:
-        old = {*before, *app._roots.values(), *app._rekeyed_tables.values()}
+        states = (child for step in before if step.events for child in step.children)
+        old = {*before, *app._roots.values(), *app._rekeyed_tables.values(), *states}
         return [one for one in steps_of(app) if one not in old]
 
     try:

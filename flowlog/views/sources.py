@@ -1,4 +1,4 @@
-"""What a name in FROM stands for: one of the app's steps, tables or topics."""
+"""What a name in FROM stands for: one of the app's steps, aggregates, tables or topics."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from flowlog.schema.model import DataType
 from flowlog.streams.api.app_core import AppCore
+from flowlog.streams.api.event_sourcing import states_of
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rows_of
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
 from flowlog.streams.topology.graph.topics import ts_as_written
@@ -29,7 +30,7 @@ def has_exact_values(kind: SqlType) -> bool:
 class Source:
     """A table or a stream.
 
-    node: gives its step. For a topic, that call makes the app read it.
+    node: gives its step. For a topic or an aggregate, that call may add it to the app.
     time_column: the column that is the event time of a stream; "" if there is none.
     key_names: for the table of a view, the columns that its key consists of.
     causes: for a view that may stay empty although its sources have rows, those sources.
@@ -123,9 +124,12 @@ def _of_topic(app: AppCore, name: str) -> Source:
 
 
 def _of_step(node: Node) -> Source:
-    if node.window is not None or node.window_of_rows is not None or node.events:
+    if node.events and (store := node.store):
+        declared = _declared(node.name, store.state_serde)
+        return Source(node.name, True, declared, store.state_key_serde, lambda: states_of(node))
+    if node.window is not None or node.window_of_rows is not None:
         raise UnsupportedSqlError(
-            f"views cannot read {node.name}, which has {'events' if node.events else 'windows'}",
+            f"views cannot read {node.name}, which has windows",
             hint="pass it through a step under @app.stream, and read that",
         )
     if isinstance(node, StoreNode) and node.emits_updates:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import typing
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
@@ -32,12 +33,20 @@ from flowlog.streams.topology.graph.function_checks import (
     shown,
 )
 from flowlog.streams.topology.graph.names import checked_name
-from flowlog.streams.topology.graph.nodes import CommandIdsNode, DeciderNode, SourceNode
+from flowlog.streams.topology.graph.nodes import (
+    CommandIdsNode,
+    DeciderNode,
+    KeyedFoldNode,
+    Node,
+    SourceNode,
+    StoreNode,
+)
 from flowlog.streams.topology.graph.topics import Topic as DeclaredTopic
 
 from .decorators import first_state
 from .indexes import Indexable
 from .stream import Stream, Topic
+from .table import Table
 
 if TYPE_CHECKING:
     from flowlog.streams.connection.commands import Commands, Outcome
@@ -140,6 +149,14 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
 
     def __repr__(self) -> str:
         return f"<aggregate {self.name}>"
+
+    @property
+    def states(self) -> Table[K, S]:
+        """The table of its current states, for steps and sinks. In a view, write the aggregate's name.
+
+        A key has a row from its first event on. An app that has run fills the table from the events.
+        """
+        return Table(self._app, states_of(self._node))
 
     def _as_node(self) -> DeciderNode:
         return self._node
@@ -323,6 +340,42 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
     def _command_record(self, id: str | None, expected_version: int | None) -> tuple[Any, Headers]:
         """For `ctx.execute`: the topic and the headers."""
         return self._commands_of_steps, command_headers(id=id, expected_version=expected_version)
+
+
+def states_of(aggregate: Node) -> StoreNode:
+    """The table of an aggregate's states. It is added when it is first needed.
+
+    It folds the events like any projection, so backfills, rebuilds and erasures need no other case.
+    """
+    assert isinstance(aggregate, DeciderNode), aggregate.name
+    for child in aggregate.children:
+        if isinstance(child, _StatesNode):
+            return child
+    table = _StatesNode(
+        name=f"{aggregate.name}-states",
+        key_serde=aggregate.key_serde,
+        value_serde=aggregate.state_serde,
+        on_error=STOP,  # An event that is skipped would leave a wrong state for ever.
+        state_key_serde=aggregate.state_key_serde,
+        state_serde=aggregate.state_serde,
+        input_value_serde=aggregate.value_serde,
+        function=partial(_applied, aggregate.model),
+        init=aggregate.model.init,
+        backfill=True,
+    )
+    aggregate.add(table)
+    return table
+
+
+class _StatesNode(KeyedFoldNode):
+    """Like its aggregate, it takes a rebuild and no migration."""
+
+    can_migrate = False
+
+
+def _applied(model: Model, state: Any, event: Any) -> Any:
+    """The aggregate applies an event as it is read back, so this does too."""
+    return model.apply(state, model.events.decode(model.events.encode(event)))
 
 
 def _annotated_classes(read: Function, at: int, what: str) -> list[type]:

@@ -75,7 +75,7 @@ def _check_ranked(name: str, table: StoreNode, *, backfill: bool) -> None:
     if table.events:
         raise ConfigError(
             f"{name}: aggregate {table.name} emits events, and not its states",
-            hint=f"fold {table.name}.events with @app.table, and rank that table",
+            hint=f"rank {table.name}.states",
         )
     if table.window_of_rows is not None or isinstance(table.window, SpanWindow):
         raise ConfigError(

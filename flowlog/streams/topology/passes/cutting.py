@@ -63,7 +63,9 @@ def check_aggregates_alone(app: Compilation) -> None:
         for step in (one for one in app.steps_behind(roots) if one.events and owners != {one}):
             raise TopologyError(
                 f"the events of {step.name} are combined with other input in the same task",
-                hint=f'use {step.name}.events.repartition(name="...") there',
+                hint=f'use {step.name}.events.repartition(name="...") there. For its states, join in'
+                f" a view; or pass {step.name}.states through a step under @app.stream, and join its"
+                ' .repartition(name="...").to_table(name="...")',
             )
 
 
