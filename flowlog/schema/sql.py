@@ -10,7 +10,10 @@ from typing import Final
 from .model import ANY_JSON, DataType, Kind
 
 SQLITE_DIGITS: Final = 15
-"""SQLite's numbers keep so many digits. A decimal that may have more is text."""
+"""SQLite's numbers keep so many digits."""
+SQLITE_SCALE: Final = 4
+"""A decimal that may have more digits is still a number if it has at most so many places, as amounts
+of money do. The sink then refuses the rare value that is too long. Any other decimal is text."""
 _COLUMN_TYPES: Final[dict[Kind, tuple[str, str, str]]] = {
     "bool": ("BOOLEAN", "BOOLEAN", "BOOLEAN"),
     "int": ("BIGINT", "INTEGER", "BIGINT"),
@@ -92,8 +95,9 @@ def postgres_type(described: DataType) -> str:
 
 def sqlite_type(described: DataType) -> str:
     """The type of a new column."""
-    precision = described.precision or 0
-    if 0 < precision <= SQLITE_DIGITS and 0 <= (described.scale or 0) <= precision:
+    precision, scale = described.precision or 0, described.scale or 0
+    is_short = precision <= SQLITE_DIGITS or scale <= SQLITE_SCALE
+    if precision > 0 and is_short and 0 <= scale <= precision:
         return "NUMERIC"
     return _COLUMN_TYPES[described.column_kind][1]
 

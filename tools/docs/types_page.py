@@ -96,8 +96,9 @@ def blocks() -> Iterator[str]:
         "A domain counts as its base type."
         " In SQLite, MySQL, MariaDB and Iceberg, a `timedelta` is a count of"
         " microseconds. **SQLite sorts a `Decimal` as text**, which keeps all its digits. To sort by"
-        " it, declare at most 15 digits with pydantic's `max_digits`, or"
-        " create the table yourself with a `NUMERIC` column, which takes up to 15 digits."
+        " it, declare at most 15 digits or at most 4 decimal places, with pydantic's `max_digits` and"
+        " `decimal_places` or a view's cast. The column is then `NUMERIC`, and a row fails if its value"
+        " has more than 15 digits, unless it is a whole number of 64 bits."
     )
     yield "## Topic formats"
     yield table(

@@ -102,9 +102,14 @@ def _number(value: float) -> float:
 
 
 def _decimal_number(value: Decimal) -> float:
-    """SQLite keeps 15 digits of a number."""
+    """SQLite keeps a whole number of 64 bits, and 15 digits of any other."""
+    if isfinite(value) and abs(value) < 2**63 and value == int(value):
+        return int(value)
     if not (isfinite(value) and abs(value) < 1e15 and Decimal(f"{float(value):.15g}") == value):
-        raise ValueError(f"{value} has more than the 15 digits that SQLite keeps; use TEXT")
+        raise ValueError(
+            f"{value} has more than the 15 digits that SQLite keeps; round it, or create the table"
+            " with a TEXT column"
+        )
     return float(value)
 
 
