@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
@@ -39,11 +39,13 @@ from .rewrites import rewritten
 from .rewrites.empty_totals import empty_row_of, with_empty_totals_excused
 from .rewrites.late_failures import with_late_failures
 from .rewrites.totals import causes_of
-from .sources import find_source, named_steps, steps_of
+from .sources import Source, find_source, named_steps, steps_before, steps_of, with_guessed_time
 from .terms import ref
 from .time_plan import Timing
 
 GivenFunctions = Iterable[Callable[..., Any]] | Mapping[str, Callable[..., Any]]
+Find = Callable[[str], Source]
+T = TypeVar("T")
 
 
 def add_view(
@@ -66,29 +68,44 @@ def add_view(
             hint=f"give the view another name. {RUN_CELLS_AGAIN}",
         )
     policy = None if on_error is None else policies.checked(on_error)
-    by_name, builder = _by_name(functions), Builder(app, name, keep_streams=keep_streams)
-    known_topics = set(app._topics)
-    with _naming(name), _new_steps(app) as added:
-        query = plan_of(app, sql, by_name, timing)
-        built = replace(query, plan=with_empty_totals_excused(with_late_failures(query.plan), name))
-        add = add_open_windows if timing.emit == "update" else add_result
-        try:
-            result = add(builder, built, RowType.of(query, value))
-        except UnsupportedSqlError as error:
-            raise error.at(parse(sql)) from None
-        steps, text, called = added(), plan_text(query), _called(query, by_name)
-        causes, empty_row = causes_of(query.plan), empty_row_of(query)
-        for step in steps:
-            bound, time = builder.bounds.get(step, ""), _time_name(query) if step is result else ""
-            step.on_error = policy
-            needs = builder.needs.get(step)
-            step.in_view = ViewPart(
-                name, text, called, bound, value, time, needs, causes, empty_row
+    by_name, known_topics = _by_name(functions), set(app._topics)
+    has_grace = timing.grace is not None
+
+    def add_steps(find: Find) -> tuple[Node, list[Node]]:
+        builder = Builder(app, name, keep_streams=keep_streams, has_grace=has_grace)
+        with _naming(name), _new_steps(app) as added:
+            query = plan_of(app, sql, by_name, timing, find)
+            plan = with_empty_totals_excused(with_late_failures(query.plan), name)
+            add = add_open_windows if timing.emit == "update" else add_result
+            try:
+                result = add(builder, replace(query, plan=plan), RowType.of(query, value))
+            except UnsupportedSqlError as error:
+                raise error.at(parse(sql)) from None
+            steps = added()
+            part = ViewPart(
+                name,
+                plan_text(query),
+                _called(query, by_name),
+                value_type=value,
+                causes=causes_of(query.plan),
+                empty_row=empty_row_of(query),
+                has_grace=has_grace,
             )
-        if backfill:
-            _set_backfill(name, steps)
-    if timing.grace is not None:
-        _refuse_local_times(app, query)
+            for step in steps:
+                step.on_error = policy
+                step.in_view = replace(
+                    part,
+                    bound=builder.bounds.get(step, ""),
+                    time_column=_time_name(query) if step is result else "",
+                    needs=builder.needs.get(step),
+                )
+            if backfill:
+                _set_backfill(name, steps)
+        if has_grace:
+            _refuse_local_times(app, query)
+        return result, steps
+
+    result, steps = _guessing_times_if_needed(add_steps, partial(find_source, app), has_grace)
     if isinstance(timing.late, str) and timing.late not in known_topics:
         _fit_late_topic(steps)
     return (
@@ -98,9 +115,18 @@ def add_view(
     )
 
 
-def plan_of(app: AppCore, sql: str, functions: Functions, timing: Timing) -> Query:
+def _guessing_times_if_needed(add: Callable[[Find], T], find: Find, has_grace: bool) -> T:
+    """A view that can do without the times of steps keeps that plan, because it may be stored."""
+    if not has_grace:
+        return add(find)
+    with suppress(UnsupportedSqlError):
+        return add(find)
+    return add(lambda name: with_guessed_time(find(name)))
+
+
+def plan_of(app: AppCore, sql: str, functions: Functions, timing: Timing, find: Find) -> Query:
     """The plan whose text is stored."""
-    reader = Reader(partial(find_source, app), functions, app.name)
+    reader = Reader(find, functions, app.name)
     return rewritten(reader.query(parse(sql), Scope()), reader.namer, timing)
 
 
@@ -131,10 +157,20 @@ def _called(query: Query, functions: Functions) -> tuple[Callable[..., Any], ...
 
 def _refuse_local_times(app: AppCore, query: Query) -> None:
     """The steps go by the records' timestamps, which must be the times that the expressions read."""
-    sources = (x.source for x in query.plan.walk() if isinstance(x, Scan) and x.source.time_column)
+    sources = (x.source for x in query.plan.walk() if isinstance(x, Scan) and _is_utc(x.source))
     for name in {name for source in sources for name in source_topics(source.node())}:
         if (topic := app._topics.get(name)) and topic.timestamp_of is not None:
             topic.timestamp_of = without_local_times(topic.timestamp_of)
+
+
+def _is_utc(source: Source) -> bool:
+    """Whether its event time cannot be read as local: it has no zone, or a view has read it as UTC."""
+    if not source.time_column or source.is_time_guessed:
+        return False
+    views = (one.in_view for one in steps_before(source) if one.in_view)
+    return source.types[source.time_column].kind == "timestamp" or not all(
+        x.has_grace for x in views
+    )
 
 
 def _fit_late_topic(steps: list[Node]) -> None:

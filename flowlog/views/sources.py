@@ -13,7 +13,7 @@ from flowlog.streams.api.event_sourcing import states_of
 from flowlog.streams.serdes.serde import STR, Serde, plain_of, rows_of
 from flowlog.streams.topology.graph.nodes import Node, StoreNode
 from flowlog.streams.topology.graph.topics import ts_as_written
-from flowlog.streams.topology.graph.walks import in_order
+from flowlog.streams.topology.graph.walks import in_order, reachable
 
 from .expressions import DeclaredColumn, SqlType, UnsupportedSqlError, columns_of
 from .expressions.declared import whole_value
@@ -32,6 +32,7 @@ class Source:
 
     node: gives its step. For a topic or an aggregate, that call may add it to the app.
     time_column: the column that is the event time of a stream; "" if there is none.
+    is_time_guessed: nothing declares that column; see `with_guessed_time`.
     key_names: for the table of a view, the columns that its key consists of.
     causes: for a view that may stay empty although its sources have rows, those sources.
     empty_row: for a view, the columns that come only from totals, and their values before any input.
@@ -43,6 +44,7 @@ class Source:
     key_serde: Serde[Any]
     node: Callable[[], Node]
     time_column: str = ""
+    is_time_guessed: bool = False
     key_names: tuple[str, ...] = ()
     causes: tuple[Source, ...] = ()
     empty_row: tuple[tuple[str, Any], ...] = ()
@@ -103,6 +105,31 @@ def find_source(app: AppCore, name: str) -> Source:
         return _of_step(step)
     causes = tuple(find_source(app, one) for one in view.causes)
     return replace(_of_step(step), causes=causes, empty_row=view.empty_row)
+
+
+def with_guessed_time(source: Source) -> Source:
+    """A function's results have the event time of its input, and usually a field that shows it.
+
+    That is the field with the name that `ts=` has on the way there, or else the only `datetime`.
+    """
+    if source.is_table or source.time_column:
+        return source
+    steps = steps_before(source)
+    readers = [topic.timestamp_of for x in steps if (topic := x.read_topic) and topic.timestamp_of]
+    if not readers or all(one.in_view or one.read_topic for one in steps):
+        return source
+    names = [ts_as_written(one) for one in readers]
+    fields = [one for one in columns_of(source.declared) if one.attribute]
+    moments = [one for one in fields if one.type.kind == "timestamptz"]
+    named = [x for x in fields if x.attribute in names and (x in moments or x.type.is_integer)]
+    if len(found := named or moments) != 1:
+        return source
+    return replace(source, time_column=found[0].name, is_time_guessed=True)
+
+
+def steps_before(source: Source) -> set[Node]:
+    """Its own step, and all that its records have passed."""
+    return reachable([source.node()], lambda one: one.parents)
 
 
 def _of_topic(app: AppCore, name: str) -> Source:

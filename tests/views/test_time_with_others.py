@@ -56,20 +56,17 @@ def in_zone():
     time.tzset()
 
 
-@pytest.mark.parametrize(
-    ("zone", "value", "count", "fails"),
-    [
-        ("UTC", Event, 1, False),
-        ("IST-5:30", Event, 1, True),
-        ("IST-5:30", Entries, 1, True),
-        ("IST-5:30", Event, 64, True),
-    ],
-)
-def test_a_time_without_a_zone_fails_unless_local_time_is_utc(in_zone, zone, value, count, fails):
+@pytest.mark.parametrize(("zone", "fails"), [("UTC", False), ("IST-5:30", True)])
+@pytest.mark.parametrize(("value", "count"), [(Event, 1), (Entries, 1), (Event, 64)])
+def test_a_time_that_a_view_has_read_as_utc_fails_in_other_zones(
+    in_zone, zone, value, count, fails
+):
     in_zone(zone)
-    app, _ = made(
-        "select _key, date_trunc('second', t) s, count(*) k from a group by all", value=value
-    )
+    app = fl.App("app", on_error=fl.dlq())
+    app.topic("a", value=value, ts="t")
+    app.view("plain", "select who, t from a")
+    sql = "select who, date_trunc('second', t) s, count(*) k from plain group by all"
+    app.view("v", sql, grace="5s").to("out")
     naive = replace(event(0), t=moment(START_MS).replace(tzinfo=None))
     with app.test() as t:
         for one, times in (naive, count), (event(0), 1):
@@ -79,7 +76,7 @@ def test_a_time_without_a_zone_fails_unless_local_time_is_utc(in_zone, zone, val
         t.finish()
         assert ["TZ=UTC" in one.error for one in t.dead_letters()] == [True] * count * fails
         assert [(x.value["s"], x.value["k"]) for x in t.read("out")] == [
-            (moment(START_MS), 2 - fails)
+            (moment(START_MS), 1 if fails else count + 1)
         ]
 
 

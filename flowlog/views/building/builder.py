@@ -144,8 +144,8 @@ def _with_failures(exprs: Sequence[Expr], origins: Sequence[Expr]) -> Serde[Any]
 class Builder:
     """Adds the steps of one view."""
 
-    def __init__(self, app: AppCore, view: str, *, keep_streams: bool) -> None:
-        self.app, self.view = app, view
+    def __init__(self, app: AppCore, view: str, *, keep_streams: bool, has_grace: bool) -> None:
+        self.app, self.view, self.has_grace = app, view, has_grace
         self.bounds: dict[Node, str] = {}
         """For each store, what it keeps. The text follows the word "keeps"."""
         self.needs: dict[Node, RecordNeeds] = {}

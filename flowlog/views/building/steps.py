@@ -30,6 +30,7 @@ from flowlog.views.terms import all_of
 from .builder import Builder, RecordKey, Rows, serde_of, tuples
 from .groups import add_groups
 from .keys import TableKey, key_fields
+from .step_times import with_checked_times
 
 
 @singledispatch
@@ -50,8 +51,13 @@ def rows_of(plan: Plan, builder: Builder) -> Rows:
 def _(plan: Scan, builder: Builder) -> Rows:
     source = plan.source
     key = RecordKey(Column(KEY, source.types[KEY], plan.label), source.record_key.read)
-    inputs = (ClassInput(source.declared, plan.label),)
-    return Rows(source.node(), "table" if source.is_table else "records", inputs, key=key)
+    node, time = source.node(), source.time_column
+    if source.is_time_guessed and plan.time_column:
+        node = with_checked_times(source, builder.name("time"))
+    # The steps go by the records' timestamps, so the expressions must read that field as `ts=` does.
+    is_local = builder.has_grace and time and source.types[time].kind == "timestamptz"
+    inputs = (ClassInput(source.declared, plan.label, local_time=time if is_local else ""),)
+    return Rows(node, "table" if source.is_table else "records", inputs, key=key)
 
 
 @build.register

@@ -32,7 +32,10 @@ from .pruning import SharedNeeds, prune
 from .windows import as_windows
 
 _COUNT: Final = Function("count", "", "count(*)", nulls="never", is_aggregate=True).of([], BIGINT)
-_DECLARE_TIME: Final = 'a stream has one if its topic is declared with ts="field"'
+_DECLARE_TIME: Final = (
+    'a stream has one if its topic is declared with ts="field", and the results of a step if they'
+    " keep that field"
+)
 _GIVE_GRACE: Final = 'say how late a record may come, as in app.view(..., grace="10s")'
 
 

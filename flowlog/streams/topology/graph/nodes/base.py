@@ -92,6 +92,7 @@ class ViewPart:
     time_column: for the last step of a stream, the column that is its event time; "" if there is none.
     needs: what the step asks of each record, if anything.
     causes, empty_row: see `Source` in `flowlog.views`.
+    has_grace: the view goes by event time.
     """
 
     view: str
@@ -103,6 +104,7 @@ class ViewPart:
     needs: RecordNeeds | None = None
     causes: tuple[str, ...] = ()
     empty_row: tuple[tuple[str, Any], ...] = ()
+    has_grace: bool = False
 
     @property
     def fact(self) -> wiring.ViewSql:
