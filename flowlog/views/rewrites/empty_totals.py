@@ -37,10 +37,10 @@ def with_empty_totals_excused(plan: Plan, view: str) -> Plan:
     plan = plan.map_inputs(lambda one: with_empty_totals_excused(one, view))
     if isinstance(plan, Project) and (guard := _guard(plan, plan.expressions, view)):
         return replace(plan, input=Filter(plan.input, (guard,)))
-    can_have = isinstance(plan, Filter | Join) and plan.conditions
-    if can_have and (guard := _guard(plan, [joined("and", plan.conditions)], view)):
-        return replace(plan, conditions=(guard, *plan.conditions))
-    return plan
+    if not (isinstance(plan, Filter | Join) and plan.conditions):
+        return plan
+    guard = _guard(plan, [joined("and", plan.conditions)], view)
+    return replace(plan, conditions=(guard, *plan.conditions)) if guard else plan
 
 
 def empty_row_of(query: Query) -> tuple[tuple[str, Any], ...]:
