@@ -82,3 +82,17 @@ def test_a_total_with_input_fails_as_any_row_does():
     app.view("report", "select (sum(total) / count(*))::tinyint as mean from orders")
     with app.test() as t, pytest.raises(ProcessingError):
         t.send("orders", Order("ada", 300), key="o1")
+
+
+def test_the_row_outlasts_a_rebuild_and_a_repartitioning():
+    def made(version):
+        app = shop(version=version)
+        app.view("report", TOTAL)
+        return app, app.view("reader", "select count(*) as n, sum(n) as orders from report")
+
+    with made(1)[0].test(partitions=1) as t:
+        app, reader = made(2)
+        t.deploy(app, partitions=4)
+        assert rows(reader) == [(1, 0)]
+        t.send("orders", Order("ada", 1), key="o1")
+        assert rows(reader) == [(1, 1)]
