@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from flowlog.errors import ConfigError
 from flowlog.streams import on_error as policies
@@ -35,12 +36,16 @@ from .reading.queries import Reader
 from .reading.scopes import Scope
 from .reading.syntax import parse
 from .rewrites import rewritten
+from .rewrites.empty_totals import empty_row_of, with_empty_totals_excused
+from .rewrites.late_failures import with_late_failures
 from .rewrites.totals import causes_of
-from .sources import find_source, named_steps, steps_of
+from .sources import Source, find_source, named_steps, steps_before, steps_of, with_guessed_time
 from .terms import ref
 from .time_plan import Timing
 
 GivenFunctions = Iterable[Callable[..., Any]] | Mapping[str, Callable[..., Any]]
+Find = Callable[[str], Source]
+T = TypeVar("T")
 
 
 def add_view(
@@ -63,26 +68,44 @@ def add_view(
             hint=f"give the view another name. {RUN_CELLS_AGAIN}",
         )
     policy = None if on_error is None else policies.checked(on_error)
-    by_name, builder = _by_name(functions), Builder(app, name, keep_streams=keep_streams)
-    known_topics = set(app._topics)
-    with _naming(name), _new_steps(app) as added:
-        query = plan_of(app, sql, by_name, timing)
-        add = add_open_windows if timing.emit == "update" else add_result
-        try:
-            result = add(builder, query, RowType.of(query, value))
-        except UnsupportedSqlError as error:
-            raise error.at(parse(sql)) from None
-        steps, text, called = added(), plan_text(query), _called(query, by_name)
-        causes = causes_of(query.plan)
-        for step in steps:
-            bound, time = builder.bounds.get(step, ""), _time_name(query) if step is result else ""
-            step.on_error = policy
-            needs = builder.needs.get(step)
-            step.in_view = ViewPart(name, text, called, bound, value, time, needs, causes)
-        if backfill:
-            _set_backfill(name, steps)
-    if timing.grace is not None:
-        _refuse_local_times(app, query)
+    by_name, known_topics = _by_name(functions), set(app._topics)
+    has_grace = timing.grace is not None
+
+    def add_steps(find: Find) -> tuple[Node, list[Node]]:
+        builder = Builder(app, name, keep_streams=keep_streams, has_grace=has_grace)
+        with _naming(name), _new_steps(app) as added:
+            query = plan_of(app, sql, by_name, timing, find)
+            plan = with_empty_totals_excused(with_late_failures(query.plan), name)
+            add = add_open_windows if timing.emit == "update" else add_result
+            try:
+                result = add(builder, replace(query, plan=plan), RowType.of(query, value))
+            except UnsupportedSqlError as error:
+                raise error.at(parse(sql)) from None
+            steps = added()
+            part = ViewPart(
+                name,
+                plan_text(query),
+                _called(query, by_name),
+                value_type=value,
+                causes=causes_of(query.plan),
+                empty_row=empty_row_of(query),
+                has_grace=has_grace,
+            )
+            for step in steps:
+                step.on_error = policy
+                step.in_view = replace(
+                    part,
+                    bound=builder.bounds.get(step, ""),
+                    time_column=_time_name(query) if step is result else "",
+                    needs=builder.needs.get(step),
+                )
+            if backfill:
+                _set_backfill(name, steps)
+        if has_grace:
+            _refuse_local_times(app, query)
+        return result, steps
+
+    result, steps = _guessing_times_if_needed(add_steps, partial(find_source, app), has_grace)
     if isinstance(timing.late, str) and timing.late not in known_topics:
         _fit_late_topic(steps)
     return (
@@ -92,9 +115,18 @@ def add_view(
     )
 
 
-def plan_of(app: AppCore, sql: str, functions: Functions, timing: Timing) -> Query:
-    """The plan that the steps are built from."""
-    reader = Reader(partial(find_source, app), functions, app.name)
+def _guessing_times_if_needed(add: Callable[[Find], T], find: Find, has_grace: bool) -> T:
+    """A view that can do without the times of steps keeps that plan, because it may be stored."""
+    if not has_grace:
+        return add(find)
+    with suppress(UnsupportedSqlError):
+        return add(find)
+    return add(lambda name: with_guessed_time(find(name)))
+
+
+def plan_of(app: AppCore, sql: str, functions: Functions, timing: Timing, find: Find) -> Query:
+    """The plan whose text is stored."""
+    reader = Reader(find, functions, app.name)
     return rewritten(reader.query(parse(sql), Scope()), reader.namer, timing)
 
 
@@ -125,10 +157,20 @@ def _called(query: Query, functions: Functions) -> tuple[Callable[..., Any], ...
 
 def _refuse_local_times(app: AppCore, query: Query) -> None:
     """The steps go by the records' timestamps, which must be the times that the expressions read."""
-    sources = (x.source for x in query.plan.walk() if isinstance(x, Scan) and x.source.time_column)
+    sources = (x.source for x in query.plan.walk() if isinstance(x, Scan) and _is_utc(x.source))
     for name in {name for source in sources for name in source_topics(source.node())}:
         if (topic := app._topics.get(name)) and topic.timestamp_of is not None:
             topic.timestamp_of = without_local_times(topic.timestamp_of)
+
+
+def _is_utc(source: Source) -> bool:
+    """Whether its event time cannot be read as local: it has no zone, or a view has read it as UTC."""
+    if not source.time_column or source.is_time_guessed:
+        return False
+    views = (one.in_view for one in steps_before(source) if one.in_view)
+    return source.types[source.time_column].kind == "timestamp" or not all(
+        x.has_grace for x in views
+    )
 
 
 def _fit_late_topic(steps: list[Node]) -> None:
@@ -176,7 +218,8 @@ def _new_steps(app: AppCore) -> Iterator[Callable[[], list[Node]]]:
     roots, rekeyed, before = dict(app._roots), dict(app._rekeyed_tables), set(steps_of(app))
 
     def added() -> list[Node]:
-        old = {*before, *app._roots.values(), *app._rekeyed_tables.values()}
+        states = (child for step in before if step.events for child in step.children)
+        old = {*before, *app._roots.values(), *app._rekeyed_tables.values(), *states}
         return [one for one in steps_of(app) if one not in old]
 
     try:

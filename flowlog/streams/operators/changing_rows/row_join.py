@@ -51,6 +51,8 @@ class _Work(msgspec.Struct, array_like=True, gc=False):
 
     row: None if it was only retracted.
     next_name, match_count: the first of those rows that it has not met, and its matches until then.
+    first_retracted: how many copies the first of its changes took back. If the store lacks them,
+        they cancel no later addition.
     """
 
     key: bytes
@@ -62,6 +64,7 @@ class _Work(msgspec.Struct, array_like=True, gc=False):
     next_name: bytes = b""
     match_count: int = 0
     number: int = -1
+    first_retracted: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,6 +127,8 @@ class RowJoin(SortedRows):
                 known.time_ms = max(known.time_ms, time_ms)
                 if row is not None:
                     known.row = row
+            elif old is not None:
+                work.first_retracted = count
 
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
         """Retract the records of these rows' keys, also those that wait. A table's rows follow their table."""
@@ -181,8 +186,9 @@ class RowJoin(SortedRows):
         own, other = start + _SIDES[side], start + _SIDES[1 - side]
         before = self.get(own, work.identity)
         old: Copies = NO_ROW if before is None else (before.row, before.count)
-        if (count := old[1] + work.weight) < 0:
+        if old[1] + work.weight < 0:
             report_unknown_row(self._name)
+        count = max(old[1], work.first_retracted) + work.weight
         new: Copies = (old[0] if work.row is None else work.row, count) if count > 0 else NO_ROW
         if old == new:
             return 0, True
