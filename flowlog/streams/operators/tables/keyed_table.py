@@ -81,6 +81,15 @@ class KeyedStates(Table):
         entries = [cached(group[0]) or load(group[0]) for group in groups]
         return fold_groups(groups, entries, update, self._fold.init, self._dirty)
 
+    def add_first_state(self, key: bytes) -> None:
+        """Give a key a state, unless it has one. Its time is before that of any record."""
+        entry = self._young.get(key) or self._load(key)
+        if entry.value is UNSET:
+            entry.value, entry.timestamp_ms = self._fold.init(), max(entry.timestamp_ms, 0)
+            if not entry.is_dirty:
+                entry.is_dirty = True
+                self._dirty.append(entry)
+
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
         for key in row_keys:
             entry = self._young.get(key) or self._load(key)
@@ -159,15 +168,6 @@ class KeyedStates(Table):
 
 class KeyedTable(KeyedStates):
     """A table without windows."""
-
-    def add_first_state(self, key: bytes) -> None:
-        """Give a key a state, unless it has one. Its time is before that of any record."""
-        entry = self._young.get(key) or self._load(key)
-        if entry.value is UNSET:
-            entry.value, entry.timestamp_ms = self._fold.init(), max(entry.timestamp_ms, 0)
-            if not entry.is_dirty:
-                entry.is_dirty = True
-                self._dirty.append(entry)
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; one whose function raises goes to `on_failure` and changes nothing."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flowlog.streams.operators.tables.keyed_table import KeyedTable
+from flowlog.streams.operators.tables.keyed_table import KeyedStates
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 
 
@@ -26,5 +26,5 @@ class FirstRows:
         """Like a record, it must not come while a job holds the task's input."""
         while self._lacking:
             stage, key = self._lacking.pop()
-            assert isinstance(stage.operator, KeyedTable), stage.node.name
+            assert isinstance(stage.operator, KeyedStates), stage.node.name
             stage.operator.add_first_state(key)
