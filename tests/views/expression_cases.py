@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import re
+from array import array
 from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
 from math import inf, nan
@@ -87,6 +88,7 @@ VALUES: dict[str, tuple[SqlType, list[Any]]] = {
     "l": (SqlType("bigint"), [0, 2, -7, 150, 1700000000123, 2**53 + 1, 2**63 - 1, -(2**63)]),
     "h": (SqlType("hugeint"), [0, 3, -(2**64), 10**30]),
     "f": (SqlType("double"), _FLOATS),
+    "g": (SqlType("float"), [*array("f", _FLOATS), *array("f", [3e38, 2**24, 1e-45, 2.675])]),
     "p": _decimal(12, 2, "0 1.5 2.5 -2.5 -0.04 0.05 7 123.45 9999999999.99"),
     "q": _decimal(38, 6, "0 1.5 -0.000001 2.345678 -7 12345678901234567890123456789012.5"),
     "s": (SqlType("varchar"), _TEXTS),
@@ -154,12 +156,12 @@ def _literal(value: Any) -> str:
 
 
 _GROUPS = {
-    "N": "nilhfpq",
+    "N": "nilhfgpq",
     "I": "nil",
     "M": "dtz",
     "T": "tz",
-    "O": "bnlfpqsdtzcvuy",
-    "S": "bilfpsdtzcu",
+    "O": "bnlfgpqsdtzcvuy",
+    "S": "bilfgpsdtzcu",
 }
 _LITERALS = {
     "b": ["true", "false"],
@@ -183,7 +185,7 @@ TEMPLATES = {
         $b <and|or> $b; $b and $b or $b; not $b; $O is <null|not null>; $b is <true|not true|false>
         $@ is <distinct|not distinct> from $@; $f is <distinct|not distinct> from $f; $l = '2'
         $N <between|not between> $N and $N; $N <in|not in> (1, 2.5, -7); $@ <in|not in> ($@, $@)
-        $n <in|not in> (1, null); $s in ('a', 'abc'); $f in (0, 'nan'); $s <like|not like|ilike> $s
+        $n <in|not in> (1, null); $s in ('a', 'abc'); <$f|$g> in (0, 'nan'); $g <=|«> <0.1|$g|$f|$l>; $s <like|not like|ilike> $s
         $s like <'a%'|'%c'|'%b%'|'a'|'%'|'a_c'|'%a%c%'|'_%'|''>; $s <like|not ilike> 'a!%%' escape '!'
         <starts_with|ends_with|contains|prefix|suffix>($s, $s); <isnan|isinf|isfinite>($f)
         regexp_matches($s, <'^a.*c$'|'\\w{3}'|'x', 'i'|'c.', 's'>); regexp_full_match($s, 'a+')
@@ -198,18 +200,22 @@ TEMPLATES = {
         date_diff('<UNITS>', $M, $M); date_diff('day', '2020-01-01', $T)""",
     "f": """
         $f <+|-|*|/|//|%> $N; $N </|**> $N; $p // $N; - $f; <abs|floor|ceil|trunc|round>($f); floor($l)
-        round($f, $n); <sqrt|exp|ln|log|log2|log10>($N); power($f, $f); <$N|$w|$b>::double
+        round($f, $n); <sqrt|exp|ln|log|log2|log10>($N); power($f, $f); <$N|$g|$w|$b>::double
         epoch(<$M|$v>); extract(epoch from $T); <greatest|least>($f, $N, $f)""",
+    "g": """
+        $g <+|-|*|/|//|%> <$g|$l|$p>; $I / $g; - $g; <abs|floor|ceil|trunc|round>($g); round($g, $n)
+        <$l|$h|$f|$p|$q|$w|$b>::<real|float>; try_cast(<$f|$w> as float4); coalesce($g, <$l|$q>)
+        <'16777217.0000000001'|16777217.0000000001|9007199791611905>::float""",
     "p": """
         $p <+|-|*|%> <$p|$q|$I>; $I * (1 - $p); - $p; <abs|floor|ceil|trunc|round>(<$p|$q>)
-        round(<$p|$q>, <1|4|-1>); <$N|$w|$b>::decimal(<10, 2|4|38, 10>); coalesce($p, <$q|$I>)
+        round(<$p|$q>, <1|4|-1>); <$N|$g|$w|$b>::decimal(<10, 2|4|38, 10>); coalesce($p, <$q|$I>)
         case when $b then $p else $I end""",
     "s": """
         <lower|upper|trim|ltrim|rtrim|md5>($s); <trim|ltrim|rtrim>($s, $s); trim(both 'a' from $s)
         substring($s, $n); substr($s, $n, $n); substring($s from 2 for 2); <left|right>($s, $n)
         <lpad|rpad>($s, $n, $s); replace($s, $s, $s); split_part($s, <$s|','>, $n); $s ¦¦ $S
         concat($s, $S, $s); concat_ws($s, $s, $S); string_split($s, <$s|','>)[$n]; $r.name; try_cast($p as decimal(2, 2))::varchar
-        <$b|$l|$f|$p|$q|$d|$t|$z|$c|$u>::varchar; <dayname|monthname>($M)
+        <$b|$l|$f|$g|$p|$q|$d|$t|$z|$c|$u>::varchar; <dayname|monthname>($M)
         regexp_extract($s, <'[a-c]+'|'(a)(X)?', 2|'(B)', 1, 'i'>)
         regexp_replace($s, <'a', '-'|'(a)(.)', '\\2\\1', 'g'|'b*', '-', 'g'|'$', '!', 'g'>)
         strftime($M, '<%Y-%m-%d %H:%M:%S.%f|%y {%j} %I%p %g%%|%a %A %b %B %G %V %u %w|%-d %-m %-H %-y %-j>')""",

@@ -122,7 +122,7 @@ def test_a_key_that_a_dict_may_lack_is_null() -> None:
 
 
 def test_python_types_lead_back_to_the_same_columns() -> None:
-    kept = [one for one in COLUMNS if one.type.kind not in ("integer", "hugeint")]
+    kept = [one for one in COLUMNS if one.type.kind not in ("integer", "hugeint", "float")]
     assert [columns_of(list[python_type(one.type)])[0].type.item for one in kept] == [
         one.type for one in kept
     ]
@@ -193,7 +193,7 @@ def test_substitution_replaces_whole_expressions_and_follows_null() -> None:
         ("a1[1:2]", "cannot run"),
         ("l1 in (select 1)", "this form"),
         ("l1 between symmetric 2 and 1", "this form"),
-        ("f1::float", "no type"),
+        ("f1::bit", "no type"),
         ("d1 > '2024-02-30'", "cannot cast '2024-02-30'"),
         ("t1 + interval '1 month 2 days'", "cannot read the interval"),
         ("date_trunc('decade', t1)", "lack the unit"),

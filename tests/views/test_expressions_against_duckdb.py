@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import re
+from array import array
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from math import isclose
@@ -33,6 +34,7 @@ ROW = TupleInput(COLUMNS)
 PARSERS: dict[str, Any] = {
     "boolean": "true".__eq__,
     "double": float,
+    "float": lambda text: array("f", [float(text)])[0],
     "decimal": Decimal,
     "varchar": str,
     "uuid": UUID,

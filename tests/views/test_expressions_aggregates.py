@@ -28,9 +28,16 @@ CALLS = [
     *("count(*)", "count(a2)", "count(s2)", "count(*) filter (where b2)", "sum(b2)", "mean(n1)"),
     *(f"{name}({x})" for name in ("sum", "avg") for x in ("n1", "l2", "h2", "p1", "q2", SMALL)),
     *("sum(f1) filter (where abs(f1) <> 1e308)", "sum(p1 * (1 - n2)) filter (where b1)"),
-    *(f"{name}({x}2)" for name in ("min", "max") for x in "blhfpqsdtzcvuy"),
-    *(f"count(distinct {x}2)" for x in "blhfpqsdtzcvuy"),
-    *("min(f1)", "max(f1)", "max(distinct n1)", "count(distinct n1) filter (where b2)"),
+    *(f"{name}({x}2)" for name in ("min", "max") for x in "blhfgpqsdtzcvuy"),
+    *(f"count(distinct {x}2)" for x in "blhfgpqsdtzcvuy"),
+    *(
+        "sum(p2::real)",
+        "avg(n1::real)",
+        "min(f1)",
+        "max(f1)",
+        "max(distinct n1)",
+        "count(distinct n1) filter (where b2)",
+    ),
     *(f"{name}(b{n})" for name in ("bool_and", "bool_or", "count_if") for n in (1, 2)),
     *(
         f"{name}({x})"
@@ -56,7 +63,7 @@ def expected(rows: list[tuple[Any, ...]], calls: list[Any], grouped: bool) -> di
 def assert_same(ours: tuple[Any, ...], theirs: list[Any], calls: list[Any]) -> None:
     for call, one, their in zip(calls, ours, theirs, strict=True):
         assert one is not None or call.type.nullable, call.text()
-        if call.type.kind == "double" and None not in (one, their):
+        if call.type.is_floating and None not in (one, their):
             assert type(one) is float
             # DuckDB's sums lose the small values beside 1e16.
             slack = 20 if "f" in {column.name[0] for column in call.columns()} else 0

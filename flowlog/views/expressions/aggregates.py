@@ -140,7 +140,7 @@ def _result_type(name: str, types: list[SqlType]) -> SqlType | None:
         )
     if not kind.is_number or name in ("bool_and", "bool_or", "count_if"):
         return None
-    if name != "sum" or kind.kind == "double":
+    if name != "sum" or kind.is_floating:
         return DOUBLE
     if kind.is_integer:
         return HUGEINT
@@ -203,8 +203,8 @@ class _Planner:
             return self.count(args[0] if args else None)
         value = args[0]
         if name == _DISTINCT:
-            is_double = value.type.kind == "double"  # A set would hold each NaN.
-            counted = _computed("sorted", encode_value, BLOB, value) if is_double else value
+            is_floating = value.type.is_floating  # A set would hold each NaN.
+            counted = _computed("sorted", encode_value, BLOB, value) if is_floating else value
             return self._keep("distinct", counted, BIGINT)
         if name in ("min", "max"):
             found = self._extreme(name, value)
@@ -240,7 +240,7 @@ class _Planner:
             return call(">", self._count_if(value), constant(0))
         if value.type.kind == "boolean":
             return _computed("hugeint", "{0}", HUGEINT, self._count_if(value))
-        if value.type.kind == "double" and name in ("sum", "avg"):
+        if value.type.is_floating and name in ("sum", "avg"):
             total = _computed("double", float, DOUBLE, self._keep("sum", value, DOUBLE))
             return total if name == "sum" else call("/", total, self.count(value))
         whole, unit = _as_integer(value)
@@ -255,10 +255,10 @@ class _Planner:
     def _extreme(self, name: str, value: Expr) -> Expr:
         """`fl.min` and `fl.max` skip NaN, which is SQL's greatest double."""
         found = self._keep(name, value, value.type.or_null())
-        if value.type.kind != "double":
+        if not value.type.is_floating:
             return found
         has_nan = call(">", self._count_if(call("isnan", value)), constant(0))
-        if_nan = call("case", has_nan, Constant(nan, DOUBLE))
+        if_nan = call("case", has_nan, Constant(nan, value.type.or_null(False)))
         return call("coalesce", *((if_nan, found) if name == "max" else (found, if_nan)))
 
     def _at_extreme(self, name: str, value: Expr, by: Expr) -> Expr:
@@ -302,7 +302,7 @@ def _as_integer(value: Expr) -> tuple[Expr, int]:
     """The number times a unit that makes it whole, and that unit."""
     if value.type.is_integer:
         return value, 1
-    if value.type.kind == "double":
+    if value.type.is_floating:
         return _computed("units", _float_units, HUGEINT, value), _FLOAT_UNIT
     scale, scaleb = _scale_of(value.type), numbers.EXACT.scaleb
     return _computed("units", lambda x: int(scaleb(x, scale)), HUGEINT, value), 10**scale

@@ -12,7 +12,7 @@ from flowlog.schema.model import DECIMAL_PRECISION
 from . import numbers
 from .code import TupleInput, compile_value, value_of
 from .errors import SqlLimitError, SqlValueError, UnsupportedSqlError
-from .sql_types import DECIMAL, DOUBLE, INTEGER_BITS, MOMENTS, NULL, VARCHAR, SqlType
+from .sql_types import DECIMAL, DOUBLE, FLOAT, INTEGER_BITS, MOMENTS, NULL, VARCHAR, SqlType
 from .tree import IMPLICIT_CAST, Column, Constant, Expr, Function
 
 _DIGITS: Final = {"tinyint": 3, "smallint": 5, "integer": 10, "bigint": 19, "hugeint": 38}
@@ -44,6 +44,14 @@ _CODE: Final = {
     ("timestamptz", "timestamp"): "{0}.replace(tzinfo=None)",
     **{(kind, "date"): "{0}.date()" for kind in ("timestamp", "timestamptz")},
     ("timestamp", "time"): "{0}.time()",
+    **{(kind, "float"): "numbers.exact_as_single({0})" for kind in ("boolean", "int", "decimal")},
+    ("double", "float"): "numbers.double_as_single({0})",
+    ("varchar", "float"): "numbers.parse_single({0})",
+    ("float", "boolean"): "{0} != 0",
+    ("float", "int"): "numbers.float_as_integer({0})",
+    ("float", "decimal"): "numbers.float_as_decimal({0}, SCALE)",
+    ("float", "double"): "{0}",
+    ("float", "varchar"): "numbers.single_as_text({0})",
 }
 """By source and target. The range of an integer or a decimal is checked afterwards."""
 
@@ -134,7 +142,7 @@ def widens(expr: Expr, target: SqlType) -> bool:
         return INTEGER_BITS[source.kind] < INTEGER_BITS[target.kind]
     if source.kind in MOMENTS and target.kind in MOMENTS:
         return MOMENTS.index(source.kind) < MOMENTS.index(target.kind)
-    return source.is_exact and target.kind == "double"
+    return source.is_number and target.kind == "double"
 
 
 def digits_of(kind: SqlType) -> tuple[int, int]:
@@ -181,7 +189,7 @@ def _wider(a: SqlType, b: SqlType) -> SqlType:
             scale = min(scale, DECIMAL_PRECISION - whole)
         return SqlType("decimal", precision=min(whole + scale, DECIMAL_PRECISION), scale=scale)
     if a.is_number and b.is_number:
-        return DOUBLE
+        return DOUBLE if "double" in (a.kind, b.kind) else FLOAT
     if a.kind in MOMENTS and b.kind in MOMENTS:
         return max(a, b, key=lambda one: MOMENTS.index(one.kind))
     raise UnsupportedSqlError(

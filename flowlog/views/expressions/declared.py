@@ -39,6 +39,7 @@ _KINDS: Final = {
 _CLASSES: Final[dict[str, Any]] = {
     **dict.fromkeys(INTEGER_BITS, int),
     "boolean": bool,
+    "float": float,
     "double": float,
     "decimal": Decimal,
     "varchar": str,

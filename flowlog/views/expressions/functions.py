@@ -64,6 +64,10 @@ def _matcher(method: str) -> Callable[..., Any]:
 _TABLE: Final[list[tuple[str, str, Any]]] = [
     # In a signature, ! marks a constant, ? an argument that may be left out, and T is a timestamp with or
     # without a zone. The first form that takes the arguments counts.
+    ("round", "float integer? -> float", numbers.round_single),
+    ("floor", "float -> float", numbers.whole(math.floor)),
+    ("ceil", "float -> float", numbers.whole(math.ceil)),
+    ("trunc", "float -> float", numbers.whole(math.trunc)),
     ("round", "double integer? -> double", numbers.round_float),
     ("floor", "double -> double", numbers.whole(math.floor)),
     ("ceil", "double -> double", numbers.whole(math.ceil)),
@@ -203,6 +207,8 @@ def call(name: str, *args: Expr) -> Expr:
 
 def _takes(name: str, form: Form, args: Sequence[Expr]) -> bool:
     """A text literal may stand for a time beside another time, as in date_diff('day', '2025-01-01', t)."""
+    if form.gives.kind == "float" and args[0].type.kind != "float":  # NULL is taken for a double.
+        return False
     moments = {one.type.kind for one in args} & {"timestamp", "timestamptz"}
     return all(
         widens(one, kind) or (name == "date_diff" and is_text_literal(one) and kind.kind in moments)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+import struct
 from collections.abc import Callable
 from decimal import ROUND_HALF_UP, Context, Decimal
 from math import copysign, inf, isfinite, nan
@@ -21,6 +22,7 @@ _NUMBER: Final = re.compile(r"[+-]?(\d+(_\d+)*\.?|\.\d)(\d+(_\d+)*)?([eE][+-]?\d
 _NOT_FINITE: Final = re.compile(r"[+-]?(nan|inf|infinity)", re.IGNORECASE)
 _OTHER_BASE: Final = re.compile(r"0[xX][0-9a-fA-F]+|0[bB][01]+")
 SPACES: Final = " \t\n\v\f\r"
+_SINGLE: Final = struct.Struct("<f")
 
 
 def overflow(value: Any, type_name: str) -> NoReturn:
@@ -176,6 +178,45 @@ def parse_float(text: str) -> float:
     bare = text.strip(SPACES)
     is_number = _NUMBER.fullmatch(bare) or _NOT_FINITE.fullmatch(bare)
     return float(bare) if is_number else bad_cast(text, "double")
+
+
+def single(x: float) -> float:
+    """The nearest value of SQL's `float`, which has single precision."""
+    try:
+        rounded: float = _SINGLE.unpack(_SINGLE.pack(x))[0]
+    except OverflowError:
+        return copysign(inf, x)
+    return rounded
+
+
+def double_as_single(x: float) -> float:
+    rounded = single(x)
+    return rounded if isfinite(rounded) or not isfinite(x) else overflow(x, "float")
+
+
+def exact_as_single(x: int | Decimal) -> float:
+    """Rounding twice could make a tie. So an inexact double is first made odd, which no tie is."""
+    near = float(x)
+    if near and isfinite(near) and not near / math.ulp(near) % 2:
+        exact = Decimal.from_float(near)
+        near = near if exact == x else math.nextafter(near, inf if exact < x else -inf)
+    return single(near)
+
+
+def parse_single(text: str) -> float:
+    near = parse_float(text)
+    return exact_as_single(parse_decimal(text)) if near and isfinite(near) else near
+
+
+def single_as_text(x: float) -> str:
+    """With the fewest digits that give it back."""
+    shortened = (float(f"{x:.{digits}g}") for digits in range(1, 10))
+    return str(next((one for one in shortened if single(one) == x), x))
+
+
+def round_single(x: float, digits: int = 0) -> float:
+    rounded = single(round_float(x, digits))
+    return rounded if isfinite(rounded) else x
 
 
 def extreme(choose: Callable[..., Any], *, of_floats: bool) -> Callable[..., Any]:

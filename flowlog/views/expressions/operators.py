@@ -88,10 +88,10 @@ def _is(name: str, args: Args) -> Expr:
 
 def _compare(name: str, args: Args) -> Expr:
     args = unified(args, to_compare=True)
-    is_double = args[0].type.kind == "double"
+    is_floating = args[0].type.is_floating
     if name in _COMPARISONS:
-        return infix(name, _COMPARISONS[name][is_double]).of(args, BOOLEAN)
-    code = _COMPARISONS["=" if "not" in name else "<>"][is_double]
+        return infix(name, _COMPARISONS[name][is_floating]).of(args, BOOLEAN)
+    code = _COMPARISONS["=" if "not" in name else "<>"][is_floating]
     return infix(name, code, nulls="never", takes_nulls=True).of(args, BOOLEAN)
 
 
@@ -135,7 +135,7 @@ def _extreme(name: str, args: Args) -> Expr | None:
     kind = common_type(args)
     if kind.kind == "interval":  # DuckDB takes 1 day to be greater than 100 hours here.
         raise UnsupportedSqlError(f"views have no {name} of intervals", hint="use CASE")
-    code = numbers.extreme(max if name == "greatest" else min, of_floats=kind.kind == "double")
+    code = numbers.extreme(max if name == "greatest" else min, of_floats=kind.is_floating)
     function = Function(name, code, nulls="all", takes_nulls=True)
     return function.of(unified(args), kind) if kind.is_ordered else None
 
@@ -148,21 +148,23 @@ def _arithmetic(name: str, args: Args) -> Expr | None:
         return None
     kind = common_type(args)
     kind = BIGINT if kind.kind == "null" else kind
-    code: str | Callable[..., Any] = f"{{0}} {name} {{1}}"
+    code, floating = f"{{0}} {name} {{1}}", kind if kind.is_floating else DOUBLE
     if name == "/":
-        kind, code = DOUBLE, "{0} / {1} if {1} else numbers.divide_by_zero({0}, {1})"
+        kind, code = floating, "{0} / {1} if {1} else numbers.divide_by_zero({0}, {1})"
     elif kind.is_integer and name == "%":
         code = "{0} % {1} if {0} >= 0 < {1} else numbers.remainder({0}, {1})"
     elif kind.is_integer:
-        code = checked("numbers.quotient({0}, {1})" if name == "//" else str(code), kind)
+        code = checked("numbers.quotient({0}, {1})" if name == "//" else code, kind)
     elif name == "//":
-        kind, code = DOUBLE, numbers.float_quotient
+        kind, code = floating, "numbers.float_quotient({0}, {1})"
     elif kind.kind == "decimal":
         return _decimal_arithmetic(
             name, [implicit(x, kind) if x.type.kind == "null" else x for x in args]
         )
     elif name == "%":
-        code = numbers.float_remainder
+        code = "numbers.float_remainder({0}, {1})"
+    if kind.kind == "float":
+        code = f"numbers.single({code})"
     return infix(name, code).of([implicit(one, kind) for one in args], kind)
 
 
@@ -208,7 +210,7 @@ def _signed(name: str, args: Args) -> Expr | None:
         code = checked(code, kind)
     elif kind.kind == "decimal":
         code = "{0}.copy_abs()" if is_abs else "numbers.EXACT.minus({0})"
-    elif kind.kind not in ("double", "interval") or (is_abs and kind.kind == "interval"):
+    elif not kind.is_floating and (is_abs or kind.kind != "interval"):
         return None
     return Function(name, code, "" if is_abs else "-{0}", is_operator=not is_abs).of(args, kind)
 
@@ -301,7 +303,7 @@ def _list_contains(name: str, args: Args) -> Expr | None:
     if not (kind.text() == item.text() or (kind.is_exact and item.is_exact)):
         return None
     wanted = args[1] if args[1].type.is_exact and kind.is_exact else implicit(args[1], kind)
-    code = "{1} in {0}" + " or {1} != {1} and any(x != x for x in {0})" * (kind.kind == "double")
+    code = "{1} in {0}" + " or {1} != {1} and any(x != x for x in {0})" * kind.is_floating
     code = f"None if {{0}} is None else False if not {{0}} else None if {{1}} is None else {code}"
     return Function("list_contains", code, takes_nulls=True).of([args[0], wanted], BOOLEAN)
 

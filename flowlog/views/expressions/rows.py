@@ -49,7 +49,7 @@ def _speller(kind: SqlType) -> Callable[[Any], Any] | None:
             "views cannot group or join by a value without a declared type",
             hint="declare the field's type in its class",
         )
-    if kind.kind == "double":
+    if kind.is_floating:
         return lambda value: value + 0.0 if value == value else nan
     if kind.item is not None and (item := _speller(kind.item)):
         return lambda items: [None if one is None else item(one) for one in items]

@@ -1,6 +1,7 @@
 """`SqlType`: the types of a view's values, under DuckDB's names.
 
 boolean, double, varchar, blob    bool, float, str, bytes
+float                             a float that 32 bits can hold
 tinyint ... hugeint               int
 decimal                           a finite Decimal, with exactly the digits of its scale if it has one
 uuid, date, time                  UUID, date, a time without a zone
@@ -50,8 +51,12 @@ class SqlType:
         return self.is_integer or self.kind == "decimal"
 
     @property
+    def is_floating(self) -> bool:
+        return self.kind in ("float", "double")
+
+    @property
     def is_number(self) -> bool:
-        return self.is_exact or self.kind == "double"
+        return self.is_exact or self.is_floating
 
     @property
     def is_ordered(self) -> bool:
@@ -83,6 +88,7 @@ BOOLEAN: Final = SqlType("boolean")
 INTEGER: Final = SqlType("integer")
 BIGINT: Final = SqlType("bigint")
 HUGEINT: Final = SqlType("hugeint")
+FLOAT: Final = SqlType("float")
 DOUBLE: Final = SqlType("double")
 DECIMAL: Final = SqlType("decimal")
 VARCHAR: Final = SqlType("varchar")

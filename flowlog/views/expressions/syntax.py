@@ -82,6 +82,7 @@ _TYPES: Final = {
     "INT": "integer",
     "BIGINT": "bigint",
     "INT128": "hugeint",
+    "FLOAT": "float",
     "DOUBLE": "double",
     "TEXT": "varchar",
     "VARCHAR": "varchar",

@@ -107,7 +107,7 @@ class Constant(Expr):
             return "null" if value is None else str(value).lower()
         if kind == "varchar":
             return "'" + str(value).replace("'", "''") + "'"
-        if kind == "double":
+        if self.type.is_floating:
             return repr(value) if "e" in repr(value) else f"{value!r}e0"
         if self.type.is_exact:
             return f"{Decimal(value):f}"
