@@ -11,7 +11,7 @@ To add a kind of relation, write a file with:
 
 1. A subclass of `plan.Plan` or `plan.Unary`. Its `line` must say all that its results depend on, because
    the plan's text is all that tells an edit. Override the facts in which it differs: `columns`,
-   `only_grows`, `time_column`, `key`, `streams` and `has_copies`.
+   `only_grows`, `time_column`, `key`, `streams`, `has_copies` and `most_rows`.
 2. A way into the plan. New syntax starts in `reading`: `ranks.read_window` gets every function with OVER,
    `tables._join` every join, and `tables._item` all else in FROM. What the plan can already say, such as a
    join with conditions on time, is better matched by a rewrite. List that in `rewrites.rewritten`, after

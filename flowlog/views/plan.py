@@ -8,15 +8,21 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Any, Literal, Self
+from math import inf, prod
+from typing import Any, Final, Literal, Self
 
-from .expressions import Column, Expr, SortKey
+from .expressions import Column, Expr, SortKey, constant, is_constant
 from .sources import Source
-from .terms import Output, Ref, by_ref, conjuncts, inlined, or_null, ref, refs
+from .terms import Namer, Output, Ref, by_ref, conjuncts, inlined, is_call, or_null, ref, refs
 
 Show = Callable[[Expr], str]
 Key = tuple[Ref, ...]
 How = Literal["inner", "left", "outer", "semi", "anti", "scalar"]
+
+FEW_ROWS: Final = 100
+"""A side of a join that has no more rows needs no equality."""
+ONE_KEY: Final = ((constant(True), constant(True)),)
+"""The `equal` of such a join."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -72,6 +78,11 @@ class Plan:
     def has_copies(self) -> bool:
         """Whether several of its rows may have one identity, as equal records of a stream have."""
         return any(one.has_copies for one in self.inputs)
+
+    @property
+    def most_rows(self) -> float:
+        """How many rows it can have, whatever the data."""
+        return inf
 
     @cached_property
     def refs(self) -> frozenset[Ref]:
@@ -155,6 +166,27 @@ class Scan(Plan):
 
 
 @dataclass(frozen=True, eq=False)
+class Values(Plan):
+    """Constant rows. The rewrites replace it."""
+
+    results: tuple[Column, ...]
+    rows: tuple[tuple[Expr, ...], ...]
+
+    key = time_column = None
+
+    @property
+    def inputs(self) -> tuple[Plan, ...]:
+        return ()
+
+    def with_inputs(self, *inputs: Plan) -> Self:
+        return self
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        return self.results
+
+
+@dataclass(frozen=True, eq=False)
 class Filter(Unary):
     """The rows for which all conditions are true."""
 
@@ -166,6 +198,10 @@ class Filter(Unary):
     @property
     def expressions(self) -> Sequence[Expr]:
         return self.conditions
+
+    @property
+    def most_rows(self) -> float:
+        return self.input.most_rows
 
 
 @dataclass(frozen=True, eq=False)
@@ -192,6 +228,10 @@ class Mapped(Unary):
         is_kept = key is not None and all(one in self.passed for one in key)
         return tuple(self.passed[one] for one in key or ()) if is_kept else None
 
+    @property
+    def most_rows(self) -> float:
+        return self.input.most_rows
+
     @cached_property
     def passed(self) -> dict[Ref | None, Ref]:
         """For each column of the input that it passes on unchanged, its first such column."""
@@ -208,7 +248,7 @@ class Project(Mapped):
 
 @dataclass(frozen=True, eq=False)
 class Shared(Mapped):
-    """One use of a CTE that is computed once. All uses have its label, and no filter enters it."""
+    """One use of a CTE or another relation that is computed once. All uses have its label, and no filter enters it."""
 
     label: str
 
@@ -242,6 +282,12 @@ class Aggregate(Unary):
     @property
     def key(self) -> Key:
         return tuple(ref(column) for column, _ in self.groups)
+
+    @property
+    def most_rows(self) -> float:
+        values = [value for _, value in self.groups if not is_constant(value)]
+        count = prod(2 + x.type.nullable if x.type.kind == "boolean" else inf for x in values)
+        return min(count, self.input.most_rows) if values else 1
 
 
 @dataclass(frozen=True, eq=False)
@@ -304,8 +350,17 @@ class Join(Plan):
     def streams(self) -> tuple[str, ...]:
         return super().streams if self.has_pairs else self.left.streams
 
+    @cached_property
+    def most_rows(self) -> float:
+        left, right = self.left.most_rows, self.right.most_rows
+        if not self.has_pairs:
+            return left
+        return max(left * right, left + right) if self.how == "outer" else left * right
+
     def _matches_one_row(self, side: int) -> bool:
-        key, values = self.inputs[side].key, (pair[side] for pair in self.equal)
+        if self.equal == ONE_KEY:
+            return self.inputs[side].most_rows == 1
+        key, values = self.inputs[side].key, (_compared(pair[side]) for pair in self.equal)
         return key is not None and {ref(x) for x in values if isinstance(x, Column)} >= {*key}
 
 
@@ -346,6 +401,10 @@ class Union(Plan):
                 return ref(column)
         return None
 
+    @property
+    def most_rows(self) -> float:
+        return sum(one.most_rows for one in self.branches)
+
 
 @dataclass(frozen=True, eq=False)
 class Top(Unary):
@@ -383,6 +442,10 @@ class Top(Unary):
         is_one_each = self.size == 1 and 0 < len(plain) == len(self.partition)
         return tuple(dict.fromkeys(plain)) if is_one_each else self.input.key
 
+    @property
+    def most_rows(self) -> float:
+        return min(self.input.most_rows, inf if self.partition else self.size or inf)
+
 
 def filtered(plan: Plan, conditions: Iterable[Expr]) -> Plan:
     """A `Filter`, if there is a condition."""
@@ -396,6 +459,27 @@ def projected(plan: Plan, outputs: Iterable[Output]) -> Project:
         values = by_ref(plan.outputs)
         return Project(plan.input, tuple((one, inlined(expr, values)) for one, expr in outputs))
     return Project(plan, tuple(outputs))
+
+
+def reusable(plan: Plan, namer: Namer) -> Plan:
+    """The same rows and columns, for several places in a plan. Its stores are then there only once."""
+    if plan.outer_refs or not _ends_in_stores(plan):
+        return plan
+    return Shared(plan, tuple((one, one) for one in plan.columns), namer.label("shared rows"))
+
+
+def _ends_in_stores(plan: Plan) -> bool:
+    """For a backfill, the steps between a table and a store must serve no other store."""
+    if isinstance(plan, Filter | Project | Union):
+        return all(map(_ends_in_stores, plan.inputs))
+    return bool(plan.inputs)
+
+
+def _compared(value: Expr) -> Expr:
+    """A side of `same_group`, as it was given."""
+    while is_call(value, "or null", "key"):
+        [value] = value.args
+    return value
 
 
 def _all(conditions: Sequence[Expr], show: Show) -> str:

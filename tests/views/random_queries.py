@@ -56,7 +56,8 @@ class Queries:
             kinds = [self._chance(0.3) for _ in range(self.random.randint(1, 3))]
             (one, columns), (other, _) = (self._select(depth - 1, kinds=kinds) for _ in range(2))
             columns = [Value(x.sql, x.is_text) for x in columns]
-            return f"({one}) union {self._of('all', 'all', '')} ({other})", columns
+            way = self._of("union all", "union all", "union", "except", "intersect")
+            return f"({one}) {way} ({other})", columns
         return self._select(depth)
 
     def _select(
@@ -68,6 +69,11 @@ class Queries:
         if self._chance(0.35):
             scope, grouping = self._grouped(scope)
             tail += grouping
+        elif depth and self._chance(0.1):
+            scope = [*scope, *[self._subquery_value(scope, depth)] * 3]
+        if self._chance(0.15):
+            scope, window = self._with_partitions(scope)
+            tail += window
         values = [self._value(scope, kind) for kind in kinds] if kinds else self._values(scope)
         columns = [Value(f"c{at}", x.is_text, x.may_be_null) for at, x in enumerate(values)]
         items = ", ".join(f"{x.sql} as {y.sql}" for x, y in zip(values, columns, strict=True))
@@ -90,9 +96,48 @@ class Queries:
             Value(f"sum({number}) filter (where {self._condition(scope)})"),
             Value(f"{self._of('min', 'max')}({text})", True),
         ]
+        keys = ", ".join(x.sql for x in groups)
+        if groups and self._chance(0.3):
+            first, last = groups[0].sql, groups[-1].sql
+            aggregates += [Value(f"grouping({self._of(keys, last)})", may_be_null=False)] * 2
+            keys = self._of(
+                f"rollup ({keys})",
+                f"cube ({keys})",
+                f"{first}, rollup ({last})",
+                f"grouping sets (({first}), ({last}){self._of('', ', ()', f', ({keys})')})",
+            )
+            groups = [Value(x.sql, x.is_text) for x in groups]
         scope = [*groups, *groups, *aggregates]
-        tail = f" group by {', '.join(x.sql for x in groups) or '()'}"
+        tail = f" group by {keys or '()'}"
         return scope, tail + (f" having {self._condition(scope)}" if self._chance(0.3) else "")
+
+    def _with_partitions(self, scope: list[Value]) -> tuple[list[Value], str]:
+        """Aggregates over whole partitions, and the WINDOW that one of them names."""
+
+        def partition() -> str:
+            terms = [self._of(*scope).sql for _ in range(self._of(0, 1, 1, 2))]
+            return f"(partition by {', '.join(terms)})" if terms else "()"
+
+        number, text = self._column(scope, False), self._column(scope, True)
+        name = self._name("p")
+        values = [
+            Value(f"{self._of('sum', 'min', 'count')}({number}) over {partition()}"),
+            Value(f"count(*) over {name}", may_be_null=False),
+            Value(f"max({text}) over {self._of(name, partition())}", True),
+        ]
+        return [*scope, *values, *values], f" window {name} as {partition()}"
+
+    def _subquery_value(self, scope: list[Value], depth: int) -> Value:
+        source, inner = self._relation(depth - 1)
+        where = f"from {source} where {self._of('true', self._equality(scope, inner))}"
+        outer, value = self._column(scope, False), self._column(inner, False)
+        forms = (
+            f"(select {self._of('sum', 'max', 'count')}({value}) {where})",
+            f"(select {value} {where} order by 1{self._of('', ' desc')} limit 1)",
+            f"(select distinct {value} {where} and {value} = 1)",
+            f"({outer} {self._of('', 'not ')}in (select {value} {where}))::bigint",
+        )
+        return Value(self._of(*forms))
 
     def _ranked(self, sql: str, columns: list[Value], *, may_add: bool) -> tuple[str, list[Value]]:
         ways = "", " desc", " nulls first", " desc nulls first"
@@ -116,10 +161,15 @@ class Queries:
         sql, scope = self._relation(depth, named)
         for _ in range(self._of(0, 0, 1, 1, 2) if depth else 0):
             other, columns = self._relation(depth, named if self._chance(0.7) else "")
+            how = self._of("", "", "left", "left", "right", "full", "semi", "anti", ",")
+            has_few_rows = self._chance(0.15)
+            if has_few_rows:
+                other, columns = self._few_rows(other, columns, how)
             on = self._equality(scope, columns)
+            if has_few_rows and self._chance(0.5):
+                on = self._of("true", on.replace(" = ", " <= "))
             if self._chance(0.3):
                 on += f" and {self._condition([*scope, *columns])}"
-            how = self._of("", "", "left", "left", "right", "full", "semi", "anti", ",")
             if how == ",":
                 return f"{sql}, {other}", [*scope, *columns], [on]
             sql += f" {how} join {other} on {on}"
@@ -127,6 +177,23 @@ class Queries:
             if how in ("left", "right", "full"):
                 scope = [Value(one.sql, one.is_text) for one in scope]
         return sql, scope, []
+
+    def _few_rows(self, source: str, columns: list[Value], how: str) -> tuple[str, list[Value]]:
+        """A relation that needs no equality to be joined."""
+        number, text = self._column(columns, False), self._column(columns, True)
+        forms = [
+            f"select max({number}), min({text}) from {source}{self._of('', ' limit 5')}",
+            f"select {number}, {text} from {source} order by 1, 2 limit 2",
+        ]
+        if how not in ("right", "full"):
+            rows = (
+                f"({self._of(0, 1, 2, 'null::int')}, '{self._of(*TEXTS)}')"
+                for _ in range(self.random.randint(1, 4))
+            )
+            forms += [f"values {', '.join(rows)}"] * 2
+        alias = self._name("x")
+        sql = f"({self._of(*forms)}) {alias}(n, word)"
+        return sql, [Value(f"{alias}.n"), Value(f"{alias}.word", True)]
 
     def _relation(self, depth: int, named: str = "") -> tuple[str, list[Value]]:
         if not named and depth and self._chance(0.3):
@@ -152,9 +219,10 @@ class Queries:
         return self._of(
             f"{negated}exists (select 1 from {source} where {link}{own}{both})",
             f"{outer} {negated}in (select {value} from {source} where {link}{own})",
-            f"{outer} in (select {value} from {source} where true{own})",
+            f"{outer} {negated}in (select {value} from {source} where true{own})",
+            f"{negated}exists (from {source} where true{own})",
             f"{outer} {self._of('<', '=', '>=')} (select {aggregate} from {source} where {link}{own})",
-            f"{outer} = (select {aggregate} from {source} where true{own})",
+            f"{outer} {self._of('<', '=', '>=')} (select {aggregate} from {source} where true{own})",
             f"({self._condition(scope)} or {negated}exists (from {source} where {link}{own}))",
         )
 

@@ -25,6 +25,7 @@ is a `TupleInput(columns)` or a `ClassInput(cls, table)`, and `may_be_none` in a
     compile_key(exprs, inputs, into=, names=)           like a row; equal values have one spelling
     compile_order([SortKey(e, descending, nulls_first)], inputs)        bytes
     key_of(expr)                                        the expression with one spelling for equal values
+    same_group(a, b)                                    an equality by which NULL equals NULL
     row_serde(types)                                    for tuples: rows and keys
 
 Aggregates. `bind_aggregate(node, ...)`, for a node that `is_aggregate`, gives a `Call` with
@@ -34,7 +35,7 @@ input that reads its results, and `results`, with which `substitute` replaces th
 Errors. `UnsupportedSqlError(reason, hint=, node=)` is raised at the declaration, and `SqlValueError` for a row.
 """
 
-from .aggregates import AggregatePlan, bind_aggregate, is_aggregate, plan_aggregates
+from .aggregates import AggregatePlan, aggregate, bind_aggregate, is_aggregate, plan_aggregates
 from .casts import cast, unified
 from .code import (
     ClassInput,
@@ -49,7 +50,7 @@ from .code import (
 from .declared import DeclaredColumn, columns_of, python_type
 from .errors import SqlValueError, UnsupportedSqlError
 from .functions import call
-from .rows import SortKey, compile_key, compile_order, key_of, row_serde
+from .rows import SortKey, compile_key, compile_order, key_of, row_serde, same_group
 from .sql_types import SqlType
 from .syntax import Functions, Resolve, bind, bind_condition
 from .tree import Call, Column, Constant, Expr, constant
@@ -70,6 +71,7 @@ __all__ = [
     "SqlValueError",
     "TupleInput",
     "UnsupportedSqlError",
+    "aggregate",
     "bind",
     "bind_aggregate",
     "bind_condition",
@@ -88,6 +90,7 @@ __all__ = [
     "plan_aggregates",
     "python_type",
     "row_serde",
+    "same_group",
     "unified",
     "value_of",
 ]

@@ -84,7 +84,7 @@ def bind_aggregate(
         args = [bind(one, resolve, functions) for one in parts]
         if where is not None:
             args[:1] = [call("case", where, args[0] if args else constant(True))]
-        return _aggregate(name, args, may_be_empty)
+        return aggregate(name, *args, may_be_empty=may_be_empty)
     except UnsupportedSqlError as error:
         raise error.at(node) from None
 
@@ -115,7 +115,8 @@ def _name_and_arguments(node: Node) -> tuple[str, list[Node]]:
     return _DISTINCT if name == "count" else name, values
 
 
-def _aggregate(name: str, args: list[Expr], may_be_empty: bool) -> Call:
+def aggregate(name: str, *args: Expr, may_be_empty: bool = False) -> Call:
+    """Like `call`, for an aggregate."""
     if (kind := _result_type(name, [one.type for one in args])) is None:
         types = ", ".join(one.type.text() for one in args)
         hint = "cast the argument, or take epoch() of a time or an interval, which gives seconds"
@@ -196,9 +197,9 @@ class _Planner:
         self._table = table
         self._readers: dict[Expr, fl.Of] = {}
 
-    def result(self, aggregate: Expr) -> Expr:
-        assert isinstance(aggregate, Call), aggregate
-        name, kind, args = aggregate.name, aggregate.type, aggregate.args
+    def result(self, called: Expr) -> Expr:
+        assert isinstance(called, Call), called
+        name, kind, args = called.name, called.type, called.args
         if name == "count":
             return self.count(args[0] if args else None)
         value = args[0]

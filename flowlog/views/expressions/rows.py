@@ -16,8 +16,12 @@ from flowlog.streams.topology.graph.nodes.changes import one_spelling
 from .code import Inputs, compile_row, compile_value
 from .declared import python_type
 from .errors import UnsupportedSqlError
-from .sql_types import BLOB, SqlType
+from .operators import infix
+from .sql_types import BLOB, BOOLEAN, SqlType
 from .tree import Expr, Function
+
+OR_NULL: Final = Function("or null", "[{0}]", "[{0}]", nulls="never", takes_nulls=True)
+"""A value in a list. As the key of a join, NULL then matches NULL."""
 
 _NULL_FIRST: Final = b"\0"
 _NULL_LAST: Final = b"\xff"
@@ -40,6 +44,14 @@ def key_of(expr: Expr) -> Expr:
     """An equal value, which has the same bytes as all that equal it."""
     spell = _speller(expr.type)
     return Function("key", spell, "{0}").of([expr], expr.type) if spell else expr
+
+
+def same_group(one: Expr, other: Expr) -> Expr:
+    """An equality of two values of one type, which holds if GROUP BY would put them together."""
+    sides = [one, other]
+    if one.type.nullable or other.type.nullable or one.type.is_floating:
+        sides = [OR_NULL.of([key_of(x)], SqlType("list", item=x.type.or_null())) for x in sides]
+    return infix("=", "{0} == {1}").of(sides, BOOLEAN)
 
 
 def _speller(kind: SqlType) -> Callable[[Any], Any] | None:

@@ -1,4 +1,4 @@
-"""Reads a whole query: WITH, UNION and parentheses."""
+"""Reads a whole query: WITH, UNION, EXCEPT, INTERSECT and parentheses."""
 
 from __future__ import annotations
 
@@ -7,8 +7,27 @@ from dataclasses import replace
 
 from sqlglot import exp
 
-from flowlog.views.expressions import Column, Functions, UnsupportedSqlError, unified
-from flowlog.views.plan import Aggregate, Filter, Project, Query, Scan, Shared, Top, Union
+from flowlog.views.expressions import (
+    Column,
+    Functions,
+    UnsupportedSqlError,
+    aggregate,
+    call,
+    constant,
+    unified,
+)
+from flowlog.views.plan import (
+    Aggregate,
+    Filter,
+    Plan,
+    Project,
+    Query,
+    Scan,
+    Shared,
+    Top,
+    Union,
+    Values,
+)
 from flowlog.views.sources import Source
 from flowlog.views.terms import Namer
 
@@ -34,17 +53,16 @@ class Reader:
         scope = _with_ctes(node, scope)
         if isinstance(node, exp.Select):
             check_parts(
-                node, f"{_ENDING} expressions distinct from_ joins where group having qualify"
+                node,
+                f"{_ENDING} expressions distinct from_ joins where group having qualify windows",
             )
             return Select(self, node, read_from(self, node, scope), scope).query()
         if isinstance(node, exp.Subquery):
             check_parts(node, f"{_ENDING} this")
             query = self.query(node.this, scope)
-        elif isinstance(node, exp.Union):
-            check_parts(node, f"{_ENDING} this expression distinct")
-            query = self._union(node, scope)
         elif isinstance(node, exp.SetOperation):
-            raise refusal(node, "use SELECT DISTINCT with EXISTS or NOT EXISTS")
+            check_parts(node, f"{_ENDING} this expression distinct")
+            query = self._set_operation(node, scope)
         else:
             raise refusal(node)
         if not any(map(node.args.get, ("order", "limit", "offset"))):
@@ -63,11 +81,17 @@ class Reader:
         plan = Shared(cte.shared.plan, tuple(map(self.namer.output, cte.shared.columns)), cte.label)
         return Query(plan, cte.shared.names, plan.columns)
 
-    def _union(self, node: Node, scope: Scope) -> Query:
+    def _set_operation(self, node: Node, scope: Scope) -> Query:
+        if not (isinstance(node, exp.Union) or node.args.get("distinct")):
+            raise UnsupportedSqlError(
+                f"views cannot run {node.key.upper()} ALL",
+                hint="leave out ALL, or count the copies on each side with GROUP BY and join the counts",
+                node=node.expression,
+            )
         left, right = self.query(node.this, scope), self.query(node.expression, scope)
         if len(left.columns) != len(right.columns):
             raise UnsupportedSqlError(
-                f"UNION has queries with {len(left.columns)} and {len(right.columns)} columns",
+                f"{node.key.upper()} has queries with {len(left.columns)} and {len(right.columns)} columns",
                 hint="fill the missing ones with NULL",
                 node=node.expression,
             )
@@ -78,10 +102,22 @@ class Reader:
         types = (one.type.or_null(one.type.nullable or other.type.nullable) for one, other in pairs)
         columns = tuple(self.namer.output(one)[0] for one in map(Column, left.names, types))
         plan = Union((left.plan, right.plan), columns, tuple(zip(*pairs, strict=True)))
+        if not isinstance(node, exp.Union):
+            return Query(self._by_sides(plan, node), left.names, columns)
         if node.args.get("distinct"):
             groups = tuple((one, one) for one in columns)
             return Query(Aggregate(plan, groups, origin=node), left.names, columns)
         return Query(plan, left.names, columns)
+
+    def _by_sides(self, both: Union, node: Node) -> Plan:
+        """EXCEPT or INTERSECT: the distinct rows of both sides, by whether each side has them."""
+        side = self.namer.output(constant(True), "is left")[0]
+        picks = (*both.picks[0], constant(True)), (*both.picks[1], constant(False))
+        rows = Union(both.branches, (*both.results, side), picks)
+        some, every = (self.namer.output(aggregate(x, side)) for x in ("bool_or", "bool_and"))
+        groups = Aggregate(rows, tuple((x, x) for x in both.results), (some, every), origin=node)
+        is_except = isinstance(node, exp.Except)
+        return Filter(groups, (every[0],) if is_except else (some[0], call("not", every[0])))
 
 
 def _with_ctes(node: Node, scope: Scope) -> Scope:
@@ -99,6 +135,6 @@ def _with_ctes(node: Node, scope: Scope) -> Scope:
 def _is_worth_sharing(query: Query) -> bool:
     """A `row_number()` without a limit must get one from each use."""
     nodes = list(query.plan.walk())
-    has_store = not all(isinstance(one, Scan | Filter | Project | Union) for one in nodes)
+    has_store = not all(isinstance(one, Scan | Values | Filter | Project | Union) for one in nodes)
     is_open = any(isinstance(one, Top) and one.size is None for one in nodes)
     return has_store and not is_open and not query.plan.outer_refs

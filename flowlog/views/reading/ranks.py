@@ -12,6 +12,7 @@ from flowlog.views.expressions import Column, Expr, SortKey, UnsupportedSqlError
 from flowlog.views.expressions.sql_types import BIGINT
 from flowlog.views.plan import Plan, Top, filtered
 
+from .partitions import is_over_partition
 from .syntax import Node, check_parts, refusal
 from .timed import read_over
 
@@ -26,7 +27,10 @@ def read_window(select: Select, node: Node) -> Column:
             node,
             "ties would make the result any size: use row_number(), or join with the max() of each group",
         )
+    node = _written_out(node, select.named_windows)
     if not isinstance(node.this, exp.RowNumber):
+        if is_over_partition(node):
+            return select.partitions.read(node)
         return read_over(select, node)
     check_parts(node, "this partition_by order over")
     check_parts(node.this, "")
@@ -47,14 +51,36 @@ def read_window(select: Select, node: Node) -> Column:
     return select.windows[partition, order][0]
 
 
+def _written_out(node: Node, named: Sequence[Node]) -> Node:
+    """With the parts of the WINDOW that it names. A WINDOW may name an earlier one."""
+    if not node.alias:
+        return node
+    places = [at for at, one in enumerate(named) if one.name.lower() == node.alias.lower()]
+    if len(places) != 1:
+        raise refusal(node, f"declare it once, as in WINDOW {node.alias} AS (PARTITION BY ...)")
+    window, whole = _written_out(named[places[0]], named[: places[0]]).copy(), node.copy()
+    whole.set("alias", None)
+    for part in "partition_by", "order", "spec":
+        if given := window.args.get(part):
+            if node.args.get(part):
+                raise refusal(node, f"leave out what {node.alias} already says")
+            whole.set(part, given)
+    return whole
+
+
 def limited(select: Select, plan: Plan, node: Node, order: Sequence[SortKey]) -> Plan:
     """The rows of LIMIT and OFFSET. Without them ORDER BY has no effect, as a table has no order."""
     limit, offset = node.args.get("limit"), node.args.get("offset")
     if limit is None and offset is None:
         return plan
+    if limit is not None and offset is None and not order:
+        if not count_in(limit):
+            return filtered(plan, [constant(False)])
+        if plan.most_rows <= count_in(limit):
+            return plan
     if limit is None or not order:
         raise refusal(limit or offset, "a view needs both ORDER BY and LIMIT, to know its rows")
-    size, skipped = _count(limit), 0 if offset is None else _count(offset)
+    size, skipped = count_in(limit), 0 if offset is None else count_in(offset)
     if not size:
         return filtered(plan, [constant(False)])
     rank = _new_rank(select) if skipped else None
@@ -66,7 +92,8 @@ def _new_rank(select: Select) -> Column:
     return select.reader.namer.output(Column("rank", BIGINT))[0]
 
 
-def _count(clause: Node) -> int:
+def count_in(clause: Node) -> int:
+    """The number of a LIMIT or an OFFSET."""
     check_parts(clause, "expression")
     if not (isinstance(clause.expression, exp.Literal) and clause.expression.is_int):
         raise UnsupportedSqlError(

@@ -6,7 +6,7 @@ restates those that come after GROUP BY by the columns of the groups.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Literal
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Literal
 from sqlglot import exp
 
 from flowlog.views.expressions import (
+    Call,
     Column,
     Expr,
     SortKey,
@@ -24,11 +25,14 @@ from flowlog.views.expressions import (
     is_aggregate,
     is_constant,
 )
+from flowlog.views.expressions.sql_types import BIGINT
 from flowlog.views.plan import Aggregate, Plan, Query, Top, filtered, projected
-from flowlog.views.terms import aggregates_in, ref, refs
+from flowlog.views.terms import Ref, aggregates_in, ref, refs
 
 from . import ranks, subqueries
+from .grouping_sets import GROUPING, SET_NUMBER, grouped_by_sets, grouping_value, sets_of
 from .items import Item, items_of, position_in
+from .partitions import Partitions
 from .scopes import Relation, Scope, distinct_names
 from .syntax import Node, bare, check_parts, refusal, shown
 
@@ -47,18 +51,29 @@ class Select:
 
     def __init__(self, reader: Reader, node: Node, source: Relation, outer: Scope) -> None:
         self.reader, self.scope = reader, outer.within(source.entries)
-        self.additions: dict[Clause, list[Addition]] = {"rows": [], "groups": []}
+        self.partitions = Partitions(self)
+        self.named_windows: Sequence[Node] = node.args.get("windows") or ()
         self.windows: dict[object, tuple[Column, Addition]] = {}
         """By anything that is equal for equal window functions."""
         self._node, self._source = node, source.plan
         self._items: list[Item] = []
+        self._additions: dict[Addition, tuple[Clause, set[Ref]]] = {}
+        """Those of the subqueries, each with its place and the columns that it makes."""
+        self._set_terms = sets_of(group) if (group := node.args.get("group")) else [[]]
+        self._sets: list[list[Expr]] = []
         self._groups: list[Expr] = []
+
+    @property
+    def has_sets(self) -> bool:
+        """Whether it has several grouping sets. After GROUP BY, any key may then be NULL."""
+        return len(self._set_terms) > 1
 
     def query(self) -> Query:
         for item in items_of(self._node, self):  # A later item may use the alias of an earlier one.
             self._items.append(item)
         where = self._conditions("where", "rows")
-        self._groups = list(dict.fromkeys(self._group_by()))
+        self._sets = self._group_by()
+        self._groups = list(dict.fromkeys(key for one in self._sets for key in one))
         having, qualify = (
             self._conditions("having", "having"),
             self._conditions("qualify", "groups"),
@@ -66,17 +81,19 @@ class Select:
         distinct_on, order = self._distinct_on(), self._order_by()
         values = [one.value for one in self._items]
 
-        plan = self._added(self._source, self.additions["rows"], _same)
-        later = [*values, *having, *qualify, *distinct_on, *(one.expr for one in order)]
-        plan, lift = self._grouped(filtered(plan, where), later)
-        plan = filtered(self._added(plan, self.additions["groups"], lift), map(lift, having))
-        plan = self._added(plan, [addition for _, addition in self.windows.values()], lift)
+        calls = self._calls([*values, *having, *qualify, *distinct_on, *(x.expr for x in order)])
+        self._move_before_groups([*where, *self._groups, *calls])
+        plan = self._added(self._source, self._subqueries("rows"), _same)
+        plan, lift = self._grouped(filtered(plan, where), calls)
+        plan = filtered(self._added(plan, self._subqueries("groups"), lift), map(lift, having))
+        plan = self._added(plan, self._window_additions(), lift)
         plan = filtered(plan, map(lift, qualify))
         values, order = list(map(lift, values)), [replace(x, expr=lift(x.expr)) for x in order]
         if distinct_on:
             plan = Top(plan, tuple(map(lift, distinct_on)), tuple(order), 1, origin=self._node)
         elif self._node.args.get("distinct") and isinstance(self._node, exp.Select):
-            plan, lift = self._aggregate(plan, list(dict.fromkeys(values)), [], "SELECT DISTINCT")
+            distinct, columns = self._aggregate(plan, list(dict.fromkeys(values)), [])
+            plan, lift = distinct, self._lift(columns, plan.refs - distinct.refs, "SELECT DISTINCT")
             values, order = list(map(lift, values)), [replace(x, expr=lift(x.expr)) for x in order]
         plan = ranks.limited(self, plan, self._node, order)
         names = distinct_names(one.name for one in self._items)
@@ -97,19 +114,24 @@ class Select:
             values = [item.value for item in self._items] if is_all else [bind_term(one.this)]
             yield from (SortKey(value, *way) for value in values)
 
-    def add(self, clause: Clause, addition: Addition) -> None:
-        self.additions["rows" if clause == "rows" else "groups"].append(addition)
+    def add(self, clause: Clause, addition: Addition, *columns: Column) -> None:
+        """Note the join of a subquery, which makes these columns."""
+        self._additions[addition] = "rows" if clause == "rows" else "groups", refs(columns)
 
     def _resolve(self, clause: Clause, node: Node) -> Expr | None:
         if isinstance(node, exp.Column):
             return self._column(node, clause)
-        if isinstance(node, exp.Window) or is_aggregate(node):
+        if isinstance(node, exp.Window | exp.GroupingId) or is_aggregate(node):
             if clause == "rows":
                 raise UnsupportedSqlError(
                     f"{shown(node)} cannot be here", hint="use HAVING, QUALIFY or a subquery"
                 )
             if isinstance(node, exp.Window):
                 return ranks.read_window(self, node)
+            if isinstance(node, exp.Grouping | exp.GroupingId):
+                if not 0 < len(node.expressions) < 32:
+                    raise refusal(node, "give it columns of GROUP BY")
+                return GROUPING.of([self.bind(one, "rows") for one in node.expressions], BIGINT)
             rows, is_total = partial(self._resolve, "rows"), not self._node.args.get("group")
             is_total = is_total or self._may_lack_groups()
             call = bind_aggregate(node, rows, self.reader.functions, may_be_empty=is_total)
@@ -118,11 +140,9 @@ class Select:
         return subqueries.read_value(self, node, clause)
 
     def _may_lack_groups(self) -> bool:
-        """Whether GROUP BY ALL, or GROUP BY (), may stand for no column."""
-        group = self._node.args["group"]
-        if not group.args.get("all"):
-            terms = map(bare, group.expressions)
-            return all(isinstance(x, exp.Tuple) and not x.expressions for x in terms)
+        """Whether GROUP BY ALL, or one of the grouping sets, may stand for no column."""
+        if not self._node.args["group"].args.get("all"):
+            return not all(self._set_terms)
         plain = (one for one in self._node.expressions if not any(map(is_aggregate, one.walk())))
         aliases = {one.alias.lower() for one in self._node.expressions}
         names = (one.name.lower() for item in plain for one in item.find_all(exp.Column))
@@ -141,12 +161,16 @@ class Select:
         own, value = self.scope.own(node.name), named[-1].value
         if own is not None and (clause != "having" or own.value in self._groups):
             return own.value
-        windows = {ref(column) for column, _ in self.windows.values()}
-        if clause == "rows" and (aggregates_in([value]) or refs([value]) & windows):
+        if clause == "rows" and self._needs_groups(value):
             raise UnsupportedSqlError(
                 f"{node.name} is computed after this clause", hint="use HAVING or QUALIFY"
             )
         return value
+
+    def _needs_groups(self, value: Expr) -> bool:
+        """Whether it has an aggregate or a window function."""
+        windows = {ref(column) for column, _ in self.windows.values()} | self.partitions.refs
+        return bool(aggregates_in([value]) or refs([value]) & windows)
 
     def _term(self, node: Node) -> Expr:
         """Of ORDER BY or DISTINCT ON, where a name of the select list comes before a column."""
@@ -173,24 +197,24 @@ class Select:
             if name == "qualify" or not subqueries.read_filter(self, part, clause)
         ]
 
-    def _group_by(self) -> Iterator[Expr]:
-        if (group := self._node.args.get("group")) is None:
-            return
-        check_parts(group, "expressions all")
-        if group.args.get("all"):
-            windows = {ref(column) for column, _ in self.windows.values()}
-            for value in (one.value for one in self._items):
-                if not (aggregates_in([value]) or is_constant(value) or refs([value]) & windows):
-                    yield value
-        for term in map(bare, group.expressions):
-            if isinstance(term, exp.Rollup | exp.Cube | exp.GroupingSets):
-                raise refusal(term)
-            for node in map(bare, term.expressions if isinstance(term, exp.Tuple) else [term]):
-                at = position_in(self._items, node)
-                value = self.bind(node, "rows") if at is None else self._items[at].value
-                if aggregates_in([value]):
-                    raise refusal(node, "GROUP BY cannot have an aggregate")
-                yield value
+    def _group_by(self) -> list[list[Expr]]:
+        """The keys of each grouping set."""
+        if (group := self._node.args.get("group")) is not None and group.args.get("all"):
+            values = (one.value for one in self._items)
+            plain = [x for x in values if not (self._needs_groups(x) or is_constant(x))]
+            if any(columns & refs(plain) for _, columns in self._additions.values()):
+                raise refusal(group, "beside a subquery, list the groups, as in GROUP BY 1, 2")
+            return [plain]
+        terms = {id(node): node for one in self._set_terms for node in one}
+        keys = {known: self._key(node) for known, node in terms.items()}
+        return [[keys[id(node)] for node in one] for one in self._set_terms]
+
+    def _key(self, node: Node) -> Expr:
+        at = position_in(self._items, node)
+        value = self.bind(node, "rows") if at is None else self._items[at].value
+        if self._needs_groups(value):
+            raise refusal(node, "GROUP BY cannot have an aggregate or a window function")
+        return value
 
     def _distinct_on(self) -> list[Expr]:
         distinct = self._node.args.get("distinct") if isinstance(self._node, exp.Select) else None
@@ -207,35 +231,70 @@ class Select:
 
     # The plan
 
+    def _subqueries(self, clause: Clause) -> list[Addition]:
+        return [one for one, (place, _) in self._additions.items() if place == clause]
+
+    def _window_additions(self) -> list[Addition]:
+        """The whole partitions come first, because a rank takes its limit only from right above it."""
+        return [self.partitions.add, *(addition for _, addition in self.windows.values())]
+
+    def _move_before_groups(self, early: Sequence[Expr]) -> None:
+        """A subquery of the select list is needed earlier if these expressions read it, by an alias."""
+        read = refs(early)
+        for addition, (clause, columns) in reversed(self._additions.items()):
+            if clause == "rows" or columns & read:
+                self._additions[addition] = "rows", columns
+                values = self._read_by([addition], self._source)
+                if any(map(self._needs_groups, values)):
+                    raise refusal(self._node, "use HAVING or QUALIFY for what has an aggregate")
+                read |= refs(values)
+
+    def _read_by(self, additions: Sequence[Addition], plan: Plan) -> list[Expr]:
+        seen: list[Expr] = []
+        self._added(plan, additions, lambda expr: seen.append(expr) or expr)  # type: ignore[func-returns-value]  # It notes them.
+        return seen
+
     def _added(self, plan: Plan, additions: Sequence[Addition], lift: Lift) -> Plan:
         for addition in additions:
             plan = addition(plan, lift)
         return plan
 
-    def _grouped(self, plan: Plan, later: Sequence[Expr]) -> tuple[Plan, Lift]:
-        """`later`: the expressions of the clauses after GROUP BY."""
-        seen = list(later)
-        additions = [*self.additions["groups"], *(one for _, one in self.windows.values())]
-        self._added(plan, additions, lambda expr: seen.append(expr) or expr)  # type: ignore[func-returns-value]  # It notes them.
-        calls, group = aggregates_in(seen), self._node.args.get("group")
+    def _grouped(self, plan: Plan, calls: Sequence[Call]) -> tuple[Plan, Lift]:
+        group = self._node.args.get("group")
         is_grouped = group is not None and (self._groups or not group.args.get("all"))
         if not (calls or is_grouped or self._node.args.get("having")):
             return plan, _same
-        return self._aggregate(plan, self._groups, calls, "GROUP BY")
+        folded = [one for one in calls if one.function != GROUPING]
+        if self.has_sets:
+            result, columns = grouped_by_sets(
+                self.reader.namer, plan, self._sets, folded, self._node
+            )
+        else:
+            result, columns = self._aggregate(plan, self._groups, folded)
+        for one in calls:
+            if one.function == GROUPING:
+                columns[one] = grouping_value(one, self._sets, columns.get(SET_NUMBER), self._node)
+        return result, self._lift(columns, plan.refs - result.refs, "GROUP BY")
+
+    def _calls(self, later: Sequence[Expr]) -> list[Call]:
+        """The aggregates. `later`: the expressions of the clauses after GROUP BY."""
+        additions = [*self._subqueries("groups"), *self._window_additions()]
+        return aggregates_in([*later, *self._read_by(additions, self._source)])
 
     def _aggregate(
-        self, plan: Plan, groups: Sequence[Expr], calls: Sequence[Expr], clause: str
-    ) -> tuple[Plan, Lift]:
+        self, plan: Plan, groups: Sequence[Expr], calls: Sequence[Expr]
+    ) -> tuple[Plan, dict[Expr, Expr]]:
         """A plain column keeps its `Ref`, so that a later subquery can read it."""
         output = self.reader.namer.output
         keys = tuple((x, x) if isinstance(x, Column) else output(x) for x in groups)
         result = Aggregate(plan, keys, tuple(map(output, calls)), origin=self._node)
-        columns = {expr: column for column, expr in (*result.groups, *result.aggregates)}
+        return result, {expr: column for column, expr in (*result.groups, *result.aggregates)}
 
+    def _lift(self, columns: dict[Expr, Expr], gone: Set[Ref], clause: str) -> Lift:
         def lift(expr: Expr) -> Expr:
             lifted = expr.substitute(columns)
             for column in lifted.columns():
-                if ref(column) in plan.refs - result.refs:
+                if ref(column) in gone:
                     names = (one.name for one in self.scope.entries if one.value == column)
                     raise UnsupportedSqlError(
                         f"{next(names, 'a column')} is not in {clause}",
@@ -244,7 +303,7 @@ class Select:
                     )
             return lifted
 
-        return result, lift
+        return lift
 
 
 def _same(expr: Expr) -> Expr:

@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
 
 from sqlglot import exp
 
-from flowlog.views.expressions import Expr, UnsupportedSqlError, bind_aggregate, call, constant
+from flowlog.views.expressions import (
+    Expr,
+    SqlValueError,
+    UnsupportedSqlError,
+    aggregate,
+    call,
+    constant,
+)
+from flowlog.views.expressions.tree import Function
 from flowlog.views.plan import (
     Aggregate,
     Filter,
@@ -18,13 +27,40 @@ from flowlog.views.plan import (
     Query,
     filtered,
     projected,
+    reusable,
 )
-from flowlog.views.terms import by_ref, inlined
+from flowlog.views.terms import Namer, by_ref, inlined, title_of
 
+from .ranks import count_in
 from .syntax import Node, bare, check_parts, refusal
 
 if TYPE_CHECKING:
     from .select import Clause, Lift, Select
+
+
+@dataclass(frozen=True, slots=True)
+class _Test:
+    """The rows of EXISTS or IN.
+
+    match: for IN, the comparison with each of them.
+    unknown: if that may be NULL, the conditions that the tested value is, and that a row's value is.
+    """
+
+    rows: Plan
+    match: Expr | None = None
+    unknown: tuple[Expr, Expr] | None = None
+
+
+def _only_row(value: Any, count: int) -> Any:
+    if count > 1:
+        raise SqlValueError(
+            f"a subquery that is used as a value has {count} rows",
+            hint="choose one, with an aggregate or with ORDER BY and LIMIT 1",
+        )
+    return value
+
+
+_ONLY_ROW: Final = Function("only_row", _only_row, nulls="maybe", takes_nulls=True)
 
 
 def parts_of_and(node: Node) -> Iterator[Node]:
@@ -43,18 +79,29 @@ def read_filter(select: Select, node: Node, clause: Clause) -> bool:
         node, is_negated = bare(node.this), not is_negated
     if not _is_test(node):
         return False
-    rows, match, may_be_null = _test(select, node, clause)
-    if match is not None and is_negated and may_be_null:
-        if not rows.outer_refs:
-            raise _null_refusal(node)
-        match = call("or", match, call("is null", match))
+    test = _test(select, node, clause)
+    rows, match, unknown = test.rows, test.match, test.unknown if is_negated else None
+    if match is not None and unknown and rows.outer_refs:
+        match, unknown = call("or", match, call("is null", match)), None
+    rows = reusable(rows, select.reader.namer) if unknown else rows
     how: How = "anti" if is_negated else "semi"
 
     def add(plan: Plan, lift: Lift) -> Plan:
         return Join(plan, rows, how, () if match is None else (lift(match),), origin=node)
 
     select.add(clause, add)
+    if unknown:
+        _leave_out_unknown(select, node, clause, rows, *unknown)
     return True
+
+
+def _leave_out_unknown(
+    select: Select, node: Node, clause: Clause, rows: Plan, value_is_null: Expr, is_null: Expr
+) -> None:
+    """NOT IN is not true if the subquery has a NULL, or if the value is NULL and the subquery has a row."""
+    kind = select.reader.namer.output(is_null)
+    kinds, unknown = Aggregate(rows, (kind,)), call("or", value_is_null, kind[0])
+    select.add(clause, lambda plan, lift: Join(plan, kinds, "anti", (lift(unknown),), origin=node))
 
 
 def read_value(select: Select, node: Node, clause: Clause) -> Expr | None:
@@ -62,30 +109,52 @@ def read_value(select: Select, node: Node, clause: Clause) -> Expr | None:
     if isinstance(node, exp.Any | exp.All):
         raise refusal(node, "use IN or EXISTS, or compare with the min() or max() of the subquery")
     if _is_test(node):
-        rows, match, may_be_null = _test(select, node, clause)
-        if may_be_null:
-            raise _null_refusal(node)
-        count = select.reader.namer.output(bind_aggregate(exp.Count(), lambda _: None, {}))
-        found = select.reader.namer.output(call(">", count[0], constant(0)))
-
-        def add(plan: Plan, lift: Lift) -> Plan:
-            matches = filtered(rows, [] if match is None else [lift(match)])
-            return Join(
-                plan, Project(Aggregate(matches, (), (count,)), (found,)), "scalar", origin=node
-            )
-
-        select.add(clause, add)
-        return found[0]
+        return _test_value(select, node, clause)
     if not isinstance(node, exp.Query):
         return None
     query = _one_column(select, node)
-    total = query.plan.input if isinstance(query.plan, Project) else None
-    if not isinstance(total, Aggregate) or total.groups:
-        raise refusal(
-            node, "use a left join, or one aggregate such as max() without GROUP BY or HAVING"
+    plan = query.plan
+    if not (isinstance(plan, Project) and isinstance(plan.input, Aggregate)) or plan.input.groups:
+        plan = _as_total(query, select.reader.namer)
+    select.add(clause, lambda rows, _: Join(rows, plan, "scalar", origin=node), *plan.columns)
+    return plan.columns[0]
+
+
+def _as_total(query: Query, namer: Namer) -> Project:
+    """One row, with the value of the subquery's only row. It is NULL without a row, and fails for several."""
+    [column] = query.columns
+    found = namer.output(aggregate("min", column, may_be_empty=True))
+    count = namer.output(aggregate("count"))
+    is_single = query.plan.most_rows == 1
+    value = found[0] if is_single else _ONLY_ROW.of([found[0], count[0]], column.type)
+    total = Aggregate(query.plan, (), (found, count))
+    return Project(total, (namer.output(value, title_of(column)),))
+
+
+def _test_value(select: Select, node: Node, clause: Clause) -> Expr:
+    test, namer = _test(select, node, clause), select.reader.namer
+    rows, match = test.rows if test.unknown is None else reusable(test.rows, namer), test.match
+    count = namer.output(aggregate("count"))
+    found = namer.output(call(">", count[0], constant(0)))
+
+    def add(plan: Plan, lift: Lift) -> Plan:
+        matches = filtered(rows, [] if match is None else [lift(match)])
+        return Join(
+            plan, Project(Aggregate(matches, (), (count,)), (found,)), "scalar", origin=node
         )
-    select.add(clause, lambda plan, _: Join(plan, query.plan, "scalar", origin=node))
-    return query.columns[0]
+
+    select.add(clause, add, found[0])
+    if test.unknown is None:
+        return found[0]
+    # It is NULL without a row, and else says whether one is NULL.
+    value_is_null, is_null = test.unknown
+    any_null = namer.output(aggregate("bool_or", is_null, may_be_empty=True))
+    has_null = namer.output(any_null[0])
+    nulls = Project(Aggregate(rows, (), (any_null,)), (has_null,))
+    select.add(clause, lambda plan, _: Join(plan, nulls, "scalar", origin=node), has_null[0])
+    has_rows = call("not", call("is null", has_null[0]))
+    unknown = call("or", has_null[0], call("and", has_rows, value_is_null))
+    return call("case", found[0], constant(True), unknown, constant(None), constant(False))
 
 
 def _is_test(node: Node) -> bool:
@@ -94,21 +163,36 @@ def _is_test(node: Node) -> bool:
     )
 
 
-def _test(select: Select, node: Node, clause: Clause) -> tuple[Plan, Expr | None, bool]:
-    """The rows of EXISTS or IN; for IN the comparison with each of them, and whether it may be NULL."""
+def _test(select: Select, node: Node, clause: Clause) -> _Test:
     if isinstance(node, exp.Exists):
         check_parts(node, "this")
-        return projected(select.reader.query(node.this, select.scope).plan, ()), None, False
+        return _Test(projected(select.reader.query(_unlimited(node.this), select.scope).plan, ()))
     check_parts(node, "this query")
     if isinstance(node.this, exp.Tuple):
         raise refusal(node, "use EXISTS, with an equality for each column")
     value, query = select.bind(node.this, clause), _one_column(select, node.args["query"])
+    [column] = query.columns
     try:
-        match = call("=", value, query.columns[0])
+        match = call("=", value, column)
     except UnsupportedSqlError as error:
         raise error.at(node) from None
-    has_values = not value.type.nullable and _excludes_null(query.plan, query.columns[0])
-    return query.plan, match, match.type.nullable and not has_values
+    value_may = value.type.nullable or (select.has_sets and clause != "rows")
+    column_may = column.type.nullable and not _excludes_null(query.plan, column)
+    if not (value_may or column_may):
+        return _Test(query.plan, match)
+    value_is_null = call("is null", value) if value_may else constant(False)
+    is_null = call("is null", column) if column_may else constant(False)
+    return _Test(query.plan, match, (value_is_null, is_null))
+
+
+def _unlimited(query: Node) -> Node:
+    """For EXISTS, it does not matter which rows a LIMIT without an order would keep."""
+    limit = query.args.get("limit")
+    if limit is None or query.args.get("order") or query.args.get("offset") or not count_in(limit):
+        return query
+    query = query.copy()
+    query.set("limit", None)
+    return query
 
 
 def _excludes_null(plan: Plan, value: Expr) -> bool:
@@ -125,11 +209,3 @@ def _one_column(select: Select, node: Node) -> Query:
     if len(query.columns) != 1:
         raise refusal(node, "the subquery must have one column")
     return query
-
-
-def _null_refusal(node: Node) -> UnsupportedSqlError:
-    return UnsupportedSqlError(
-        "this IN compares values that may be NULL, and one NULL would change the result for all rows",
-        hint="write EXISTS or NOT EXISTS with an equality",
-        node=node,
-    )

@@ -17,17 +17,15 @@ logging.getLogger("sqlglot").setLevel(logging.ERROR)  # It warns of statements t
 Node = Any
 
 _PLAIN: Final = "leave it out, or write that part as a Python step before the view"
-_SETS: Final = "write a query for each grouping, with UNION ALL between them"
+_SETS: Final = "write GROUP BY ROLLUP (a, b), or CUBE (a, b)"
 _ADVICE: Final = {
     "recursive": "write the loop as a Python step with state",
     "laterals": "join a subquery on equal columns, or flatten the list in a Python step",
     "pivots": "write a column for each value, as sum(x) filter (where kind = 'a')",
     "sample": "filter by a column, as in id % 100 = 0",
-    "windows": "write the window inside OVER (...)",
     "by_name": "list the columns in the same order in each query",
     "rollup": _SETS,
     "cube": _SETS,
-    "grouping_sets": _SETS,
 }
 
 
@@ -80,7 +78,7 @@ def check_parts(node: Node, known: str) -> None:
 
 def refusal(node: Node, hint: str = "") -> UnsupportedSqlError:
     """The error for a node that views lack."""
-    advice = hint or _ADVICE.get(node.key.replace("groupingsets", "grouping_sets"), _PLAIN)
+    advice = hint or _ADVICE.get(node.key, _PLAIN)
     return UnsupportedSqlError(f"views cannot run {shown(node)}", hint=advice, node=node)
 
 

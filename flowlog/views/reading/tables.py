@@ -1,4 +1,4 @@
-"""Reads FROM: tables, subqueries and joins."""
+"""Reads FROM: tables, subqueries, VALUES and joins."""
 
 from __future__ import annotations
 
@@ -8,8 +8,16 @@ from typing import TYPE_CHECKING, Final
 
 from sqlglot import exp
 
-from flowlog.views.expressions import Column, Expr, UnsupportedSqlError, bind_condition, call
-from flowlog.views.plan import How, Join, Query, Scan
+from flowlog.views.expressions import (
+    Column,
+    Expr,
+    UnsupportedSqlError,
+    bind,
+    bind_condition,
+    call,
+    unified,
+)
+from flowlog.views.plan import FEW_ROWS, How, Join, Query, Scan, Values
 from flowlog.views.sources import KEY
 
 from .scopes import Entry, Relation, Scope, renamed, seen_through
@@ -69,6 +77,9 @@ def _item(reader: Reader, node: Node, scope: Scope) -> Relation:
             relation = _item(reader, inner, scope)
         else:
             relation = _of_query(renamed(reader.query(inner, scope), alias), node.alias)
+    elif isinstance(node, exp.Values):
+        check_parts(node, "expressions alias joins")
+        relation = _of_query(renamed(_values(reader, node), alias), node.alias)
     else:
         raise refusal(node, "FROM takes the app's topics, tables and views, and subqueries")
     return _joined(reader, relation, node.args.get("joins") or (), scope)
@@ -92,6 +103,25 @@ def _named(reader: Reader, node: Node, scope: Scope) -> Relation:
         for name, one in zip(query.names, columns, strict=True)
     )
     return Relation(query.plan, tuple(entries))
+
+
+def _values(reader: Reader, node: Node) -> Query:
+    rows = [
+        [bind(one, lambda _: None, reader.functions) for one in row.expressions]
+        for row in node.expressions
+    ]
+    if len(rows) > FEW_ROWS:
+        raise refusal(node, f"write more than {FEW_ROWS} rows to a table of the app")
+    if len(set(map(len, rows))) != 1 or not rows[0]:
+        raise refusal(node, "give each row the same number of values")
+    try:
+        values = [unified(column) for column in zip(*rows, strict=True)]
+    except UnsupportedSqlError as error:
+        raise error.at(node) from None
+    names = tuple(f"col{at}" for at in range(len(values)))
+    types = (column[0].type.or_null(any(x.type.nullable for x in column)) for column in values)
+    columns = tuple(reader.namer.output(one)[0] for one in map(Column, names, types))
+    return Query(Values(columns, tuple(zip(*values, strict=True)), origin=node), names, columns)
 
 
 def _of_query(query: Query, table: str) -> Relation:

@@ -54,6 +54,8 @@ def read_over(select: Select, node: Node) -> Column:
             "arg_max(x, time) OVER (...) is the latest x that is not NULL. For the one before this"
             " row, take lag() of that in an enclosing query",
         )
+    if select.has_sets:
+        raise refusal(node, "compute the grouping sets in a subquery")
     if not (node.args.get("order") and (is_lag or is_aggregate(node.this))):
         raise refusal(node, OVER_AS_JOIN)
     partition = tuple(map(bind, node.args.get("partition_by") or ()))

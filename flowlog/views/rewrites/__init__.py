@@ -13,11 +13,12 @@ from .filters import with_filters_pushed
 from .pruning import pruned
 from .timed import with_running_numbers, with_times
 from .totals import with_lasting_totals
+from .values import without_values
 
 
 def rewritten(query: Query, namer: Namer, timing: Timing) -> Query:
     """Raises UnsupportedSqlError for a plan that cannot be made to run."""
-    plan = decorrelated(query.plan, namer)
+    plan = without_values(decorrelated(query.plan, namer), namer)
     plan = with_filters_pushed(with_running_numbers(plan, timing))
     plan = with_times(plan, timing, query.columns)
     plan = with_lasting_totals(plan, namer)

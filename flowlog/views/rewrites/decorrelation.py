@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from flowlog.views.expressions import Expr, UnsupportedSqlError, call, constant
-from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, filtered, projected
+from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, Top, filtered, projected
 from flowlog.views.terms import (
     Namer,
     conjuncts,
@@ -86,6 +86,8 @@ def _pulled(plan: Plan, namer: Namer) -> Pulled:
             return projected(below, (*plan.outputs, *more)), pulled
         case Aggregate() if plan.groups:
             return _grouped(plan, namer)
+        case Top() if refs(plan.expressions) <= plan.input.refs:
+            return _ranked(plan, namer)
         case Join() if plan.how != "outer":
             left, pulled = _pulled(plan.left, namer)
             right, of_right = _pulled(plan.right, namer)
@@ -117,6 +119,18 @@ def _grouped(plan: Aggregate, namer: Namer) -> Pulled:
     return replace(plan, input=below, groups=tuple(groups)), conditions
 
 
+def _ranked(plan: Top, namer: Namer) -> Pulled:
+    """Each value that must equal an outer one becomes a part of the partition."""
+    below, pulled = _pulled(plan.input, namer)
+    partition = list(plan.partition)
+    for condition in pulled:
+        if pair := equated(condition, below.refs, plan.outer_refs):
+            partition.append(pair[0])
+        elif not refs([condition]).isdisjoint(below.refs):
+            raise _CorrelatedError
+    return replace(plan, input=below, partition=tuple(dict.fromkeys(partition))), pulled
+
+
 def _split(
     conditions: tuple[Expr, ...], own: frozenset[tuple[str, str]]
 ) -> tuple[list[Expr], list[Expr]]:
@@ -128,7 +142,7 @@ def _split(
 def _refusal(plan: Plan) -> UnsupportedSqlError:
     return UnsupportedSqlError(
         "views cannot run a subquery that reads the outer query in this way",
-        hint="read only the next outer query, and only in WHERE; below an aggregate only with =, and"
-        " not below LIMIT or UNION. Or join a subquery in FROM",
+        hint="read only the next outer query, and only in WHERE; below an aggregate or LIMIT only"
+        " with =, and not below UNION. Or join a subquery in FROM",
         node=plan.origin,
     )

@@ -1,0 +1,124 @@
+"""Turns a join with VALUES into expressions over the other side, because no step emits rows by itself."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from flowlog.views.expressions import (
+    Column,
+    Expr,
+    SqlValueError,
+    UnsupportedSqlError,
+    call,
+    cast,
+    constant,
+    is_constant,
+    key_of,
+    value_of,
+)
+from flowlog.views.plan import Filter, Join, Plan, Project, Union, Values, filtered, reusable
+from flowlog.views.terms import (
+    Namer,
+    Ref,
+    all_of,
+    by_ref,
+    conjuncts,
+    equated,
+    inlined,
+    joined,
+    ref,
+    refs,
+)
+
+Row = dict[Ref, Expr]
+Branch = tuple[Plan, list[Expr]]
+"""Rows of the other side, and their values for the columns of VALUES."""
+
+
+def without_values(plan: Plan, namer: Namer) -> Plan:
+    """Raises UnsupportedSqlError if the rows of a VALUES could be in a result without any other row."""
+    plan = _without_values(plan, namer)
+    for one in plan.walk():
+        if isinstance(one, Values):
+            raise UnsupportedSqlError(
+                "views can only look rows up in VALUES, as in orders LEFT JOIN (VALUES ...)",
+                hint="to show or aggregate its own rows, write them to a table of the app",
+                node=one.origin,
+            )
+    return plan
+
+
+def _without_values(plan: Plan, namer: Namer) -> Plan:
+    join = plan.input if isinstance(plan, Filter) else None
+    if isinstance(join, Join) and join.how == "inner" and any(map(_rows_of, join.inputs)):
+        plan = replace(join, conditions=(*join.conditions, *plan.expressions))
+    plan = plan.map_inputs(lambda one: _without_values(one, namer))
+    if not isinstance(plan, Join) or plan.how == "outer":
+        return plan
+    if plan.how == "inner" and _rows_of(plan.left):
+        plan = plan.with_inputs(plan.right, plan.left)
+    return _looked_up(plan, rows, namer) if (rows := _rows_of(plan.right)) else plan
+
+
+def _rows_of(plan: Plan) -> list[Row]:
+    """Empty unless it is VALUES, or a select list of them."""
+    if isinstance(plan, Values):
+        return [by_ref(zip(plan.results, row, strict=True)) for row in plan.rows]
+    if isinstance(plan, Project):
+        return [{ref(x): inlined(y, row) for x, y in plan.outputs} for row in _rows_of(plan.input)]
+    return []
+
+
+def _looked_up(join: Join, rows: Sequence[Row], namer: Namer) -> Plan:
+    left, conditions = join.left, [x for one in join.conditions for x in conjuncts(one)]
+    if join.how == "inner":  # The joins of the left side may need their equalities.
+        left = filtered(left, [one for one in conditions if refs([one]) <= left.refs])
+        conditions = [one for one in conditions if not refs([one]) <= left.refs]
+    condition = all_of(conditions) or constant(True)
+
+    def matches(some: Sequence[Row]) -> Expr:
+        return call("is true", joined("or", [inlined(condition, row) for row in some]))
+
+    def value(column: Column, some: Sequence[Row], *, must_match: bool) -> Expr:
+        args = [x for row in some for x in (inlined(condition, row), row[ref(column)])]
+        if must_match:
+            del args[-2]
+        return cast(call("case", *args) if len(args) > 1 else args[0], column.type)
+
+    if not join.has_pairs:
+        return filtered(left, [matches(rows) if join.how == "semi" else call("not", matches(rows))])
+    columns, layers = join.right.columns, _layers(join, conditions, rows)
+    branches: list[Branch]
+    if join.how == "left" and len(layers) == 1:
+        branches = [(left, [value(one, rows, must_match=False) for one in columns])]
+    else:
+        left = reusable(left, namer) if len(layers) > 1 else left
+        branches = [
+            (filtered(left, [matches(some)]), [value(x, some, must_match=True) for x in columns])
+            for some in layers
+        ]
+        if join.how == "left":
+            nulls = [cast(constant(None), one.type) for one in columns]
+            branches.append((filtered(left, [call("not", matches(rows))]), nulls))
+    picks = tuple((*join.left.columns, *values) for _, values in branches)
+    if len(branches) == 1:
+        return Project(branches[0][0], tuple(zip(join.columns, picks[0], strict=True)))
+    return Union(tuple(plan for plan, _ in branches), join.columns, picks)
+
+
+def _layers(join: Join, conditions: Sequence[Expr], rows: Sequence[Row]) -> list[list[Row]]:
+    """Divides the rows so that a left row matches at most one of each part."""
+    pairs = filter(None, (equated(one, join.left.refs, join.right.refs) for one in conditions))
+    own = [key_of(value) for _, value in pairs]
+    keys = [[inlined(one, row) for one in own] for row in rows]
+    with suppress(SqlValueError):
+        if all(is_constant(one) for key in keys for one in key):
+            by_key = defaultdict[object, list[Row]](list)
+            for key, row in zip(keys, rows, strict=True):
+                by_key[tuple(map(value_of, key))].append(row)
+            count = max(map(len, by_key.values()))
+            return [[same[at] for same in by_key.values() if at < len(same)] for at in range(count)]
+    return [[row] for row in rows]
