@@ -28,6 +28,8 @@ from flowlog.views.plan import (
 )
 from flowlog.views.terms import Ref, by_ref, conjuncts, equated, inlined, is_call, ref, refs
 
+from .few_rows import on_one_key
+
 
 def with_filters_pushed(plan: Plan) -> Plan:
     """Raises UnsupportedSqlError for a join without an equality, or a rank without a limit."""
@@ -145,11 +147,12 @@ def _flattened(plan: Plan, join: Join, parts: list[tuple[Plan, Join]]) -> list[E
 def _on_equal_values(join: Join, conditions: Sequence[Expr]) -> Join:
     pairs = {one: equated(one, join.left.refs, join.right.refs) for one in conditions}
     if not (equal := tuple(dict.fromkeys(filter(None, pairs.values())))):
+        if (with_few_rows := on_one_key(join, conditions)) is not None:
+            return with_few_rows
         raise UnsupportedSqlError(
             "this join or subquery has no equality between its two sides, so each change would meet"
             " all rows",
-            hint="add one, such as a.region = b.region. To compare rows with a total, query both"
-            f" views with flowlog sql; or {JOIN_ALL_ROWS}",
+            hint=f"add one, such as a.region = b.region; or {JOIN_ALL_ROWS}",
             node=join.origin,
         )
     return replace(join, equal=equal, conditions=tuple(x for x, pair in pairs.items() if not pair))
