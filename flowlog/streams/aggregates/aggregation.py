@@ -59,6 +59,7 @@ from .parts import (
     REGISTERS,
     REMAINDERS,
     ROW_BINS,
+    TALLY,
     Part,
     collect_part,
     decimal_mean,
@@ -75,7 +76,7 @@ from .parts import (
     timed_part,
 )
 from .row_sums import add_row
-from .sorted_columns import distinct_column, extreme_column, top_column
+from .sorted_columns import Summarize, distinct_column, extreme_column, summary_column, top_column
 
 R = TypeVar("R")
 if TYPE_CHECKING:  # A single aggregate does not tell a type checker the type of its result.
@@ -103,6 +104,13 @@ class Column:
     level: float = 0.0
     size: int = 0
     scale: int | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SummaryColumn(Column):
+    """For views: bytes that are computed from all distinct values, which are bytes too. Its kind is "summary"."""
+
+    summarize: Summarize
 
 
 GROUP_KEY: Final = Column("key")
@@ -339,7 +347,7 @@ _NUMBERS: Final = ("sum", "mean", "quantile")
 _ORDERED: Final = ("first", "last", "collect")
 _PLAIN_RESULTS: Final = ("count", "distinct", "count_distinct", "quantile")
 _NEVER_NONE: Final = ("count", "sum", "distinct", "count_distinct", "collect", "top")
-_SORTED: Final = ("min", "max", "distinct", "count_distinct", "top")
+_SORTED: Final = ("min", "max", "distinct", "count_distinct", "top", "summary")
 _UNDOABLE: Final = ("count", "sum", "mean", "quantile", "key", *_SORTED)
 _KEY_FIELD: Final = "group_key"
 _KEY_PART: Final = Part(bytes, b"")
@@ -527,6 +535,10 @@ class _Generator:
             )
         if self._subtracts and column.kind in _SORTED:
             return self._sorted_column(column, column.of, known, kind)
+        if isinstance(column, SummaryColumn):
+            tally = self._part(f"tally {known}", x, TALLY)
+            self._constants[f"of_{tally}"] = column.summarize
+            return f"of_{tally}(sorted(s.{tally}.items()))"
         match column.kind:
             case "count":
                 return "s." + self._part(f"count {known}", x, COUNT)
@@ -571,7 +583,10 @@ class _Generator:
             self._sorted[name] = top_column(name, field, read, kind, column.size, rows)
             self._constants[f"of_{field}"] = sketches.Top(column.size, rows)
             return f"of_{field}.result(s.{field})"
-        if column.kind in ("min", "max"):
+        if isinstance(column, SummaryColumn):
+            field = self._part(name := f"summary {known}", "", Part(bytes | None, None))
+            self._sorted[name] = summary_column(name, field, read, column.summarize)
+        elif column.kind in ("min", "max"):
             name = f"{column.kind} {known}"
             field = self._part(name, "", Part(kind if kind is Any else kind | None, None))
             self._sorted[name] = extreme_column(

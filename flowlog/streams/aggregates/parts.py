@@ -79,6 +79,13 @@ REGISTERS: Final = Part(
     group_compute="{p} = list(map(sketches.register_of, {x}s))",
     group_store="for k in {p}: s.{p} = sketches.with_rank(s.{p}, *k)",
 )
+TALLY: Final = Part(
+    dict[bytes, int],
+    {},
+    store="s.{p}[{x}] = s.{p}.get({x}, 0) + 1",
+    merge=BINS.merge,
+    group_store="for k in {x}s: s.{p}[k] = s.{p}.get(k, 0) + 1",
+)
 REMAINDERS: Final = Part(list[float], [], store="s.{p} = {p}", undo_store="s.{p} = {p}")
 
 

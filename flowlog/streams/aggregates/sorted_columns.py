@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import chain, islice, repeat
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -19,6 +19,10 @@ from flowlog.streams.serdes.typed_json import may_hold_datetimes
 from flowlog.streams.state.index_values import END, descending, encode_value
 
 Read = Callable[[Any], Any]
+Summarize = Callable[[list[tuple[bytes, int]]], bytes | None]
+"""Takes a group's distinct values in their order, each with its count. It must not fail."""
+
+_ALL_ENTRIES: Final = 1 << 40
 
 
 def extreme_column(name: str, field: str, read: Read, kind: Any, *, is_max: bool) -> SortedColumn:
@@ -67,6 +71,18 @@ def top_column(
         return list(islice(copies, size))[::-1]
 
     return SortedColumn(name, field, entry_of, value_of, size)
+
+
+def summary_column(name: str, field: str, read: Read, summarize: Summarize) -> SortedColumn:
+    """A function of all values. Each batch that changes a group reads that group's whole list."""
+
+    def entry_of(row: Any, _identity: bytes) -> tuple[bytes, bytes] | None:
+        return None if (value := read(row)) is None else (value, value)
+
+    def value_of(entries: list[Counted]) -> bytes | None:
+        return summarize([(one.row, one.count) for one in entries])
+
+    return SortedColumn(name, field, entry_of, value_of, _ALL_ENTRIES)
 
 
 def _codec(kind: Any) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
