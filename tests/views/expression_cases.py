@@ -63,6 +63,48 @@ _SPELLED = [
     *("2024-01-02T23:04:05.1234567-05:30", "2024-01-02 03:04:05Z", "12:34:56.5", "25:00", "1 2"),
     *("550e8400-e29b-41d4-a716-446655440000", "{550E8400E29B41D4A716446655440000}"),
 ]
+_JSON = [
+    r'{"a": {"b": [1.50, "x\u00e9", null, true]}, "n": -0, "a b": "\u001f\n\"/\\u001f"}',
+    r'{"a": ["\u001f\t\u007f", {"b": 2, "b": 3}], "a": 5, "n": 1e2, "a.b": false}',
+    "[1e21, 1e20, 1.5e-7, 1e-6, 123456789012345678901234, -0.0, 1e999, 1.25e300, NaN, {}]",
+    *('{"a": null, "n": 0.1}', '"a"', " 7 ", "null", "{", "", "[[3, 4]]"),
+]
+_WRITTEN = [
+    *(
+        "2024-02-29",
+        " 24-2-9 ",
+        "2023-02-29",
+        "0000-01-01",
+        "2024-13-01",
+        "2024-02-29x",
+        "epoch",
+        "",
+    ),
+    *(
+        "20240229",
+        "2024021",
+        "2024-02-29  23:59:07.25",
+        "2024-02-29 24:00:00.1",
+        "2024-02-29 1:2:60.0",
+    ),
+    *(
+        "3 feb 69 12:05 am",
+        "03 FEB 68 12:05 PM",
+        "3 Feb 01 0:05 pm",
+        "3 Feb 01 1:05 pm",
+        "June 5, 2020",
+    ),
+    *(
+        "2020 5+01:30",
+        "2020 5-0130",
+        "2020 5+02",
+        "2020 5+1",
+        "2020 5+01:",
+        "2020 5+01:30:15",
+        "2020 5+99",
+        "2020 5Z",
+    ),
+]
 _FLOATS = [
     0.0,
     -0.0,
@@ -93,6 +135,8 @@ VALUES: dict[str, tuple[SqlType, list[Any]]] = {
     "q": _decimal(38, 6, "0 1.5 -0.000001 2.345678 -7 12345678901234567890123456789012.5"),
     "s": (SqlType("varchar"), _TEXTS),
     "w": (SqlType("varchar"), _SPELLED),
+    "j": (SqlType("varchar"), _JSON),
+    "k": (SqlType("varchar"), _WRITTEN),
     "d": (SqlType("date"), [one.date() for one in _MOMENTS]),
     "t": (SqlType("timestamp"), _MOMENTS),
     "z": (SqlType("timestamptz"), [one.replace(tzinfo=UTC) for one in _MOMENTS]),
@@ -216,6 +260,8 @@ TEMPLATES = {
         <lpad|rpad>($s, $n, $s); replace($s, $s, $s); split_part($s, <$s|','>, $n); $s ¦¦ $S
         concat($s, $S, $s); concat_ws($s, $s, $S); string_split($s, <$s|','>)[$n]; $r.name; try_cast($p as decimal(2, 2))::varchar
         <$b|$l|$f|$g|$p|$q|$d|$t|$z|$c|$u>::varchar; <dayname|monthname>($M)
+        $j -»» <'a'|'n'|'a b'|'a.b'|0|'$'|'$.a.b[1]'|'$.a[1].b'|'$[0][1]'|'$."a b"'>; $j -» 'a' -»» 'b'
+        json_extract_string($j::json, '$.a.b[3]')
         regexp_extract($s, <'[a-c]+'|'(a)(X)?', 2|'(B)', 1, 'i'>)
         regexp_replace($s, <'a', '-'|'(a)(.)', '\\2\\1', 'g'|'b*', '-', 'g'|'$', '!', 'g'>)
         strftime($M, '<%Y-%m-%d %H:%M:%S.%f|%y {%j} %I%p %g%%|%a %A %b %B %G %V %u %w|%-d %-m %-H %-y %-j>')""",
@@ -226,10 +272,12 @@ TEMPLATES = {
         <$d|$t> <+|-> <$v|interval 1 month|interval '2' year|interval ($n) month>; $v + $t; epoch_ms($l)
         interval 1 quarter + $t; date_trunc('month', $t::date); $t + interval 1 month * $n; <$M|$w>::timestamp; date_trunc('<UNITS>', <$d|$t>)
         time_bucket(interval <10 seconds|7 hours|1 week|5 months>, $t); time_bucket(interval 1 hour, $t, timestamp '2020-01-01 00:10')
+        <strptime|try_strptime>($k, '<%Y-%m-%d|%Y%m%d|%Y-%m-%d %H:%M:%S.%f|%Y-%m-%d %H:%M:%S.%g|%-d %b %y %I:%M %p|%B %d, %Y>')
         $z at time zone '<Europe/Berlin|UTC>'; timezone('Asia/Kolkata', $z)""",
     "z": """
         $z <+|-> <$v|interval 1 month>; <$v|interval 1 year> + $z; <$M|$w>::timestamptz; to_timestamp(<$f|$p|$i>)
         date_trunc('<UNITS>', $z); time_bucket(interval <10 seconds|2 days|1 year>, $z); coalesce($M, $z)
+        <strptime|try_strptime>($k, '%Y %H%z')
         time_bucket(interval 1 day, $z, timestamptz '2020-01-01 00:00+05'); $t at time zone '<Europe/Berlin|America/New_York>'""",
     "v": "$T - $T; $v <+|-> $v; $v * $n; $n * $v; - $v; interval ($n) minute",
     "c": "<$t|$w>::time",

@@ -95,6 +95,12 @@ class Queries:
             Value(f"{self._of('sum', 'min', 'max')}({number})"),
             Value(f"sum({number}) filter (where {self._condition(scope)})"),
             Value(f"{self._of('min', 'max')}({text})", True),
+            self._of(
+                Value(f"sum(distinct {number})"),
+                Value(f"(2 * median({number}))::bigint"),
+                Value(f"quantile_disc({number}, 0.7)"),
+                Value(f"string_agg({text}, '-' order by {number} + 0 desc, {text} || '')", True),
+            ),
         ]
         keys = ", ".join(x.sql for x in groups)
         if groups and self._chance(0.3):

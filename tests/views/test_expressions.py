@@ -30,6 +30,7 @@ from flowlog.views.expressions import (
     compile_order,
     compile_row,
     compile_value,
+    plan_aggregates,
     python_type,
     row_serde,
 )
@@ -203,8 +204,19 @@ def test_substitution_replaces_whole_expressions_and_follows_null() -> None:
         ("t1 at time zone 'Mars'", "not a time zone"),
         ("regexp_matches(s1, s2)", "must be a constant"),
         ("regexp_matches(s1, '(')", "not a regular expression"),
-        ("median(l1)", "no aggregate median"),
-        ("sum(distinct l1)", r"no sum\(distinct"),
+        ("mode(l1)", "no aggregate mode"),
+        ("stddev(distinct l1)", r"no stddev_samp\(distinct"),
+        ("median(t1)", "no median for"),
+        ("quantile_cont(l1, -0.5)", "from 0 to 1"),
+        ("quantile_cont(l1)", "no quantile_cont for"),
+        ("percentile_cont(0.5) within group (order by l1 desc)", "ascending"),
+        ("string_agg(s1, ',')", "needs an order"),
+        ("string_agg(distinct s1, ',' order by l1)", "by the value"),
+        ("any_value(l1 order by l2)", "cannot run"),
+        ("strptime(s1, '%j')", "cannot read the format %j"),
+        ("s1 -> 'a'", "no values of type JSON"),
+        ("s1 ->> '$.a[*]'", "cannot read the path"),
+        ("s1 ->> s2", "cannot read the path"),
         ("sum(l1 order by l2)", "cannot run"),
         ("max(l1, 2)", "this form"),
     ],
@@ -220,6 +232,21 @@ def test_try_cast_fails_for_a_time_that_only_duckdb_reads() -> None:
     assert evaluate("try_cast(value as timestamptz)", "soon") is None
     with pytest.raises(SqlValueError, match="views read times like"):
         evaluate("try_cast(value as timestamptz)", "2025-01-01 12:00:00 Europe/Berlin")
+
+
+def test_a_dict_has_the_fields_of_its_json() -> None:
+    order = Order(1, Decimal(1), NOON, extra={"a": {"b": [1.5, "x", None]}})
+    assert evaluate("(extra -> 'a' ->> '$.b[0]')::double", order) == 1.5
+    assert evaluate("extra ->> 'a'", order) == '{"b":[1.5,"x",null]}'
+    assert evaluate("extra ->> 'c'", order) is None
+
+
+def test_a_median_of_decimals_without_a_scale_keeps_its_digits() -> None:
+    source = ClassInput(Decimal)
+    plan = plan_aggregates([median := bound("median(value)", source.columns)], source)
+    ready = plan.agg.for_values(Decimal)
+    state = ready.update(ready.update(ready.init(), Decimal("0.1")), Decimal("0.25"))
+    assert compile_value(plan.results[median], plan.output)(ready.result(state)) == Decimal("0.175")
 
 
 def test_only_the_rows_that_reach_a_failing_branch_fail() -> None:

@@ -45,6 +45,29 @@ CALLS = [
         for x in ("n2", "p1", SMALL)
     ),
     *("arg_min(n2 * 2, n2)", "arg_max(f2::varchar, abs(f2)::varchar || f2)", "max_by(z2, z2)"),
+    *(
+        f"{name}(distinct {x})"
+        for name in ("sum", "avg")
+        for x in ("n2", "l1", "h2", "p2", "q1", SMALL)
+    ),
+    *(
+        "sum(distinct b2)",
+        "sum(distinct n1) filter (where b2)",
+        "any_value(case when b2 then 7 end)",
+    ),
+    *(f"median({x})" for x in ("n1", "l2", "h2", "f2", "g2", "p1", "p2", "q2", "s2", "b2", "u2")),
+    *(
+        f"quantile_cont({x}, {level})"
+        for x in ("n2", "p2", "q1", SMALL)
+        for level in (0, 0.3, 0.95, 1)
+    ),
+    *(f"quantile_disc({x}2, {level})" for x in "nfpsz" for level in (0, 0.1, "7e-1", 1)),
+    *("quantile(n1, 0.5)", "percentile_cont(0.25) within group (order by n2) filter (where b2)"),
+    *("string_agg(s2, '{}' order by n2 desc, s2)", "string_agg(n1 order by f2 nulls first, n1)"),
+    *(
+        "string_agg(distinct s1, '' order by s1 desc) filter (where b2)",
+        "string_agg(distinct n2, ',' order by n2)",
+    ),
 ]
 
 

@@ -35,7 +35,14 @@ input that reads its results, and `results`, with which `substitute` replaces th
 Errors. `UnsupportedSqlError(reason, hint=, node=)` is raised at the declaration, and `SqlValueError` for a row.
 """
 
-from .aggregates import AggregatePlan, aggregate, bind_aggregate, is_aggregate, plan_aggregates
+from .aggregates import (
+    AggregatePlan,
+    aggregate,
+    bind_aggregate,
+    is_aggregate,
+    keeps_values,
+    plan_aggregates,
+)
 from .casts import cast, unified
 from .code import (
     ClassInput,
@@ -86,6 +93,7 @@ __all__ = [
     "constant",
     "is_aggregate",
     "is_constant",
+    "keeps_values",
     "key_of",
     "plan_aggregates",
     "python_type",

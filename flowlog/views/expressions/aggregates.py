@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from decimal import Decimal
+from functools import partial
 from math import isfinite, nan, sqrt
 from typing import Any, Final
 
@@ -19,13 +20,15 @@ from flowlog.streams.aggregates import aggregation as fl
 from flowlog.streams.state.index_values import encode_value
 from flowlog.streams.topology.graph.nodes.changes import one_spelling
 
-from . import numbers
+from . import numbers, summaries
+from .casts import implicit
 from .code import ClassInput, Input, compile_value
 from .declared import columns_of, python_type
 from .errors import SqlValueError, UnsupportedSqlError
 from .functions import call
-from .rows import row_serde
-from .sql_types import BIGINT, BLOB, BOOLEAN, DECIMAL, DOUBLE, HUGEINT, SqlType
+from .operators import fixed
+from .rows import SortKey, key_of, order_of, row_serde
+from .sql_types import BIGINT, BLOB, BOOLEAN, DECIMAL, DOUBLE, HUGEINT, VARCHAR, SqlType
 from .syntax import Functions, Node, Resolve, bind, bind_condition, parts_of
 from .tree import Call, Column, Constant, Expr, Function, constant
 
@@ -45,9 +48,22 @@ _NAMES: Final = {
     "VariancePop": "var_pop",
     "ArgMin": "arg_min",
     "ArgMax": "arg_max",
+    "AnyValue": "any_value",
+    "Median": "median",
+    "PercentileCont": "quantile_cont",
+    "PercentileDisc": "quantile_disc",
+    "Quantile": "quantile_disc",
+    "GroupConcat": "string_agg",
 }
 """By the class of SQLGlot's node."""
 _OTHER_NAMES: Final = {"mean": "avg", "count_star": "count"}
+_PARTS: Final = {
+    **dict.fromkeys(("ArgMin", "ArgMax", "PercentileCont", "PercentileDisc"), "this expression"),
+    "Anonymous": "this expressions",
+    "Quantile": "this quantile",
+    "GroupConcat": "this separator",
+}
+"""Those of the nodes that have more than "this"."""
 _DISTINCT: Final = "count distinct"
 _FLOAT_UNIT: Final = 2**1074
 """Every double times this is an integer."""
@@ -56,6 +72,7 @@ _FLOAT_UNIT: Final = 2**1074
 def is_aggregate(node: Node) -> bool:
     """Whether it is the call of an aggregate, also of one that views lack."""
     node = node.this if type(node).__name__ == "Filter" else node
+    node = node.this if type(node).__name__ == "WithinGroup" else node
     if type(node).__name__ == "IgnoreNulls":  # SQLGlot puts that around any_value().
         return type(node.this).__name__ == "AnyValue"
     return bool(_name_of(node)) or any(one.__name__ == "AggFunc" for one in type(node).__mro__)
@@ -80,60 +97,123 @@ def bind_aggregate(
         if type(node).__name__ == "Filter":
             inner, clause = parts_of(node, "this expression")
             where = bind_condition(clause.this, resolve, functions)
-        name, parts = _name_and_arguments(inner)
+        name, parts, terms = _name_and_arguments(inner)
         args = [bind(one, resolve, functions) for one in parts]
+        order = [
+            SortKey(
+                bind(x.this, resolve, functions),
+                bool(x.args.get("desc")),
+                bool(x.args.get("nulls_first")),
+            )
+            for x in terms
+        ]
+        if name == "string_agg distinct" and any(one.expr != args[0] for one in order):
+            raise UnsupportedSqlError(
+                "with DISTINCT, ORDER BY must be by the value", hint="repeat the value there"
+            )
         if where is not None:
             args[:1] = [call("case", where, args[0] if args else constant(True))]
+        if name.startswith("string_agg"):
+            return _string_agg(name, args, order, may_be_empty)
         return aggregate(name, *args, may_be_empty=may_be_empty)
     except UnsupportedSqlError as error:
         raise error.at(node) from None
 
 
-def _name_and_arguments(node: Node) -> tuple[str, list[Node]]:
+def _name_and_arguments(node: Node) -> tuple[str, list[Node], list[Node]]:
+    """Also the terms of the ORDER BY in a `string_agg`."""
+    if type(node).__name__ == "IgnoreNulls":
+        return _name_and_arguments(node.this)
+    if type(node).__name__ == "WithinGroup":
+        return _within_group(node)
     if (name := _name_of(node)) is None:
         known = ", ".join(dict.fromkeys(_NAMES.values()))
         shown = node.sql(dialect="duckdb").partition("(")[0].lower()
         raise UnsupportedSqlError(
             f"views have no aggregate {shown}", hint=f"use {known}, or app.table with fl.agg"
         )
-    if type(node).__name__ == "Anonymous":
-        parts = parts_of(node, "this expressions")[1:]
-    else:
-        parts = parts_of(node, "this expression" if name.startswith("arg_") else "this")
+    kind, order = type(node).__name__, []
+    parts = parts_of(node, _PARTS.get(kind, "this"))[kind == "Anonymous" :]
+    if name == "string_agg" and type(parts[0]).__name__ == "Order":
+        parts[0], *order = parts_of(parts[0], "this expressions")
     first = type(parts[0]).__name__ if parts else ""
     if first == "Star" and name == "count":
-        return name, parts_of(parts[0], "")
+        return name, parts_of(parts[0], ""), order
     if first != "Distinct":
-        return name, parts
+        return name, parts, order
     values = parts_of(parts[0], "expressions")
     is_row = any(type(one).__name__ == "Tuple" for one in values)
-    if is_row or name not in ("count", "min", "max", "bool_and", "bool_or"):
+    counts_once = name in ("count", "sum", "avg", "string_agg")
+    if is_row or not (counts_once or name in ("min", "max", "bool_and", "bool_or", "any_value")):
         raise UnsupportedSqlError(
             f"views have no {name}(distinct {'(..., ...)' if is_row else '...'})",
             hint="aggregate a subquery with SELECT DISTINCT",
         )
-    return _DISTINCT if name == "count" else name, values
+    return f"{name} distinct" if counts_once else name, [*values, *parts[1:]], order
+
+
+def _within_group(node: Node) -> tuple[str, list[Node], list[Node]]:
+    """`percentile_cont(0.5) within group (order by x)` is `quantile_cont(x, 0.5)`."""
+    function, order = parts_of(node, "this expression")
+    name, parts, _ = _name_and_arguments(function)
+    term, *more = order.expressions
+    if not name.startswith("quantile") or more or term.args.get("desc"):
+        raise UnsupportedSqlError(
+            "WITHIN GROUP is for a percentile, in the ascending order of one value",
+            hint="write quantile_cont(x, 0.9), or string_agg(x, ',' order by x)",
+        )
+    return name, [term.this, *parts], []
+
+
+def _string_agg(name: str, args: list[Expr], order: list[SortKey], may_be_empty: bool) -> Call:
+    if not order:
+        raise UnsupportedSqlError(
+            "string_agg needs an order, as a table has none",
+            hint="write string_agg(name, ', ' order by name)",
+        )
+    order_of(order)  # It refuses what has no order.
+    separator = fixed(implicit(args[1], VARCHAR), "the separator") if len(args) > 1 else ","
+    return summaries.joined_text(
+        implicit(args[0], VARCHAR),
+        separator,
+        order,
+        is_distinct=name.endswith("distinct"),
+        nulls="maybe" if may_be_empty else "any",
+    )
 
 
 def aggregate(name: str, *args: Expr, may_be_empty: bool = False) -> Call:
     """Like `call`, for an aggregate."""
-    if (kind := _result_type(name, [one.type for one in args])) is None:
+    nulls: Any = "maybe" if may_be_empty or name.endswith("_samp") else "any"
+    if (name, len(args)) in (("median", 1), ("quantile_cont", 2), ("quantile_disc", 2)):
+        return summaries.quantile(name, args[0], args[1] if args[1:] else None, nulls)
+    plain = name if name == _DISTINCT else name.removesuffix(" distinct")
+    if (kind := _result_type(plain, [one.type for one in args])) is None:
         types = ", ".join(one.type.text() for one in args)
         hint = "cast the argument, or take epoch() of a time or an interval, which gives seconds"
         raise UnsupportedSqlError(f"views have no {name} for ({types})", hint=hint)
-    nulls: Any = "maybe" if may_be_empty or name.endswith("_samp") else "any"
+    if plain != name:
+        return summaries.distinct_total(plain, args[0], kind, nulls)
     spelling = "count(distinct {0})" if name == _DISTINCT else "" if args else "count(*)"
     nulls = "never" if name in ("count", _DISTINCT) else nulls
     return Function(name, "", spelling, nulls=nulls, is_aggregate=True).of(args, kind)
 
 
+def keeps_values(called: Expr) -> bool:
+    """Whether an aggregate keeps the distinct values even of a stream."""
+    assert isinstance(called, Call), called
+    return called.name == _DISTINCT or isinstance(called.function.bound, summaries.Summary)
+
+
 def _result_type(name: str, types: list[SqlType]) -> SqlType | None:
+    if name.startswith("quantile"):  # It lacks its level.
+        return None
     if name == "count":
         return BIGINT if len(types) < 2 else None
     if len(types) != 1 + name.startswith("arg_") or not types[-1].is_ordered:
         return None
     kind = types[0]
-    if name in (_DISTINCT, "min", "max", "arg_min", "arg_max"):
+    if name in (_DISTINCT, "min", "max", "any_value", "arg_min", "arg_max"):
         return BIGINT if name == _DISTINCT else kind
     if kind.kind == "boolean":
         return {"bool_and": BOOLEAN, "bool_or": BOOLEAN, "count_if": HUGEINT, "sum": HUGEINT}.get(
@@ -207,8 +287,10 @@ class _Planner:
             is_floating = value.type.is_floating  # A set would hold each NaN.
             counted = _computed("sorted", encode_value, BLOB, value) if is_floating else value
             return self._keep("distinct", counted, BIGINT)
-        if name in ("min", "max"):
-            found = self._extreme(name, value)
+        if isinstance(summary := called.function.bound, summaries.Summary):
+            found = self._summarized(called, summary)
+        elif name in ("min", "max", "any_value"):
+            found = self._extreme("max" if name == "max" else "min", value)
         elif name.startswith("arg_"):
             found = self._at_extreme(name.removeprefix("arg_"), *args)
         else:
@@ -263,23 +345,37 @@ class _Planner:
         return call("coalesce", *((if_nan, found) if name == "max" else (found, if_nan)))
 
     def _at_extreme(self, name: str, value: Expr, by: Expr) -> Expr:
-        """The least or greatest of: the sort bytes of `by`, the value's bytes, and their length."""
-        serde = row_serde([value.type])
+        pack, unpack = _entry_codec(value.type)
+        entry = _computed("sorted", lambda x, by: pack(x, encode_value(by)), BLOB, value, by)
+        return _computed("value", unpack, value.type, self._keep(name, entry, BLOB.or_null()))
 
-        def pack(value: Any, by: Any) -> bytes:
-            packed = serde.encode((value,))
-            return encode_value(by) + packed + len(packed).to_bytes(4)
+    def _summarized(self, called: Call, summary: summaries.Summary) -> Expr:
+        value, kind, serde = called.args[0], called.type, row_serde([called.type])
+        pack, unpack = _entry_codec(value.type)
 
-        def unpack(entry: bytes) -> Any:
-            return serde.decode(entry[-4 - int.from_bytes(entry[-4:]) : -4])[0]
+        def summarize(entries: list[tuple[bytes, int]]) -> bytes | None:
+            values, counts = [unpack(one) for one, _ in entries], [count for _, count in entries]
+            return serde.encode((summary.compute(values, counts),)) if entries else None
 
-        found = self._keep(name, _computed("sorted", pack, BLOB, value, by), BLOB.or_null())
-        return _computed("value", unpack, value.type, found)
+        entry = _computed(
+            called.name, pack, BLOB, key_of(value), order_of(summary.order(called.args))
+        )
+        kept = self._keep(
+            "summary", entry, BLOB.or_null(), partial(fl.SummaryColumn, summarize=summarize)
+        )
+        found = _computed("value", lambda data: serde.decode(data)[0], kind, kept)
+        return _computed("decimal", _fitter(kind), kind, found) if kind.kind == "decimal" else found
 
-    def _keep(self, kind: str, of: Expr | None, result: SqlType) -> Expr:
+    def _keep(
+        self,
+        kind: str,
+        of: Expr | None,
+        result: SqlType,
+        column: Callable[..., fl.Column] = fl.Column,
+    ) -> Expr:
         if (kind, of) not in self.kept:
             held = Column(f"{kind}_{len(self.kept)}", result, self._table)
-            self.kept[kind, of] = held, fl.Column(kind, None if of is None else self._reader(of))
+            self.kept[kind, of] = held, column(kind, None if of is None else self._reader(of))
         return self.kept[kind, of][0]
 
     def _reader(self, value: Expr) -> fl.Of:
@@ -293,6 +389,20 @@ class _Planner:
             read = self._readers[value] = compile_value(value, source)
             read.__annotations__["return"] = python_type(value.type.or_null())
         return self._readers[value]
+
+
+def _entry_codec(kind: SqlType) -> tuple[Callable[[Any, bytes], bytes], Callable[[bytes], Any]]:
+    """An entry has the bytes by which it sorts, then those of its value, and their length."""
+    serde = row_serde([kind])
+
+    def pack(value: Any, order: bytes) -> bytes:
+        packed = serde.encode((value,))
+        return order + packed + len(packed).to_bytes(4)
+
+    def unpack(entry: bytes) -> Any:
+        return serde.decode(entry[-4 - int.from_bytes(entry[-4:]) : -4])[0]
+
+    return pack, unpack
 
 
 def _scale_of(kind: SqlType) -> int:
@@ -316,9 +426,12 @@ def _float_units(value: float) -> int:
     return numerator * (_FLOAT_UNIT // denominator)
 
 
+def _fitter(kind: SqlType) -> Callable[[Decimal], Any]:
+    return one_spelling if kind.scale is None else numbers.to_decimal(kind)
+
+
 def _as_decimal(total: Expr, kind: SqlType) -> Expr:
-    scale = _scale_of(kind)
-    fit = one_spelling if kind.scale is None else numbers.to_decimal(kind)
+    scale, fit = _scale_of(kind), _fitter(kind)
     return _computed(
         "decimal", lambda n: fit(Decimal(n).scaleb(-scale, numbers.EXACT)), kind, total
     )

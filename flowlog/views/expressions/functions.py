@@ -12,8 +12,9 @@ from typing import Any, Final
 from . import numbers, texts, times
 from .casts import implicit, is_text_literal, widens
 from .errors import USE_PYTHON, UnsupportedSqlError
-from .operators import RULES, fixed, infix
+from .operators import RULES, Rule, fixed, infix
 from .sql_types import SqlType
+from .time_formats import strptime
 from .tree import Expr, Function, constant
 
 
@@ -169,11 +170,15 @@ def _forms() -> dict[str, list[Form]]:
 
 
 FORMS: Final = _forms()
+_RULES: Final[dict[str, tuple[Rule, Sequence[int]]]] = {
+    **RULES,
+    **dict.fromkeys(("strptime", "try_strptime"), (strptime, [2])),
+}
 
 
 def is_built_in(name: str) -> bool:
     """Whether `call` knows the name."""
-    return name in FORMS or name in RULES or name in _ALIASES or name == "date_part"
+    return name in FORMS or name in _RULES or name in _ALIASES or name == "date_part"
 
 
 def call(name: str, *args: Expr) -> Expr:
@@ -193,7 +198,7 @@ def call(name: str, *args: Expr) -> Expr:
     if not is_built_in(name):
         hint = f"{USE_PYTHON}. If it is an aggregate, use app.table with fl.agg"
         raise UnsupportedSqlError(f"views have no function {name}", hint=hint)
-    rule, counts = RULES.get(name, (None, ()))
+    rule, counts = _RULES.get(name, (None, ()))
     if rule and len(args) in counts and (found := rule(name, args)):
         return found
     for form in FORMS.get(name, ()):

@@ -15,6 +15,7 @@ from . import times
 from .casts import cast, implicit, is_text_literal
 from .errors import UnsupportedSqlError
 from .functions import call
+from .json_fields import json_field
 from .operators import condition
 from .python_functions import call_python
 from .sql_types import BIGINT, SqlType
@@ -67,6 +68,7 @@ _CALLS: Final[dict[str, tuple[str, str]]] = {
     "DateDiff": ("date_diff", "unit expression this"),
     "DateBin": ("time_bucket", "this expression unit"),
     "TimeToStr": ("strftime", "this format"),
+    "StrToTime": ("strptime", "this format"),
     "AtTimeZone": ("timezone", "zone this"),
     "DateFromParts": ("make_date", "year month day"),
 }  # fmt: skip
@@ -100,6 +102,7 @@ _CHANGING: Final = frozenset((
     "now", "today", "get_current_timestamp", "transaction_timestamp", "current_localtimestamp",
     "random", "uuidv4", "uuidv7", "gen_random_uuid", "nextval",
 ))  # fmt: skip
+_JSON_NAME: Final = re.compile(r"(?!\d+$)[\w@][\w@:. -]*")
 _SPAN: Final = re.compile(r"\s*(-?\d{1,18}(?:\.\d{1,6})?)\s*([a-zA-Z]+)\s*", re.ASCII)
 
 
@@ -272,7 +275,25 @@ class _Binder:
                     return call("epoch_ms" if scale else "to_timestamp", value)
             case "Date" if node.this is not None:
                 return cast(self._args(node, "this")[0], SqlType("date"))
+            case "JSONExtractScalar":
+                return self._json_field(node, [])
+            case "JSONExtract":
+                raise UnsupportedSqlError(
+                    "views have no values of type JSON",
+                    hint="end the path with ->>, which gives text",
+                )
         return None
+
+    def _json_field(self, node: Node, later: list[str | int]) -> Expr:
+        """`a -> 'b' ->> 'c'` is one path."""
+        document, path = parts_of(node, _TWO)
+        steps = [*_json_path(path), *later]
+        while _class_of(document) == "Paren":
+            document = document.this
+        if _class_of(document) == "JSONExtract":
+            return self._json_field(document, steps)
+        is_cast = _class_of(document) == "Cast" and document.to.this.name == "JSON"
+        return json_field(self.bind(document.this if is_cast else document), steps)
 
     def _like(self, node: Node, *escape: Expr) -> Expr:
         args = map(self.bind, parts_of(node, "this expression negate")[:2])
@@ -306,6 +327,27 @@ class _Binder:
 
 def _negated(node: Node, expr: Expr) -> Expr:
     return call("not", expr) if node.args.get("negate") else expr
+
+
+def _json_path(path: Node) -> list[str | int]:
+    """A name of digits or with a wildcard means different things in different places of DuckDB."""
+    root, *parts = path.expressions if _class_of(path) == "JSONPath" else [path]
+    steps = [
+        one.this
+        for one in parts
+        if (_class_of(one) == "JSONPathSubscript" and type(one.this) is int and one.this >= 0)
+        or (
+            _class_of(one) == "JSONPathKey"
+            and type(one.this) is str
+            and _JSON_NAME.fullmatch(one.this)
+        )
+    ]
+    if _class_of(root) != "JSONPathRoot" or len(steps) < len(parts):
+        raise UnsupportedSqlError(
+            f"views cannot read the path {_shown(path)}",
+            hint="write a constant with names and indexes, as in '$.items[0].price'",
+        )
+    return steps
 
 
 def _number(text: str) -> Expr:

@@ -224,7 +224,7 @@ def as_text(value: datetime | time) -> str:
 
 
 _DAY_NAMES: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
-_MONTH_NAMES: Final = (
+MONTH_NAMES: Final = (
     *("January", "February", "March", "April", "May", "June", "July", "August", "September"),
     *("October", "November", "December"),
 )
@@ -250,8 +250,8 @@ _FIELDS: Final[dict[str, tuple[int, Callable[[datetime], Any]]]] = {
     **{f"-{letter}": (0, _PADDED[letter][1]) for letter in "ymdjHIMS"},
     "A": (0, lambda t: _DAY_NAMES[t.weekday()]),
     "a": (0, lambda t: _DAY_NAMES[t.weekday()][:3]),
-    "B": (0, lambda t: _MONTH_NAMES[t.month - 1]),
-    "b": (0, lambda t: _MONTH_NAMES[t.month - 1][:3]),
+    "B": (0, lambda t: MONTH_NAMES[t.month - 1]),
+    "b": (0, lambda t: MONTH_NAMES[t.month - 1][:3]),
     "p": (0, lambda t: "AM" if t.hour < 12 else "PM"),
     "%": (0, lambda t: "%"),
 }

@@ -1,0 +1,95 @@
+"""`->>`: a field of JSON, as the text that DuckDB gives."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from decimal import Decimal
+from math import isfinite
+from typing import Any, Final
+
+import msgspec
+
+from .errors import SqlLimitError, SqlValueError, UnsupportedSqlError
+from .sql_types import VARCHAR
+from .tree import Expr, Function, constant
+
+_ESCAPE: Final = re.compile(r"\\u[0-9a-f]{4}|\\.")
+
+
+class _Object(list[tuple[str, Any]]):
+    """Its members. Of two with the same name, the first counts and both are shown."""
+
+
+class _Number(str):
+    """With the spelling that it gets as text."""
+
+    __slots__ = ()
+
+
+def json_field(document: Expr, path: Sequence[str | int]) -> Expr:
+    """`document` is text, or a column without a declared type. `path` has names and indexes from 0."""
+    if document.type.kind not in ("varchar", "json"):
+        raise UnsupportedSqlError(
+            f"->> takes text or a dict, and this is {document.type.text()}",
+            hint="read a declared field as in address.city",
+        )
+    is_text = document.type.kind == "varchar"
+
+    def read(given: Any) -> str | None:
+        value = _parsed(given if is_text else msgspec.json.encode(given))
+        for step in path:
+            if isinstance(step, str):
+                members = value if type(value) is _Object else ()
+                value = next((one for name, one in members if name == step), None)
+            else:
+                value = value[step] if type(value) is list and step < len(value) else None
+        if value is None:
+            return None
+        text = value if type(value) is str else _as_text(value)
+        if not text.isascii() and re.search("[\ud800-\udfff]", text):
+            raise SqlValueError(f"{given!r:.80} has half of a character")
+        return text
+
+    steps = (f".{json.dumps(one)}" if isinstance(one, str) else f"[{one}]" for one in path)
+    shown = constant("$" + "".join(steps))
+    function = Function("json_extract_string", "{k}({0})", bound=read, nulls="maybe")
+    return function.of([document, shown], VARCHAR)
+
+
+def _integer(text: str) -> _Number:
+    return _Number("0" if text == "-0" else text)
+
+
+def _fraction(text: str) -> _Number:
+    if not isfinite(value := float(text)):
+        return _Number(text)
+    if value and not 1e-6 <= abs(value) < 1e21:
+        return _Number(f"{Decimal(repr(value)):e}".replace("+", ""))
+    digits = f"{Decimal(repr(value)):f}"
+    return _Number(digits if "." in digits else f"{digits}.0")
+
+
+_DECODER: Final = json.JSONDecoder(
+    object_pairs_hook=_Object, parse_int=_integer, parse_float=_fraction, parse_constant=_Number
+)
+
+
+def _parsed(text: str | bytes) -> Any:
+    try:
+        return _DECODER.decode(text if isinstance(text, str) else text.decode())
+    except (ValueError, RecursionError):
+        # DuckDB also reads some text that is no JSON, such as a list that ends with a comma.
+        raise SqlLimitError(f"{text!r:.80} is not JSON", hint="filter such rows out") from None
+
+
+def _as_text(value: Any) -> str:
+    if type(value) is _Number:
+        return str(value)
+    if type(value) is _Object:
+        return "{" + ",".join(f"{_as_text(name)}:{_as_text(one)}" for name, one in value) + "}"
+    if type(value) is list:
+        return "[" + ",".join(map(_as_text, value)) + "]"
+    text = json.dumps(value, ensure_ascii=False)
+    return _ESCAPE.sub(lambda found: found[0][:2] + found[0][2:].upper(), text)

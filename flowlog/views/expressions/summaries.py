@@ -1,0 +1,144 @@
+"""The aggregates that need all values of a group: quantiles, `string_agg`, and sums of distinct values.
+
+A fold keeps each distinct value with its count, and computes the result from all of them when one changes.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from decimal import Decimal
+from fractions import Fraction
+from functools import partial, reduce
+from itertools import accumulate
+from math import ceil, floor, isfinite
+from operator import add
+from typing import Any, Final
+
+from . import numbers
+from .errors import UnsupportedSqlError
+from .operators import fixed
+from .rows import SortKey
+from .sql_types import DOUBLE, MOMENTS, VARCHAR, SqlType
+from .tree import Call, Expr, Function, constant
+
+Compute = Callable[[Sequence[Any], Sequence[int]], Any]
+
+_TIMES: Final = (*MOMENTS, "time", "interval")
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """What such an aggregate's `Function` has as `bound`. Its name has all its constants.
+
+    compute: from the sorted values, of which there is at least one, and their counts. It must not fail.
+    ways: for each argument after the first, whether it sorts `descending`, and `nulls_first`.
+    """
+
+    compute: Compute
+    ways: tuple[tuple[bool, bool], ...] = ()
+
+    def order(self, args: Sequence[Expr]) -> list[SortKey]:
+        keys = [SortKey(one, *way) for one, way in zip(args[1:], self.ways, strict=True)]
+        return keys or [SortKey(args[0])]
+
+
+def distinct_total(name: str, value: Expr, kind: SqlType, nulls: Any) -> Call:
+    """`sum` or `avg`, whose result has this type."""
+    plus: Any = numbers.EXACT.add if value.type.kind == "decimal" else add
+
+    def compute(values: Sequence[Any], _counts: Sequence[int]) -> Any:
+        total = reduce(plus, values, 0)
+        if name == "sum":
+            return total
+        return float((total if value.type.is_floating else Fraction(total)) / len(values))
+
+    spelling, summary = f"{name}(distinct {{0}})", Summary(compute)
+    return Function(f"{name} distinct", "", spelling, summary, nulls, is_aggregate=True).of(
+        [value], kind
+    )
+
+
+def quantile(name: str, value: Expr, level: Expr | None, nulls: Any) -> Call:
+    """`median`, which has no level, `quantile_cont` or `quantile_disc`."""
+    kind, share = value.type, 0.5 if level is None else fixed(level, "the level of a quantile")
+    if level is not None and not (level.type.is_number and 0 <= share <= 1):
+        raise UnsupportedSqlError("the level of a quantile is from 0 to 1", hint="0.95 for the p95")
+    is_between = name == "quantile_cont" or (
+        name == "median" and (kind.is_number or kind.kind in _TIMES)
+    )
+    if not (kind.is_number if is_between else kind.is_ordered):
+        raise UnsupportedSqlError(
+            f"views have no {name} for ({kind.text()})",
+            hint="use quantile_disc(), or take epoch() of a time or an interval, which gives seconds",
+        )
+    compute: Compute = partial(_one_of, share if type(share) is float else Fraction(share))
+    if is_between:
+        kind = DOUBLE if kind.is_integer else kind
+        compute = partial(_between, float(share), kind)
+    text = "" if level is None else constant(share).text()
+    spelling = f"{name}({{0}}, {text})" if text else ""
+    function = Function(
+        f"{name} {text}".strip(), "", spelling, Summary(compute), nulls, is_aggregate=True
+    )
+    return function.of([value], kind)
+
+
+def _one_of(share: float | Fraction, values: Sequence[Any], counts: Sequence[int]) -> Any:
+    ends = list(accumulate(counts))
+    return values[bisect_right(ends, max(1, ends[-1] - floor(ends[-1] - ends[-1] * share)) - 1)]
+
+
+def _between(share: float, kind: SqlType, values: Sequence[Any], counts: Sequence[int]) -> Any:
+    """DuckDB's roundings differ by type, and go through doubles even for decimals."""
+    ends = list(accumulate(counts))
+    place = (ends[-1] - 1) * share
+    low, high = (values[bisect_right(ends, at)] for at in (floor(place), ceil(place)))
+    part, exact = place % 1, numbers.EXACT
+    if not part:
+        return float(low) if kind.is_floating else low
+    if kind.kind == "double":
+        return _fused(float(low), 1 - part, high * part)
+    if kind.kind == "float":
+        return numbers.single(_fused(high - low, part, low))
+    if kind.scale is None or kind.precision is None:
+        return exact.fma(exact.subtract(high, low), Decimal(f"{part:.15g}"), low)
+    low, high = (int(exact.scaleb(one, kind.scale)) for one in (low, high))
+    if kind.precision > 18:
+        units = low + int((high - low) * part)
+    else:
+        units = int(_fused(float(high) - float(low), part, float(low)))
+    return exact.scaleb(min(max(units, low), high), -kind.scale)
+
+
+def _fused(a: float, b: float, c: float) -> float:
+    """`a * b + c`, rounded once. A decimal is cut off afterwards, so the last bit can change a digit."""
+    plain = a * b + c
+    with suppress(OverflowError):
+        return float(Fraction(a) * Fraction(b) + Fraction(c)) if isfinite(plain) else plain
+    return plain
+
+
+def joined_text(
+    value: Expr, separator: str, order: Sequence[SortKey], *, is_distinct: bool, nulls: Any
+) -> Call:
+    """`string_agg`."""
+
+    def compute(values: Sequence[str], counts: Sequence[int]) -> str:
+        copies = (one for one, count in zip(values, counts, strict=True) for _ in range(count))
+        return separator.join(values if is_distinct else copies)
+
+    def spelling(texts: Sequence[str]) -> str:
+        keys = (
+            x + key.text().removeprefix(key.expr.text())
+            for x, key in zip(texts[1:], order, strict=True)
+        )
+        first = "distinct " * is_distinct + texts[0]
+        return f"string_agg({first}, {constant(separator).text()} order by {', '.join(keys)})"
+
+    summary = Summary(compute, tuple((one.descending, one.nulls_first) for one in order))
+    name = spelling(["_"] * (1 + len(order)))
+    function = Function(name, "", spelling, summary, nulls, is_aggregate=True)
+    return function.of([value, *(one.expr for one in order)], VARCHAR)
