@@ -29,11 +29,12 @@ from flowlog.views.expressions import (
     TupleInput,
     compile_filter,
     compile_row,
+    keeps_values,
     plan_aggregates,
 )
 from flowlog.views.plan import Aggregate
 from flowlog.views.sources import has_exact_values
-from flowlog.views.terms import all_of, inlined, is_call, ref, refs
+from flowlog.views.terms import all_of, inlined, ref, refs
 
 from .builder import Builder, Make, Rows, serde_of, tuples
 from .keys import TableKey, key_fields
@@ -100,9 +101,9 @@ def add_groups(
         fold.is_total = not refs(expr for _, expr in plan.groups)
     parent.add(fold)
     grouped.guard(builder, fold)
-    keeps_values = ready.sorted_columns or any(is_call(one, "count distinct") for one in calls)
+    has_values = ready.sorted_columns or any(map(keeps_values, calls))
     bound = "a row for each group" if plan.groups else "one row"
-    builder.keeps(fold, bound + ", with its distinct values" * bool(keeps_values), plan)
+    builder.keeps(fold, bound + ", with its distinct values" * bool(has_values), plan)
     return fold
 
 

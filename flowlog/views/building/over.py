@@ -11,10 +11,11 @@ from flowlog.views.expressions import (
     TupleInput,
     call,
     compile_order,
+    keeps_values,
     plan_aggregates,
 )
 from flowlog.views.plan import Aggregate
-from flowlog.views.terms import by_ref, inlined, is_call, or_null
+from flowlog.views.terms import by_ref, inlined, or_null
 from flowlog.views.time_plan import Over, duration_text
 
 from .builder import Builder, Rows, tuples
@@ -51,7 +52,7 @@ def _(plan: Over, builder: Builder) -> Rows:
         node = ordered.rolling(aggregates.agg, None, "all" if size is None else size + 1)
         bound = f"the last {(size or 0) + 1} of each partition's rows"
     if size is None:
-        has_values = any(is_call(one, "count distinct") for one in calls)
+        has_values = any(map(keeps_values, calls))
         bound = "a row for each partition" + ", with its distinct values" * has_values
     builder.keeps(node, bound, plan)
     results = by_ref((column, aggregates.results[one]) for column, one in plan.outputs)
