@@ -164,6 +164,10 @@ class Scan(Plan):
     def has_copies(self) -> bool:
         return not self.source.is_table
 
+    @property
+    def most_rows(self) -> float:
+        return 1 if self.source.is_total else inf
+
 
 @dataclass(frozen=True, eq=False)
 class Values(Plan):

@@ -32,6 +32,7 @@ class Source:
     node: gives its step. For a topic, that call makes the app read it.
     time_column: the column that is the event time of a stream; "" if there is none.
     key_names: for the table of a view, the columns that its key consists of.
+    is_total: it is a view with at most one row.
     causes: for a view that may stay empty although its sources have rows, those sources.
     """
 
@@ -42,6 +43,7 @@ class Source:
     node: Callable[[], Node]
     time_column: str = ""
     key_names: tuple[str, ...] = ()
+    is_total: bool = False
     causes: tuple[Source, ...] = ()
 
     @property
@@ -128,7 +130,9 @@ def _of_step(node: Node) -> Source:
         keys = node.state_key_serde
         names = keys.key_names or () if node.in_view else ()
         declared = _declared(node.name, node.result_serde)
-        return Source(node.name, True, declared, keys, lambda: node, key_names=names)
+        head = node.in_view.plan.partition("\n")[0] if node.in_view else ""
+        is_total = head.endswith("; a table by ()")  # See `plan_text`, whose text is a format.
+        return Source(node.name, True, declared, keys, lambda: node, "", names, is_total)
     declared = _declared(node.name, node.value_serde)
     time = node.in_view.time_column if node.in_view else ""
     return Source(node.name, False, declared, node.key_serde or STR, lambda: node, time)
