@@ -19,6 +19,7 @@ from flowlog.views.expressions import (
     key_of,
     value_of,
 )
+from flowlog.views.expressions.tree import IMPLICIT_CAST
 from flowlog.views.plan import Filter, Join, Plan, Project, Union, Values, filtered, reusable
 from flowlog.views.terms import (
     Namer,
@@ -28,6 +29,7 @@ from flowlog.views.terms import (
     conjuncts,
     equated,
     inlined,
+    is_call,
     joined,
     ref,
     refs,
@@ -51,16 +53,34 @@ def without_values(plan: Plan, namer: Namer) -> Plan:
     return plan
 
 
-def _without_values(plan: Plan, namer: Namer) -> Plan:
-    join = plan.input if isinstance(plan, Filter) else None
-    if isinstance(join, Join) and join.how == "inner" and any(map(_rows_of, join.inputs)):
-        plan = replace(join, conditions=(*join.conditions, *plan.expressions))
-    plan = plan.map_inputs(lambda one: _without_values(one, namer))
+def _without_values(plan: Plan, namer: Namer, above: Sequence[Expr] = ()) -> Plan:
+    """`above`: the equalities that later nodes demand of its rows. A join by a comma has its keys there."""
+    is_inner = isinstance(plan, Join) and plan.how == "inner"
+    if is_inner or isinstance(plan, Filter):
+        parts = (part for one in plan.expressions for part in conjuncts(one))
+        above = [*above, *filter(_equates_columns, parts)]
+    elif not (isinstance(plan, Project) or (isinstance(plan, Join) and plan.how != "outer")):
+        above = ()
+    inputs = enumerate(plan.inputs)
+    plan = plan.with_inputs(
+        *(_without_values(one, namer, above if is_inner or not at else ()) for at, one in inputs)
+    )
     if not isinstance(plan, Join) or plan.how == "outer":
         return plan
-    if plan.how == "inner" and _rows_of(plan.left):
+    if is_inner and _rows_of(plan.left):
         plan = plan.with_inputs(plan.right, plan.left)
-    return _looked_up(plan, rows, namer) if (rows := _rows_of(plan.right)) else plan
+    if not (rows := _rows_of(plan.right)):
+        return plan
+    more = [one for one in above if is_inner and refs([one]) <= plan.refs]
+    conditions = tuple(dict.fromkeys((*plan.conditions, *more)))
+    return _looked_up(replace(plan, conditions=conditions), rows, namer)
+
+
+def _equates_columns(condition: Expr) -> bool:
+    """Such a condition cannot fail, so it may be tested early."""
+    parts = list(condition.walk())[1:]
+    is_plain = all(isinstance(one, Column) or is_call(one, IMPLICIT_CAST) for one in parts)
+    return is_plain and is_call(condition, "=")
 
 
 def _rows_of(plan: Plan) -> list[Row]:
