@@ -110,6 +110,9 @@ STREAMS = {
     "lag": f"select id, lag(n) over ({BY_TIME}), lag(n + 1, 2, id) over ({BY_TIME}), row_number() over ({BY_TIME}) from a",
     "first of each": "select id from c qualify row_number() over (partition by who, n order by ms, id desc) = 1",
     "running total of windows": "select ms // 4000 * 4000 as s, sum(count(*)) over (order by s), max(sum(n)) over (order by s rows 1 preceding) from c group by s",
+    "medians of windows": "select ms // 4000 * 4000 as s, who, median(n), sum(distinct n) from c group by s, rollup (who)",
+    "median of rows": "select id, median(n) over w, string_agg(n order by n) over w from a window w as (partition by who order by t, id rows 2 preceding)",
+    "shares of windows": f"select who, start, k / sum(k) over (partition by start) from ({COUNTS.format('c')})",
     "lag of windows": f"select who, start, k - lag(k) over (partition by who order by start) from ({COUNTS.format('c')})",
 }  # fmt: skip
 TABLES = {
@@ -257,7 +260,6 @@ ENRICHED = (
     f"select ms // 4000 * 4000 as s, p.n, count(*) from c join {LATEST} p using (who) group by all"
 )
 SUMS = "(select 1 as k, ms // 4000 as s, sum(n) as n from c group by s)"
-SHARES = f"select s, n / total from {SUMS} join (select 1 as k, sum(n) as total from c) using (k)"
 BY_WHO = "over (partition by who order by ms)"
 
 
@@ -275,13 +277,13 @@ BY_WHO = "over (partition by who order by ms)"
          f"select start, p.n, sum(k) from ({COUNTS.format('c')}) join {LATEST} p using (who) group by all", GRACE_MS, True),
         ("select c.id, p.n from c join people p using (who)", None, "ASOF JOIN",
          "select c.ms // 4000 * 4000, d.n, count(*) from c asof join d on c.who = d.who and c.ms >= d.ms group by all", GRACE_MS, False),
-        ("select ms // 4000 as s, sum(n) / sum(sum(n)) over () from c group by s", None, "1 as k", SHARES, None, True),
-        (f"select s, n / total from {SUMS}, (select sum(n) as total from c)", None, "1 as k", SHARES, None, True),
+        (f"select a.s, b.s from {SUMS} a join {SUMS} b on a.n < b.n", None, "1 as k",
+         f"select a.s, b.s from {SUMS} a join {SUMS} b on a.k = b.k and a.n < b.n", None, True),
         ("select ms // 4000 as s, sum(sum(n)) over (order by s) from c group by s", None, "b.month <= a.month",
          f"select a.s, sum(b.n) from {SUMS} a join {SUMS} b on a.k = b.k and b.s <= a.s group by a.s", None, True),
         (f"select id, lag(n ignore nulls) {BY_WHO} from d", 0, "lag() of that",
          f"select id, lag(x) {BY_WHO} from (select *, arg_max(n, ms) {BY_WHO} as x from d)", GRACE_MS, True),
-        ("select n, any_value(n) from c group by n", None, "min", "select n, min(n) from c group by n", None, True),
+        ("select n, first(n) from c group by n", None, "min", "select n, min(n) from c group by n", None, True),
         ("select count(distinct (who, n)) from c", None, "SELECT DISTINCT", "select count(*) from (select distinct who, n from c)", None, True),
         ("select avg(t - to_timestamp(1760000000)) from a", None, "epoch()", "select avg(epoch(t - to_timestamp(1760000000))) from a", None, False),
     ],

@@ -130,6 +130,39 @@ def test_not_in_takes_a_subquery_that_leaves_out_null():
     assert result(sql) == {"1": {"total": 5}, "2": {"total": 7}}
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select total from orders where total > (select avg(total) from orders)",
+        "select total from orders qualify total > avg(total) over ()",
+        "select total from orders qualify count(*) over (partition by rating) = 2",
+        "select total from orders where total not in (select rating from orders where total < 6 and customer = 'ann') and total > 1",
+        "select total from orders left join (values ('ann', 1), ('cy', 2)) v(customer, n) using (customer) where n = 1",
+    ],
+)
+def test_a_comparison_with_other_rows_keeps_the_keys_of_the_table(sql):
+    assert result(sql)["2"] == {"total": 7}
+
+
+def test_a_view_with_a_total_can_be_joined_without_an_equality():
+    app, _ = shop("select sum(total) as spent from orders")
+    shares = app.view("shares", "select 13 * total // spent as share from orders, view")
+    with app.test(partitions=2) as t:
+        fill(t)
+        assert rows(shares) == {"1": {"share": 5}, "2": {"share": 7}, "3": {"share": 1}}
+
+
+def test_a_subquery_with_several_rows_fails_the_row_that_takes_its_value():
+    sql = "select (select total from orders where customer = c._key) as total from customers c"
+    app, view = shop(sql, on_error=fl.dlq())
+    with app.test() as t:
+        fill(t)
+        assert rows(view) == {"bob": {"total": 1}}
+        assert "has 2 rows" in str(t.dead_letters()[0])
+        t.send("orders", None, key="1")
+        assert rows(view) == {"ann": {"total": 7}, "bob": {"total": 1}}
+
+
 def test_duplicates_stay_duplicates():
     found = result(
         "select country from clicks k join customers c on k._key = c._key", keep_streams=True
@@ -301,6 +334,9 @@ def test_a_view_reads_tables_and_steps_of_python_and_they_read_it():
         "select count(*) from orders join customers c on customer = c._key",
         "select a.total, b.rating from orders a join customers c on a.customer = c._key join orders b on b.customer = c._key",
         "select total from orders o where total = (select max(total) from orders where customer = o.customer)",
+        "select customer, rating, median(total) from orders group by rollup (customer, rating)",
+        "select total / sum(total) over (partition by city) from orders join customers c on customer = c._key",
+        "select total from orders where total > (select avg(total) from orders) except select rating from orders",
     ],
 )
 def test_a_view_that_is_added_later_is_backfilled(sql):
@@ -326,31 +362,43 @@ def test_a_view_that_is_added_later_is_backfilled(sql):
         ("select max(total) as m, sum(m) from orders", "m is computed after", "HAVING"),
         ("select product(total) from orders", "no function product", "fl.agg"),
         ("select 1 from orders, customers", "no equality", "a.region"),
-        ("from orders where total > (select avg(total) from orders)", "no equality", "flowlog sql"),
-        ("from orders where total not in (select rating from orders)", "may be NULL", "NOT EXISTS"),
-        *(
-            (f"from orders where {test}", "may be NULL", "NOT EXISTS")
-            for test in (
-                "rating not in (select rating from orders where rating is not null)",
-                "total not in (select rating from orders where total is not null)",
-                "total not in (select rating from orders where rating is not null or total > 1)",
-                "total not in (select max(rating) from orders where rating is not null)",
-            )
+        (
+            "from orders a where exists (from orders where total > a.total)",
+            "no equality",
+            "a.region",
         ),
+        ("from clicks where ms > (select avg(ms) from clicks)", "every record of", "keep_streams"),
+        ("select sum(ms) over (partition by page) from clicks", "every record of", "keep_streams"),
         ("from clicks join orders on page = customer", "every record of clicks", "keep_streams"),
         ("select page from clicks union all select city from customers", "forever", "keep_streams"),
         ("from orders limit 3", "LIMIT 3", "ORDER BY"),
         ("select row_number() over (order by total) from orders", "needs a limit", "QUALIFY"),
         ("from orders qualify rank() over (order by total) < 3", "RANK", "row_number"),
-        ("select 1 from orders group by rollup (total)", "ROLLUP", "UNION ALL"),
-        ("from orders except from orders", "EXCEPT", "NOT EXISTS"),
+        ("select 1 from orders group by rollup (1)", "a constant", "subquery"),
+        ("select grouping(total) from orders group by rollup (rating)", "not in GROUP BY", "add"),
+        (f"select 1 from orders group by cube ({'total, ' * 6} rating)", "CUBE", "at most 64"),
+        ("from orders except all from orders", "EXCEPT ALL", "leave out ALL"),
+        ("select sum(total) over w from orders", "OVER w", "WINDOW w AS"),
+        (
+            "select sum(total) over (w partition by 1) from orders window w as (partition by rating)",
+            "OVER",
+            "already",
+        ),
+        ("select sum(sum(total) over ()) over () from orders", "OVER", "subquery"),
+        ("select sum(total) over () in (select total from orders) from orders", "OVER", "subquery"),
+        (
+            "select (select max(total) from orders), count(*) from orders group by all",
+            "ALL",
+            "list",
+        ),
+        ("from (values (1)) v(total) left join orders using (total)", "VALUES", "table"),
+        ("from orders, (values (1), (2, 3))", "VALUES", "same number"),
         ("from orders using sample 5", "SAMPLE", "filter"),
         ("with recursive a as (from orders) from a", "RECURSIVE", "Python"),
         ("from orders a positional join orders b", "POSITIONAL", "inner"),
         ("from range(3)", "RANGE", "subqueries"),
-        ("select (select total from orders) from orders", "SELECT total", "left join"),
         (
-            "from orders o where exists (from orders where total = o.total order by 1 limit 1)",
+            "from orders o where exists (from orders where total < o.total order by 1 limit 1)",
             "outer query",
             "LIMIT",
         ),

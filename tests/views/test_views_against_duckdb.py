@@ -54,6 +54,33 @@ def test_generated_views_equal_duckdb_under_changes_and_crashes(first):
             where id > 0 and n + 1 is not null) from t1 x1""",
             id="NOT IN without NULL, as a value",
         ),
+        pytest.param(
+            """select id, n, count(*) as c, id not in (select id + 1 from t2 x2 where n = 1) as f,
+            sum(count(*)) over (partition by grouping(id, n), id) as s, max(id) over (partition by n) as m
+            from t1 x1 group by grouping sets (rollup (id, (n, m)), n, ())""",
+            id="keys that only a grouping set makes NULL",
+        ),
+        pytest.param(
+            """select n > (select avg(m) from t2 x2) as k, count(*) as c,
+            sum(m + (select count(*) from t3 x3)) as s from t1 x1 group by 1""",
+            id="a subquery in a group",
+        ),
+        pytest.param(
+            """select n from t1 x1 union select n from t2 x2 intersect select m from t3 x3
+            except select 0 from s1 x4 order by 1 nulls first limit 2""",
+            id="INTERSECT binds first",
+        ),
+        pytest.param(
+            """with v(id, size) as (values (0, 'low'), (1, 'mid'), (1, 'high'))
+            select x1.n, size from t1 x1, t2 x2, v where x1.id = x2.id and x2.n = v.id
+            and exists (from v where v.id = x1.id) and exists (from t3 x3 where id = x1.id limit 1)""",
+            id="VALUES in WITH, with a key twice",
+        ),
+        pytest.param(
+            """select id, n, count(m) over (w order by n rows between unbounded preceding and unbounded following) as c
+            from t1 x1 window v as (partition by id / 0), w as (v) qualify row_number() over (w order by n, id) < 3""",
+            id="named windows, over NaN",
+        ),
     ],
 )
 def test_shapes_that_are_not_generated_equal_duckdb(sql):

@@ -1,4 +1,4 @@
-"""TPC-H's queries as views. Under updates and deletes, each has DuckDB's answer or is refused."""
+"""TPC-H's queries as views. Under updates and deletes, each has DuckDB's answer."""
 
 import re
 from dataclasses import make_dataclass
@@ -11,13 +11,10 @@ import duckdb
 import pytest
 
 import flowlog as fl
-from flowlog.streams.errors import TopologyError
 from tests.views.tpch.tables import SIZES, random_row
 
 _, *_PARTS = re.split(r"-- (q\d+)\n", Path(__file__).with_name("queries.sql").read_text())
 QUERIES = dict(zip(_PARTS[::2], _PARTS[1::2], strict=True))
-REFUSED = "q11", "q22"
-RIGHT = [name for name in QUERIES if name not in REFUSED]
 SQL_TYPES = {int: "bigint", str: "varchar", date: "date", Decimal: "decimal(15, 2)"}
 FIELDS = {
     table: {name: type(value) for name, value in random_row(Random(0), table, 0).items()}
@@ -71,20 +68,12 @@ def run(name, seed, *, partitions, rounds):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("name", RIGHT)
+@pytest.mark.parametrize("name", QUERIES)
 def test_a_query_follows_updates_and_deletes(name):
     assert len(run(name, 0, partitions=1, rounds=4)) > 1
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", RIGHT)
+@pytest.mark.parametrize("name", QUERIES)
 def test_a_query_is_right_in_several_partitions(name):
     assert any([run(name, seed, partitions=3, rounds=6) for seed in (1, 2)])  # noqa: C419
-
-
-@pytest.mark.parametrize("name", REFUSED)
-def test_a_comparison_with_a_total_of_all_rows_is_refused(name):
-    assert len(QUERIES) == 22
-    with pytest.raises(TopologyError, match=r"line \d+, column \d+: .*has no equality") as refused:
-        declared(QUERIES[name])
-    assert "query both views with flowlog sql" in refused.value.hint
