@@ -189,6 +189,10 @@ class Values(Plan):
     def columns(self) -> tuple[Column, ...]:
         return self.results
 
+    @property
+    def most_rows(self) -> float:
+        return len(self.rows)
+
 
 @dataclass(frozen=True, eq=False)
 class Filter(Unary):

@@ -77,6 +77,11 @@ def test_generated_views_equal_duckdb_under_changes_and_crashes(first):
             id="VALUES in WITH, with a key twice",
         ),
         pytest.param(
+            """select id from t1 x1 where n not in (from (values (1), (3)))
+            and m not in (select n from t2 x2 order by 1 limit 1)""",
+            id="NOT IN of a few rows",
+        ),
+        pytest.param(
             """select id, n, count(m) over (w order by n rows between unbounded preceding and unbounded following) as c
             from t1 x1 window v as (partition by id / 0), w as (v) qualify row_number() over (w order by n, id) < 3""",
             id="named windows, over NaN",

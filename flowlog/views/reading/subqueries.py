@@ -18,6 +18,7 @@ from flowlog.views.expressions import (
 )
 from flowlog.views.expressions.tree import Function
 from flowlog.views.plan import (
+    FEW_ROWS,
     Aggregate,
     Filter,
     How,
@@ -81,7 +82,7 @@ def read_filter(select: Select, node: Node, clause: Clause) -> bool:
         return False
     test = _test(select, node, clause)
     rows, match, unknown = test.rows, test.match, test.unknown if is_negated else None
-    if match is not None and unknown and rows.outer_refs:
+    if match is not None and unknown and (rows.outer_refs or rows.most_rows <= FEW_ROWS):
         match, unknown = call("or", match, call("is null", match)), None
     rows = reusable(rows, select.reader.namer) if unknown else rows
     how: How = "anti" if is_negated else "semi"
