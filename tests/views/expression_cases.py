@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import re
+from array import array
 from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
 from math import inf, nan
@@ -62,6 +63,48 @@ _SPELLED = [
     *("2024-01-02T23:04:05.1234567-05:30", "2024-01-02 03:04:05Z", "12:34:56.5", "25:00", "1 2"),
     *("550e8400-e29b-41d4-a716-446655440000", "{550E8400E29B41D4A716446655440000}"),
 ]
+_JSON = [
+    r'{"a": {"b": [1.50, "x\u00e9", null, true]}, "n": -0, "a b": "\u001f\n\"/\\u001f"}',
+    r'{"a": ["\u001f\t\u007f", {"b": 2, "b": 3}], "a": 5, "n": 1e2, "a.b": false}',
+    "[1e21, 1e20, 1.5e-7, 1e-6, 123456789012345678901234, -0.0, 1e999, 1.25e300, NaN, {}]",
+    *('{"a": null, "n": 0.1}', '"a"', " 7 ", "null", "{", "", "[[3, 4]]"),
+]
+_WRITTEN = [
+    *(
+        "2024-02-29",
+        " 24-2-9 ",
+        "2023-02-29",
+        "0000-01-01",
+        "2024-13-01",
+        "2024-02-29x",
+        "epoch",
+        "",
+    ),
+    *(
+        "20240229",
+        "2024021",
+        "2024-02-29  23:59:07.25",
+        "2024-02-29 24:00:00.1",
+        "2024-02-29 1:2:60.0",
+    ),
+    *(
+        "3 feb 69 12:05 am",
+        "03 FEB 68 12:05 PM",
+        "3 Feb 01 0:05 pm",
+        "3 Feb 01 1:05 pm",
+        "June 5, 2020",
+    ),
+    *(
+        "2020 5+01:30",
+        "2020 5-0130",
+        "2020 5+02",
+        "2020 5+1",
+        "2020 5+01:",
+        "2020 5+01:30:15",
+        "2020 5+99",
+        "2020 5Z",
+    ),
+]
 _FLOATS = [
     0.0,
     -0.0,
@@ -87,10 +130,13 @@ VALUES: dict[str, tuple[SqlType, list[Any]]] = {
     "l": (SqlType("bigint"), [0, 2, -7, 150, 1700000000123, 2**53 + 1, 2**63 - 1, -(2**63)]),
     "h": (SqlType("hugeint"), [0, 3, -(2**64), 10**30]),
     "f": (SqlType("double"), _FLOATS),
+    "g": (SqlType("float"), [*array("f", _FLOATS), *array("f", [3e38, 2**24, 1e-45, 2.675])]),
     "p": _decimal(12, 2, "0 1.5 2.5 -2.5 -0.04 0.05 7 123.45 9999999999.99"),
     "q": _decimal(38, 6, "0 1.5 -0.000001 2.345678 -7 12345678901234567890123456789012.5"),
     "s": (SqlType("varchar"), _TEXTS),
     "w": (SqlType("varchar"), _SPELLED),
+    "j": (SqlType("varchar"), _JSON),
+    "k": (SqlType("varchar"), _WRITTEN),
     "d": (SqlType("date"), [one.date() for one in _MOMENTS]),
     "t": (SqlType("timestamp"), _MOMENTS),
     "z": (SqlType("timestamptz"), [one.replace(tzinfo=UTC) for one in _MOMENTS]),
@@ -154,12 +200,12 @@ def _literal(value: Any) -> str:
 
 
 _GROUPS = {
-    "N": "nilhfpq",
+    "N": "nilhfgpq",
     "I": "nil",
     "M": "dtz",
     "T": "tz",
-    "O": "bnlfpqsdtzcvuy",
-    "S": "bilfpsdtzcu",
+    "O": "bnlfgpqsdtzcvuy",
+    "S": "bilfgpsdtzcu",
 }
 _LITERALS = {
     "b": ["true", "false"],
@@ -183,7 +229,7 @@ TEMPLATES = {
         $b <and|or> $b; $b and $b or $b; not $b; $O is <null|not null>; $b is <true|not true|false>
         $@ is <distinct|not distinct> from $@; $f is <distinct|not distinct> from $f; $l = '2'
         $N <between|not between> $N and $N; $N <in|not in> (1, 2.5, -7); $@ <in|not in> ($@, $@)
-        $n <in|not in> (1, null); $s in ('a', 'abc'); $f in (0, 'nan'); $s <like|not like|ilike> $s
+        $n <in|not in> (1, null); $s in ('a', 'abc'); <$f|$g> in (0, 'nan'); $g <=|«> <0.1|$g|$f|$l>; $s <like|not like|ilike> $s
         $s like <'a%'|'%c'|'%b%'|'a'|'%'|'a_c'|'%a%c%'|'_%'|''>; $s <like|not ilike> 'a!%%' escape '!'
         <starts_with|ends_with|contains|prefix|suffix>($s, $s); <isnan|isinf|isfinite>($f)
         regexp_matches($s, <'^a.*c$'|'\\w{3}'|'x', 'i'|'c.', 's'>); regexp_full_match($s, 'a+')
@@ -198,18 +244,24 @@ TEMPLATES = {
         date_diff('<UNITS>', $M, $M); date_diff('day', '2020-01-01', $T)""",
     "f": """
         $f <+|-|*|/|//|%> $N; $N </|**> $N; $p // $N; - $f; <abs|floor|ceil|trunc|round>($f); floor($l)
-        round($f, $n); <sqrt|exp|ln|log|log2|log10>($N); power($f, $f); <$N|$w|$b>::double
+        round($f, $n); <sqrt|exp|ln|log|log2|log10>($N); power($f, $f); <$N|$g|$w|$b>::double
         epoch(<$M|$v>); extract(epoch from $T); <greatest|least>($f, $N, $f)""",
+    "g": """
+        $g <+|-|*|/|//|%> <$g|$l|$p>; $I / $g; - $g; <abs|floor|ceil|trunc|round>($g); round($g, $n)
+        <$l|$h|$f|$p|$q|$w|$b>::<real|float>; try_cast(<$f|$w> as float4); coalesce($g, <$l|$q>)
+        <'16777217.0000000001'|16777217.0000000001|9007199791611905>::float""",
     "p": """
         $p <+|-|*|%> <$p|$q|$I>; $I * (1 - $p); - $p; <abs|floor|ceil|trunc|round>(<$p|$q>)
-        round(<$p|$q>, <1|4|-1>); <$N|$w|$b>::decimal(<10, 2|4|38, 10>); coalesce($p, <$q|$I>)
+        round(<$p|$q>, <1|4|-1>); <$N|$g|$w|$b>::decimal(<10, 2|4|38, 10>); coalesce($p, <$q|$I>)
         case when $b then $p else $I end""",
     "s": """
         <lower|upper|trim|ltrim|rtrim|md5>($s); <trim|ltrim|rtrim>($s, $s); trim(both 'a' from $s)
         substring($s, $n); substr($s, $n, $n); substring($s from 2 for 2); <left|right>($s, $n)
         <lpad|rpad>($s, $n, $s); replace($s, $s, $s); split_part($s, <$s|','>, $n); $s ¦¦ $S
         concat($s, $S, $s); concat_ws($s, $s, $S); string_split($s, <$s|','>)[$n]; $r.name; try_cast($p as decimal(2, 2))::varchar
-        <$b|$l|$f|$p|$q|$d|$t|$z|$c|$u>::varchar; <dayname|monthname>($M)
+        <$b|$l|$f|$g|$p|$q|$d|$t|$z|$c|$u>::varchar; <dayname|monthname>($M)
+        $j -»» <'a'|'n'|'a b'|'a.b'|0|'$'|'$.a.b[1]'|'$.a[1].b'|'$[0][1]'|'$."a b"'>; $j -» 'a' -»» 'b'
+        json_extract_string($j::json, '$.a.b[3]')
         regexp_extract($s, <'[a-c]+'|'(a)(X)?', 2|'(B)', 1, 'i'>)
         regexp_replace($s, <'a', '-'|'(a)(.)', '\\2\\1', 'g'|'b*', '-', 'g'|'$', '!', 'g'>)
         strftime($M, '<%Y-%m-%d %H:%M:%S.%f|%y {%j} %I%p %g%%|%a %A %b %B %G %V %u %w|%-d %-m %-H %-y %-j>')""",
@@ -220,10 +272,12 @@ TEMPLATES = {
         <$d|$t> <+|-> <$v|interval 1 month|interval '2' year|interval ($n) month>; $v + $t; epoch_ms($l)
         interval 1 quarter + $t; date_trunc('month', $t::date); $t + interval 1 month * $n; <$M|$w>::timestamp; date_trunc('<UNITS>', <$d|$t>)
         time_bucket(interval <10 seconds|7 hours|1 week|5 months>, $t); time_bucket(interval 1 hour, $t, timestamp '2020-01-01 00:10')
+        <strptime|try_strptime>($k, '<%Y-%m-%d|%Y%m%d|%Y-%m-%d %H:%M:%S.%f|%Y-%m-%d %H:%M:%S.%g|%-d %b %y %I:%M %p|%B %d, %Y>')
         $z at time zone '<Europe/Berlin|UTC>'; timezone('Asia/Kolkata', $z)""",
     "z": """
         $z <+|-> <$v|interval 1 month>; <$v|interval 1 year> + $z; <$M|$w>::timestamptz; to_timestamp(<$f|$p|$i>)
         date_trunc('<UNITS>', $z); time_bucket(interval <10 seconds|2 days|1 year>, $z); coalesce($M, $z)
+        <strptime|try_strptime>($k, '%Y %H%z')
         time_bucket(interval 1 day, $z, timestamptz '2020-01-01 00:00+05'); $t at time zone '<Europe/Berlin|America/New_York>'""",
     "v": "$T - $T; $v <+|-> $v; $v * $n; $n * $v; - $v; interval ($n) minute",
     "c": "<$t|$w>::time",

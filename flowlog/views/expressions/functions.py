@@ -12,8 +12,9 @@ from typing import Any, Final
 from . import numbers, texts, times
 from .casts import implicit, is_text_literal, widens
 from .errors import USE_PYTHON, UnsupportedSqlError
-from .operators import RULES, fixed, infix
+from .operators import RULES, Rule, fixed, infix
 from .sql_types import SqlType
+from .time_formats import strptime
 from .tree import Expr, Function, constant
 
 
@@ -64,6 +65,10 @@ def _matcher(method: str) -> Callable[..., Any]:
 _TABLE: Final[list[tuple[str, str, Any]]] = [
     # In a signature, ! marks a constant, ? an argument that may be left out, and T is a timestamp with or
     # without a zone. The first form that takes the arguments counts.
+    ("round", "float integer? -> float", numbers.round_single),
+    ("floor", "float -> float", numbers.whole(math.floor)),
+    ("ceil", "float -> float", numbers.whole(math.ceil)),
+    ("trunc", "float -> float", numbers.whole(math.trunc)),
     ("round", "double integer? -> double", numbers.round_float),
     ("floor", "double -> double", numbers.whole(math.floor)),
     ("ceil", "double -> double", numbers.whole(math.ceil)),
@@ -165,11 +170,15 @@ def _forms() -> dict[str, list[Form]]:
 
 
 FORMS: Final = _forms()
+_RULES: Final[dict[str, tuple[Rule, Sequence[int]]]] = {
+    **RULES,
+    **dict.fromkeys(("strptime", "try_strptime"), (strptime, [2])),
+}
 
 
 def is_built_in(name: str) -> bool:
     """Whether `call` knows the name."""
-    return name in FORMS or name in RULES or name in _ALIASES or name == "date_part"
+    return name in FORMS or name in _RULES or name in _ALIASES or name == "date_part"
 
 
 def call(name: str, *args: Expr) -> Expr:
@@ -189,7 +198,7 @@ def call(name: str, *args: Expr) -> Expr:
     if not is_built_in(name):
         hint = f"{USE_PYTHON}. If it is an aggregate, use app.table with fl.agg"
         raise UnsupportedSqlError(f"views have no function {name}", hint=hint)
-    rule, counts = RULES.get(name, (None, ()))
+    rule, counts = _RULES.get(name, (None, ()))
     if rule and len(args) in counts and (found := rule(name, args)):
         return found
     for form in FORMS.get(name, ()):
@@ -203,6 +212,8 @@ def call(name: str, *args: Expr) -> Expr:
 
 def _takes(name: str, form: Form, args: Sequence[Expr]) -> bool:
     """A text literal may stand for a time beside another time, as in date_diff('day', '2025-01-01', t)."""
+    if form.gives.kind == "float" and args[0].type.kind != "float":  # NULL is taken for a double.
+        return False
     moments = {one.type.kind for one in args} & {"timestamp", "timestamptz"}
     return all(
         widens(one, kind) or (name == "date_diff" and is_text_literal(one) and kind.kind in moments)
