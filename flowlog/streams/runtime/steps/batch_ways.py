@@ -25,7 +25,7 @@ from flowlog.streams.serdes.serde import Converted
 from flowlog.streams.serdes.typed_json import strict_form
 from flowlog.streams.topology.code.batch_plan import BatchPlan, BatchStep
 from flowlog.streams.topology.graph.nodes import Node, OperatorNode
-from flowlog.streams.topology.graph.topics import declared_ts, time_conversion
+from flowlog.streams.topology.graph.topics import declared_ts, times_ms_of
 
 if TYPE_CHECKING:
     from .pipeline import Pipeline
@@ -126,7 +126,7 @@ class FrameWay(BatchWay):
         if (read is None or is_column) and (found := inputs.values.read(encoded)):
             arrays, built = found
             if field in built:
-                return arrays, inputs.times_ms(list(map(time_conversion(read), built[field])))
+                return arrays, inputs.times_ms(times_ms_of(read, built[field]))
             if field is None or isinstance(read, attrgetter):
                 return arrays, field and arrays[field]
         values = list(map(strict_form(self._topic.value_serde.decode), encoded))
@@ -187,7 +187,7 @@ class ColumnWay(BatchWay):
         if plan.time is None:
             times = [message.timestamp()[1] for message in messages]
         elif type((times := plan.time.call(fields, len(values)))[0]) is not int:
-            times = list(map(time_conversion(self._topic.timestamp_of), times))
+            times = times_ms_of(self._topic.timestamp_of, times)
         if self._moves_time:
             clocks, earliest_ms = codec.running_max(times, now_ms)
             self._check_times(earliest_ms, clocks[-1])

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 import typing
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from functools import partial
+from itertools import repeat
 from numbers import Integral
-from operator import attrgetter
+from operator import attrgetter, floordiv, sub
 from typing import Any, Final, Generic, TypeVar
 
 from flowlog.errors import ConfigError
@@ -23,6 +25,8 @@ V = TypeVar("V")
 TimestampOf = Callable[[Any], int]
 Partitioner = Callable[[Any, Any, int], int]
 
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_MILLISECOND: Final = timedelta(milliseconds=1)
 _NO_FIELDS: Final = (str, bytes, int, float, list, tuple)
 
 
@@ -178,9 +182,11 @@ def without_local_times(reader: TimestampOf) -> TimestampOf:
     return checked
 
 
-def time_conversion(reader: TimestampOf | None) -> TimestampOf:
-    """What a reader does with its `declared_ts`, for those who read that themselves."""
-    return getattr(reader, "to_ms", event_time_ms_of)
+def times_ms_of(reader: TimestampOf | None, found: Sequence[Any]) -> list[int]:
+    """What a reader makes of its `declared_ts`, for those who read a column of that themselves."""
+    with suppress(TypeError):  # Times with a zone need no closer look.
+        return list(map(floordiv, map(sub, found, repeat(_EPOCH)), repeat(_MILLISECOND)))
+    return list(map(getattr(reader, "to_ms", event_time_ms_of), found))
 
 
 def _time_of_entry(name: str, value: Any, to_ms: TimestampOf = event_time_ms_of) -> int:
