@@ -2,12 +2,15 @@
 
 It holds stream time, the task's tables, the id of the app's definition, and the committing worker. The
 worker's identity is used to route queries, place standbys, and end its open transaction if it dies. The
-format is JSON, because tools display it.
+format is JSON, because tools display it. From `BLOCK_FORMAT` on, JSON that is too long for Kafka's default
+limit is compressed, as `{"flowlog":6,"zip":"..."}`.
 """
 
 from __future__ import annotations
 
 import logging
+import zlib
+from base64 import b85decode, b85encode
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from typing import Final
@@ -17,6 +20,7 @@ from msgspec import structs
 
 from flowlog.streams import formats
 from flowlog.streams.formats import (
+    BLOCK_FORMAT,
     DUE_FORMAT,
     EXTENDED_FORMAT,
     FORMAT,
@@ -32,6 +36,8 @@ from .first_format import decode_first_commit
 log: Final = logging.getLogger("flowlog.streams.start")
 
 END_UNKNOWN: Final = -1
+PLAIN_BYTES_MAX: Final = 4_096
+"""Kafka's default for `offset.metadata.max.bytes`."""
 NOTHING_READ: Final = "flowlog: nothing read yet"
 """Metadata for an offset set by a flowlog command when no table holds records of the topic."""
 
@@ -256,6 +262,10 @@ class _Numbered(msgspec.Struct):
     format: int = msgspec.field(default=UNNUMBERED, name="flowlog")
 
 
+class _Compressed(_Numbered):
+    zip: str = ""
+
+
 class _InlineDefinition(msgspec.Struct):
     """The fields in which a commit of b95a1ce7 describes its task. A long commit lacks some of them.
 
@@ -289,7 +299,12 @@ def encode_position(position: TaskPosition) -> str:
         number = LAYOUT_FORMAT
     if position.format >= LAYOUT_FORMAT:
         number = position.format
-    return f'{{"flowlog":{number}{"" if rest == "}" else ","}{rest}'
+    plain = f'{{"flowlog":{number}{"" if rest == "}" else ","}{rest}'
+    if number < BLOCK_FORMAT or len(plain) <= PLAIN_BYTES_MAX:
+        return plain
+    # In sorted order, the topics of one view follow each other, and share most of their names.
+    packed = zlib.compress(msgspec.json.encode(position, order="deterministic"))
+    return msgspec.json.encode(_Compressed(number, b85encode(packed).decode())).decode()
 
 
 def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosition | None:
@@ -309,12 +324,14 @@ def decode_position(metadata: str | None, offset: int | None = None) -> TaskPosi
             "the app's last commit",
             formats.NEWEST_FORMAT,
         )
+        if packed := msgspec.json.decode(metadata, type=_Compressed).zip:
+            metadata = zlib.decompress(b85decode(packed)).decode()
         position = msgspec.json.decode(metadata, type=TaskPosition)
         if not position.definition:
             inline = msgspec.json.decode(metadata, type=_InlineDefinition)
             if inline.forms or inline.fingerprints:
                 position = structs.replace(position, definition=inline.definition(position.stores))
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, ValueError, zlib.error):
         log.warning("commit metadata of another program ignored: %.80r", metadata)
         return None
     return position if offset is None or position.offset in (-1, offset) else None

@@ -15,13 +15,16 @@ from flowlog.streams.formats import BLOCK_FORMAT, LAYOUT_FORMAT
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
-from flowlog.streams.stored.positions import LayoutUse, TaskPosition
+from flowlog.streams.stored.positions import PLAIN_BYTES_MAX, LayoutUse, TaskPosition
 from flowlog.streams.topology.graph.nodes import StoreNode
+from flowlog.streams.topology.topology import SubTopology
 from flowlog.streams.windows.panes import read_cursor
 
 from .job import IsOver, Job, JobTools, Need
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
+
+_ENTRY_BYTES: Final = 17  # beside a name in a commit: its quotes, and a time
 
 
 class LayoutShare(Share):
@@ -96,6 +99,13 @@ class LayoutShare(Share):
         return LayoutUse.STORED if is_stored else self._least
 
 
+def _has_use_for_blocks(sub_topology: SubTopology) -> bool:
+    """It has if a store can use them, or if the names in its commits take much of their room."""
+    names = [x.name for x in sub_topology.stores] + [x.topic.name for x in sub_topology.writes]
+    is_wide = sum(len(one) + _ENTRY_BYTES for one in names) > PLAIN_BYTES_MAX // 2
+    return is_wide or any(node.uses_blocks for node in sub_topology.stores)
+
+
 class LayoutJob(Job[LayoutShare]):
     name = "a change of layouts"
 
@@ -104,7 +114,7 @@ class LayoutJob(Job[LayoutShare]):
         has_use = any(node.knows_new_layout for _, node in tools.around.topology.stores())
         self._is_wanted = has_use and not tools.links.formats.keeps_old_formats
         self._is_allowed = self._is_wanted and tools.links.formats.allows(LAYOUT_FORMAT)
-        self._wants_blocks = any(node.uses_blocks for _, node in tools.around.topology.stores())
+        self._wants_blocks = any(map(_has_use_for_blocks, tools.around.topology.sub_topologies))
         if self._wants_blocks:  # An app without commits begins at once.
             tools.links.formats.allows(BLOCK_FORMAT)
 

@@ -1,0 +1,83 @@
+"""An app with many views fits Kafka's default limit for the metadata of a commit."""
+
+import random
+from dataclasses import dataclass
+
+import pytest
+from msgspec.structs import replace
+
+import flowlog as fl
+from flowlog.streams.formats import BLOCK_FORMAT, LAYOUT_FORMAT
+from flowlog.streams.stored.positions import TaskPosition, decode_position, encode_position
+
+KAFKA_LIMIT = 4_096
+WORDS = [
+    "revenue",
+    "daily",
+    "weekly",
+    "orders",
+    "region",
+    "product",
+    "margin",
+    "churn",
+    "active",
+    "top",
+    "net",
+    "per",
+    "share",
+]
+
+
+@dataclass
+class Order:
+    customer: str
+    total: int
+
+
+@dataclass
+class Customer:
+    id: str
+    region: str
+
+
+def view_names(count):
+    rng = random.Random(count)
+    return ["_".join([*rng.sample(WORDS, 3), str(number)]) for number in range(count)]
+
+
+def wide_app(count):
+    app = fl.App("analytics", partitions=2)
+    app.table("orders", key=str, value=Order)
+    app.table("customers", key=str, value=Customer)
+    joined = "select region, sum(total) as total from orders join customers c on customer = c.id"
+    views = [
+        app.view(name, f"{joined} where total > {number} group by all")
+        for number, name in enumerate(view_names(count))
+    ]
+    return app, views
+
+
+def test_the_commits_of_200_views_fit_once_they_may_be_compressed():
+    rng, sent = random.Random(0), {}
+    for name in view_names(200):  # Each view's filter has let another record through last.
+        sent[f"analytics-{name}-join-1-left-repartition"] = 18 * 10**11 + rng.randrange(60_000)
+        sent[f"analytics-{name}-join-1-right-repartition"] = 18 * 10**11
+    position = TaskPosition(sent=sent, stores=("orders", "customers"), format=BLOCK_FORMAT)
+    assert len(metadata := encode_position(position)) < KAFKA_LIMIT - 300
+    assert decode_position(metadata) == position
+    assert "analytics" in encode_position(replace(position, format=LAYOUT_FORMAT))
+    assert "orders" in encode_position(replace(position, sent={})), "a short commit stays readable"
+
+
+@pytest.mark.thorough
+def test_a_wide_app_goes_on_from_its_compressed_commits():
+    app, views = wide_app(80)
+    with app.test() as t:
+        t.send("customers", Customer("a", "eu"), key="a")
+        t.send("orders", Order("a", 20), key="1")
+        commits = [encode_position(x.committed_position) for x in t._worker.running().values()]
+        assert max(map(len, commits)) <= KAFKA_LIMIT
+        assert any('"zip"' in one for one in commits)
+        t.restart(wipe_state=True)
+        t.send("orders", Order("a", 100), key="2")
+        assert [t.table(one)["eu"]["total"] for one in views] == [120] * 20 + [100] * 60
