@@ -1,4 +1,4 @@
-"""An app with a source, a sink of a stream, and a sink of a table."""
+"""An app with a source, a sink of a stream, and sinks of a table and a view."""
 
 import os
 
@@ -29,3 +29,7 @@ def per_city(count: int, parcel: Parcel) -> int:
 
 label.to(fl.io.sql(f"sqlite:///{FOLDER}/labels.db", table="labels", key=()))
 per_city.to(fl.io.sql(f"sqlite:///{FOLDER}/cities.db", table="cities", key="city"))
+
+counts = "select city, count(*) as size from parcels group by all"
+sizes = app.view("sizes", f"select size, count(*) as cities from ({counts}) group by all")
+sizes.to(fl.io.sql(f"sqlite:///{FOLDER}/sizes.db", table="sizes"))

@@ -179,18 +179,31 @@ def test_a_share_group_shows_its_members_and_lag_and_is_deleted(tab, cluster):
 def test_connectors_are_joined_to_the_graph_and_names_stay_on_one_line(tab, url):
     with httpx.Client(base_url=url, trust_env=False, timeout=60) as http:
         app = Api(http).get_when(
-            lambda app: len(app["activity"]["connectors"]) == 3, "app", name="depot"
+            lambda app: len(app["activity"]["connectors"]) == 4, "app", name="depot"
         )
     edges = app["activity"]["graph"]["edges"]
     sources, targets = ({edge[end] for edge in edges} for end in ("source", "target"))
     assert sources - targets == {"source:parcels"}
-    assert [name.partition(":")[0] for name in targets - sources] == ["sink", "sink"]
+    assert [name.partition(":")[0] for name in targets - sources] == ["sink"] * 3
     tab.open("apps/depot")
-    expect(tab.page.locator(".node.connector")).to_have_count(3)
+    expect(tab.page.locator(".node.connector")).to_have_count(4)
     tab.shows("parcels", within=".node.source")
     tab.open("apps/depot?tab=tasks")
     name = tab.page.locator("td .name", has_text="-repartition").first
     assert name.evaluate("name => name.getClientRects().length") == 1
+
+
+def test_a_view_is_one_box_that_opens(tab):
+    tab.open("apps/depot")
+    boxes = tab.page.locator(".node.step", has_text="sizes")
+    expect(boxes).to_have_count(1)
+    expect(tab.page.locator(".node.repartition")).to_have_count(1)  # that of per_city
+    boxes.click()
+    expect(tab.page.locator(".node.repartition")).to_have_count(3)
+    expect(tab.page.locator("a.node.step", has_text="sizes").last).to_be_visible()
+    assert boxes.count() > 1
+    tab.press("Close the views")
+    expect(boxes).to_have_count(1)
 
 
 @on_a_phone

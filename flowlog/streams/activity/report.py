@@ -22,13 +22,17 @@ TopicRole = Literal["input", "output", "through", "repartition", "dead_letters"]
 
 
 class GraphStep(Struct, frozen=True):
-    """`id` is "step:NAME". `concurrency` is 0 for a step that runs on the task thread."""
+    """`id` is "step:NAME". `concurrency` is 0 for a step that runs on the task thread.
+
+    view: the SQL view that it is a part of, if any.
+    """
 
     id: str
     name: str
     kind: str
     sub_topology: int
     concurrency: int = 0
+    view: str = ""
 
 
 class GraphTopic(Struct, frozen=True):

@@ -1,6 +1,7 @@
 // An app's topology. The boxes are HTML, so they can be links; only the edges are SVG.
 
 import { Graph, layout } from "../vendor/dagre.js";
+import { withViewsClosed } from "../lib/closed_views.js";
 import * as format from "../lib/format.js";
 import { href } from "../lib/router.js";
 import { classes, html, useMemo, useRef, useState, useWidth } from "../lib/ui.js";
@@ -22,10 +23,10 @@ const boxOf = (name, height) => ({ width: Math.min(Math.max(138, 52 + name.lengt
 const idOf = (connector) => `${connector.kind}:${connector.name}`;
 const rateOf = (flow) => (flow.read == null ? flow.written : { rate: flow.read });
 
-function arrange({ graph, connectors }, rankdir, ranksep) {
+function arrange(graph, connectors, rankdir, ranksep) {
   const drawing = new Graph();
   drawing.setGraph({ rankdir, nodesep: 20, ranksep, marginx: 24, marginy: 24 });
-  for (const step of graph.steps) drawing.setNode(step.id, boxOf(step.name, 66));
+  for (const step of graph.steps) drawing.setNode(step.id, boxOf(step.name + (step.parts ? "  " : ""), 66));
   for (const one of connectors) drawing.setNode(idOf(one), boxOf(one.name, 66));
   for (const topic of graph.topics) {
     drawing.setNode(topic.id, topic.role === "repartition" ? { ...REPARTITION } : boxOf(topic.name, 48));
@@ -65,14 +66,28 @@ function pathOf(drawing, edge) {
   return `M${stops[0].x},${stops[0].y}${curves.join("")}`;
 }
 
-function Step({ app, step, numbers, isBusiest, hasErrors, isTable, style }) {
-  const tag = isTable ? "a" : "div";
+/** A closed view has the highest rate of its steps, and the sum of their times. */
+function numbersOf(step, byName) {
+  const parts = (step.parts ?? []).map((one) => byName.get(one.name)).filter(Boolean);
+  if (parts.length === 0) return byName.get(step.name);
+  const shares = parts.map((one) => one.busy_share).filter((share) => share != null);
+  const rates = parts.map((one) => one.rates.processed).filter((rate) => rate != null);
+  return {
+    rates: { processed: rates.length > 0 ? Math.max(...rates) : null },
+    busy_share: shares.length > 0 ? shares.reduce((sum, share) => sum + share) : null,
+  };
+}
+
+function Step({ app, step, numbers, isBusiest, hasErrors, isTable, onOpen, style }) {
+  const tag = onOpen ? "button" : isTable ? "a" : "div";
   const width = `${(numbers?.busy_share ?? 0) * 100}%`;
   return html`<${tag} class=${classes("node step", isBusiest && "busiest")} style=${style}
-    href=${isTable ? href(["tables", app, step.name]) : null} title="${step.name} (${step.kind})">
+    href=${tag === "a" ? href(["tables", app, step.name]) : null} onClick=${onOpen}
+    title="${step.name} (${step.kind})${onOpen ? ": show its steps" : ""}">
     <span class="node-title">
       <${Icon} name=${isBusiest ? "flame" : isTable ? "table-2" : "workflow"} /><b>${step.name}</b>
       ${hasErrors && html`<span class="bad" title="It has failed"><${Icon} name="circle-alert" /></span>`}
+      ${onOpen && html`<${Icon} name="chevron-right" />`}
     </span>
     <span class="node-numbers">
       <span>${format.rate(numbers?.rates.processed)}</span><span>${format.percent(numbers?.busy_share)} busy</span>
@@ -109,12 +124,14 @@ function Connector({ connector: { name, kind, description, state, error, rate },
 }
 
 export function Topology({ activity, flows, sinkLags }) {
-  const { app, graph, connectors } = activity;
+  const { app, connectors } = activity;
+  const [opened, setOpened] = useState([]);
+  const graph = withViewsClosed(activity.graph, opened);
   const frame = useRef();
   const room = useWidth(frame);
   const [zoom, setZoom] = useState(1);
   const drawings = useMemo(
-    () => LAYOUTS.map((one) => arrange(activity, one.rankdir, one.ranksep)),
+    () => LAYOUTS.map((one) => arrange(graph, connectors, one.rankdir, one.ranksep)),
     [JSON.stringify(graph)],
   );
   const drawing = drawings.find((one, index) => one.graph().width * LAYOUTS[index].scale <= room);
@@ -124,7 +141,7 @@ export function Topology({ activity, flows, sinkLags }) {
   const numbers = new Map(activity.steps.map((one) => [one.name, one]));
   const flowOf = new Map(flows.map((one) => [one.name, one]));
   const rates = new Map([
-    ...graph.steps.map((one) => [one.id, numbers.get(one.name)?.rates.processed]),
+    ...graph.steps.map((one) => [one.id, numbersOf(one, numbers)?.rates.processed]),
     ...graph.topics.map((one) => [one.id, rateOf(flowOf.get(one.name)).rate]),
     ...connectors.map((one) => [idOf(one), one.rate]),
   ]);
@@ -160,18 +177,19 @@ export function Topology({ activity, flows, sinkLags }) {
         ${connectors.map(
           (one) => html`<${Connector} connector=${one} lag=${sinkLags[one.group]} style=${place(idOf(one))} />`,
         )}
-        ${graph.steps.map(
-          (
-            one,
-          ) => html`<${Step} app=${app} step=${one} numbers=${numbers.get(one.name)} style=${place(one.id)}
-            isBusiest=${one.name === activity.busiest_step}
-            hasErrors=${activity.errors.some((error) => error.step === one.name)}
-            isTable=${graph.tables.some((table) => table.name === one.name)} />`,
-        )}
+        ${graph.steps.map((one) => {
+          const names = (one.parts ?? [one]).map((part) => part.name);
+          return html`<${Step} app=${app} step=${one} numbers=${numbersOf(one, numbers)} style=${place(one.id)}
+            isBusiest=${names.includes(activity.busiest_step)}
+            hasErrors=${activity.errors.some((error) => names.includes(error.step))}
+            isTable=${graph.tables.some((table) => table.name === one.name)}
+            onOpen=${one.parts && (() => setOpened([...opened, one.name]))} />`;
+        })}
       </div>`
       }
     </div>
     <div class="zoom">
+      ${opened.length > 0 && html`<${Button} icon="x" label="Close the views" onClick=${() => setOpened([])} />`}
       <${Button} icon="zoom-out" label="Zoom out" disabled=${scale < 0.3} onClick=${() => setZoom(zoom / ZOOM_STEP)} />
       <${Button} icon="zoom-in" label="Zoom in" disabled=${scale > 1.5} onClick=${() => setZoom(zoom * ZOOM_STEP)} />
     </div>

@@ -34,7 +34,8 @@ def graph_of(topology: Topology) -> Graph:
             edges.update(dict.fromkeys(_edges(topology.app, sub, node)))
             if not (node.decodes_stream or node.is_by):
                 places = node.concurrency if node.buffers else 0
-                step = GraphStep(_id_of(node), node.name, node.kind, sub.number, places)
+                view = node.in_view.view if node.in_view else ""
+                step = GraphStep(_id_of(node), node.name, node.kind, sub.number, places, view)
                 steps.setdefault(node.name, step)
     tables = (
         GraphTable(
