@@ -79,6 +79,7 @@ class RunPass:
                 return False
             watch.until(lambda: "" if following.backlog.is_processed else "the steps")
         watch.until(lambda: "" if worker.is_ready() else "the tasks to start")
+        self._stop_clock(watch)
         worker.input_end.closes_steps = self._is_whole
         # On a cluster, others may write the input.
         worker.input_end.is_requested = self._is_whole or following is not None
@@ -91,6 +92,13 @@ class RunPass:
             watch.replays(connection, of_sinks=False)
             watch.catch_up(connection, sinks=False)
         return not (following and following.backlog.has_late)
+
+    def _stop_clock(self, watch: RunWatch) -> None:
+        """Views that read the clock show one moment, so that they agree and come to rest."""
+        worker, end = self._worker, self._worker.input_end
+        if any(node.time.shows_present for _, node in self._app.topology().stores()):
+            end.stops_clock = True
+            watch.until(lambda: "" if end.is_clock_reached and worker.is_ready() else "the views")
 
     def _write(
         self, watch: RunWatch, drafts: Drafts, replaced_ids: Mapping[str, Collection[str]]

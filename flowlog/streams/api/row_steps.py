@@ -4,7 +4,7 @@ Each function adds a step after the nodes that it is given, and returns it. Name
 
     into the algebra    table_rows, stream_rows, regrouped
     without a store     map_rows (also filters), key_rows, merge_rows
-    with a store        join_rows, top_rows, single_rows
+    with a store        join_rows, top_rows, single_rows, clock_rows
     out of it           rows_table, added_rows; or a fold: `app.table(Stream(app, node), agg=..., drop_empty=True)`
 
 **What travels** is a `RowChange` under a key: an encoded row with the weight -1, one with +1, or both, and
@@ -35,6 +35,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.operators.changing_rows.clock_rows import ClockRules
 from flowlog.streams.operators.changing_rows.row_changes import numbered_serde, pair_serde
 from flowlog.streams.operators.changing_rows.row_join import JoinRules, RowHow
 from flowlog.streams.operators.changing_rows.top_rows import TopRules
@@ -52,6 +53,7 @@ from flowlog.streams.topology.graph.nodes.changes import (
     StreamRowsNode,
     TableRowsNode,
 )
+from flowlog.streams.topology.graph.nodes.clock_rows import ClockRowsNode
 from flowlog.streams.topology.graph.nodes.row_stores import (
     RowCopiesNode,
     RowJoinNode,
@@ -253,6 +255,22 @@ def single_rows(rows: ChangesNode, *, name: str) -> RowCopiesNode:
         key_serde=rows.key_serde,
         state_key_serde=rows.key_serde,
         row_serde=rows.row_serde,
+    )
+    rows.add(node)
+    return node
+
+
+def clock_rows(
+    rows: ChangesNode, rules: ClockRules, serde: Serde[Any], *, name: str
+) -> ClockRowsNode:
+    """The rows that the rules show now, which have this serde. See `ranked_identity` for the identities."""
+    assert rows.key_serde is not None, rows.name
+    node = ClockRowsNode(
+        name=checked_name(name, "step"),
+        key_serde=rows.key_serde,
+        state_key_serde=rows.key_serde,
+        row_serde=serde,
+        rules=rules,
     )
     rows.add(node)
     return node

@@ -158,7 +158,14 @@ class Builder:
         self._counts[kind] += 1
         return f"{self.view}-{kind}-{self._counts[kind]}"
 
-    def keeps(self, store: Node, bound: str, plan: Plan, streams: Sequence[str] = ()) -> None:
+    def keeps(
+        self,
+        store: Node,
+        bound: str,
+        plan: Plan,
+        streams: Sequence[str] = (),
+        remedy: str = "aggregate the stream first",
+    ) -> None:
         """Note a store's bound. `streams`: those that it has a row of for each record.
 
         Raises:
@@ -168,7 +175,7 @@ class Builder:
         if names and not self._keep_streams:
             raise UnsupportedSqlError(
                 f"this would keep every record of {names} forever",
-                hint="aggregate the stream first, or declare it with app.table if its records replace"
+                hint=f"{remedy}, or declare it with app.table if its records replace"
                 " each other. To accept the growing state, pass keep_streams=True"
                 + f". {JOINS_IN_TIME}"
                 * isinstance(plan, Join),

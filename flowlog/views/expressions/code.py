@@ -115,12 +115,11 @@ def compile_row(
 
 
 def is_constant(expr: Expr) -> bool:
-    """Whether it reads no column, and calls no aggregate and none of the app's functions."""
+    """Whether it reads no column and no clock, and calls no aggregate and none of the app's functions."""
     if isinstance(expr, Call):
         function = expr.function
-        return not (function.is_python or function.is_aggregate) and all(
-            map(is_constant, expr.args)
-        )
+        varies = function.is_python or function.is_aggregate or function.is_clock
+        return not varies and all(map(is_constant, expr.args))
     return isinstance(expr, Constant)
 
 

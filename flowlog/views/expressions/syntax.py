@@ -13,6 +13,7 @@ from flowlog.schema.model import DECIMAL_PRECISION
 
 from . import times
 from .casts import cast, implicit, is_text_literal
+from .clock import CLOCK_KINDS, clock_value
 from .errors import UnsupportedSqlError
 from .functions import call
 from .json_fields import json_field
@@ -98,9 +99,7 @@ _TYPES: Final = {
     "INTERVAL": "interval",
 }
 _CHANGING: Final = frozenset((
-    "currentdate", "currenttime", "currenttimestamp", "localtime", "localtimestamp", "rand", "uuid",
-    "now", "today", "get_current_timestamp", "transaction_timestamp", "current_localtimestamp",
-    "random", "uuidv4", "uuidv7", "gen_random_uuid", "nextval",
+    "currenttime", "localtime", "rand", "uuid", "random", "uuidv4", "uuidv7", "gen_random_uuid", "nextval",
 ))  # fmt: skip
 _JSON_NAME: Final = re.compile(r"(?!\d+$)[\w@][\w@:. -]*")
 _SPAN: Final = re.compile(r"\s*(-?\d{1,18}(?:\.\d{1,6})?)\s*([a-zA-Z]+)\s*", re.ASCII)
@@ -168,7 +167,12 @@ class _Binder:
         if kind == "Anonymous" and node.name.lower() in self._functions:
             args = [self.bind(one) for one in parts_of(node, "this expressions")[1:]]
             return call_python(node.name.lower(), self._functions[node.name.lower()], args)
-        if (node.name if kind == "Anonymous" else kind).lower() in _CHANGING:
+        called = (node.name if kind == "Anonymous" else kind).lower()
+        if called in CLOCK_KINDS:
+            self._check_not_hidden(node)
+            parts_of(node, "this" if kind == "Anonymous" else "")
+            return clock_value(CLOCK_KINDS[called], node)
+        if called in _CHANGING:
             raise UnsupportedSqlError(
                 f"{_shown(node)} changes from call to call, so a row could not be taken back",
                 hint="put the value into the record, in a step before the view",

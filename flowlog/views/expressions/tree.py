@@ -38,6 +38,7 @@ class Function:
     is_operator: bool = False
     is_aggregate: bool = False
     is_python: bool = False
+    is_clock: bool = False
 
     def of(self, args: Sequence[Expr], result: SqlType) -> Call:
         """A call, whose type has NULL if the arguments allow it."""

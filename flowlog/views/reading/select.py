@@ -23,8 +23,8 @@ from flowlog.views.expressions import (
     bind_aggregate,
     bind_condition,
     is_aggregate,
-    is_constant,
 )
+from flowlog.views.expressions.clock import is_same_for_all
 from flowlog.views.expressions.sql_types import BIGINT
 from flowlog.views.plan import Aggregate, Plan, Query, Top, filtered, projected
 from flowlog.views.terms import Ref, aggregates_in, ref, refs
@@ -201,7 +201,7 @@ class Select:
         """The keys of each grouping set."""
         if (group := self._node.args.get("group")) is not None and group.args.get("all"):
             values = (one.value for one in self._items)
-            plain = [x for x in values if not (self._needs_groups(x) or is_constant(x))]
+            plain = [x for x in values if not (self._needs_groups(x) or is_same_for_all(x))]
             if any(columns & refs(plain) for _, columns in self._additions.values()):
                 raise refusal(group, "beside a subquery, list the groups, as in GROUP BY 1, 2")
             return [plain]

@@ -457,6 +457,17 @@ def views_of_streams(kit):
 
 
 @case
+def views_by_the_clock(kit):
+    """Rows enter and leave between the parts of the input, and some stay to the end."""
+    kit.events, kit.table()
+    start = "timestamptz '2026-01-01 00:30:00' + interval (n % 20) hours"
+    span = f"now() > {start} and (n % 3 = 0 or now() < {start} + interval 27 hours)"
+    for name, source in ("shown", "rows"), ("recent", "events"):
+        sql = f"select _key as name, sum(n) as total from {source} where {span} group by all"
+        yield kit.app.view(name, sql, keep_streams=True)
+
+
+@case
 def lookups(kit):
     rows = kit.table()
     yield kit.app.join(kit.events, rows, how="left", name="row")(pair)

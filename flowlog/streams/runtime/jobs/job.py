@@ -55,6 +55,11 @@ class InputEnd:
     """If not, the input only counts as silent at once, because a later run goes on with it."""
     is_reached: bool = False
     """Whether all steps have closed, and all that followed from it is committed."""
+    stops_clock: bool = False
+    """Whether the clock of views is to stand still. `jobs.clock` then sets `clock_ms`."""
+    clock_ms: int | None = None
+    is_clock_reached: bool = False
+    """Whether the running tasks have committed what changes up to then."""
 
 
 @dataclass(slots=True)

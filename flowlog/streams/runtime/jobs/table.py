@@ -6,6 +6,7 @@ from typing import Final
 
 from .backfill import BackfillJob
 from .backlog import BacklogJob
+from .clock import ClockJob
 from .due_results import DueResultsJob
 from .ending import EndJob
 from .erasure import ErasureJob
@@ -27,6 +28,7 @@ JOBS: Final[JobTable] = {
     ReplayJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
     ResyncJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob),
     IndexJob: (),
+    ClockJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
     BacklogJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
     EndJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
 }

@@ -142,7 +142,8 @@ def _emits_without_record(node: Node) -> bool:
     if pairing := node.pairing:
         return pairing.grace_ms > 0 if node.keeps_versions else not pairing.is_inner
     emits_rows = node.has_store and not node.emits_results and not node.follows_tables
-    return emits_rows or node.takes_frames or node.time.has_wall_timers or node.schedule is not None
+    by_clock = node.time.has_wall_timers or node.time.shows_present
+    return emits_rows or node.takes_frames or by_clock or node.schedule is not None
 
 
 def _sets_keys(node: Node) -> bool:

@@ -247,7 +247,11 @@ def tell(jobs, monkeypatch, *, kills, seed=0):
 def test_each_job_has_a_story():
     in_the_contract = "the end of the input"  # It waits for all others, and nothing follows it.
     in_the_file_story = "the backlog of files"  # Only `flowlog dev` and `flowlog run` start it.
-    assert {job.name for job in JOBS} == {*KINDS.values(), in_the_contract, in_the_file_story}
+    with_views = (
+        "rows that go by the clock"  # It stores no progress; see tests/views/test_clock.py.
+    )
+    elsewhere = in_the_contract, in_the_file_story, with_views
+    assert {job.name for job in JOBS} == {*KINDS.values(), *elsewhere}
 
 
 @pytest.mark.thorough

@@ -71,9 +71,8 @@ def outlets_of(topology: Topology, digests: StepDigests) -> dict[str, Outlet]:
 
 def _depends_on_commits(node: Node) -> bool:
     """Whether it may emit other results for the same input, as `emit=fl.every(...)` does."""
-    return (
-        node.time.uses_wall_clock or node.is_clock or (node.emits_updates and bool(node.schedule))
-    )
+    by_clock = node.time.uses_wall_clock or node.time.shows_present or node.is_clock
+    return by_clock or (node.emits_updates and bool(node.schedule))
 
 
 def _other_digests(

@@ -104,7 +104,7 @@ class StreamRowsNode(ChangeStepNode):
 class RowKeyNode(ChangeStepNode):
     """Gives each row a key: by `key_of` the row, by `key_of_identity`, or else the one that it has.
 
-    keeps_keyless: a row whose key is None goes on under `NO_KEY`, for a join to show it unmatched.
+    keeps_keyless: a row whose key is None goes on under `NO_KEY`, as for a join to show it unmatched.
     has_sql_nulls: a tuple that holds None counts as None, and equal values have the same bytes.
     key_fields: the fields that `key_of` reads, if its code does not show them; see `origins_of`.
     """
@@ -144,6 +144,8 @@ class RowKeyNode(ChangeStepNode):
         if (of_identity := self.key_of_identity) is not None:
             return lambda _, change: _by_identity(of_identity, change)
         assert self.key_serde is not None, self.name
+        if self.key_of is None and self.keeps_keyless and not self.has_sql_nulls:
+            return lambda key, change: ((key or NO_KEY + change[2], change),)
         if self.key_of is None:
             spell = _respeller(self.key_serde) if self.has_sql_nulls else lambda key: key
             return lambda key, one: () if one[0] is one[1] is None else ((spell(key), one),)

@@ -40,6 +40,8 @@ class TimeFacts(NamedTuple):
     """Its records are hopping windows like its own; see `regrouped_windows`."""
     has_wall_timers: bool = False
     closes_when_idle: bool = False
+    shows_present: bool = False
+    """Its rows follow the wall clock. They do not depend on when it has run, so it can be rebuilt."""
     pending_store: str = ""
     """The store of its timers or sessions, if changed code may make them due at other times."""
 

@@ -1,0 +1,206 @@
+"""Finds the next moment at which the clock may change a row.
+
+It computes the row's expressions for a whole span of time at once, as ranges, and searches for the longest
+span in which each has a single value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from flowlog.views.expressions import (
+    Call,
+    Column,
+    Constant,
+    Expr,
+    TupleInput,
+    compile_filter,
+    compile_row,
+    compile_value,
+    constant,
+)
+from flowlog.views.expressions.clock import NOW, reads_clock
+from flowlog.views.expressions.sql_types import MOMENTS
+from flowlog.views.expressions.times import EPOCH_UTC, MILLISECOND
+from flowlog.views.terms import is_call
+
+from .ranges import ORDERINGS, Range, rule_of, single
+from .trends import tick_of
+
+Operands = Sequence[Range]
+"""For one row, the value of each part that does not read the clock."""
+Ranged = Callable[[Operands, Range], Range | None]
+"""From those and a span of time to the range of an expression; None if it is not known."""
+
+_LAST_MOMENT: Final = datetime(5000, 1, 1, tzinfo=UTC)
+"""No clock gets there, and a query can still add to it."""
+_FAILS: Final = single(object())
+_NULL: Final = single(None)
+_CLOCK: Final = Column("now", NOW.type, "\0clock")
+
+
+class RowChanges:
+    """The `ClockRules` for tuples of some columns, which become `values` while the condition holds."""
+
+    def __init__(
+        self, columns: Sequence[Column], condition: Expr | None, values: Sequence[Expr]
+    ) -> None:
+        self._row, condition = TupleInput(columns), condition or constant(True)
+        self._tick = tick_of([condition, *values])
+        self._tick_ms = self._tick // MILLISECOND
+        self._shown = compile_row(
+            [one.substitute({NOW: _CLOCK}) for one in values],
+            (self._row, TupleInput([_CLOCK], is_bare=True)),
+            where=condition.substitute({NOW: _CLOCK}),
+        )
+        self._readers: list[Callable[[Any], Any]] = []
+        self._races: list[tuple[Ranged, Ranged]] = []
+        """The sides of comparisons of times: that of the row, and the one that the clock moves."""
+        self._condition = self._ranged(condition, as_test=True)
+        self._values = [self._ranged(one) for one in values if reads_clock(one)]
+
+    def shown(self, row: Any, now_ms: int) -> Any:
+        return self._shown(row, EPOCH_UTC + self._tick * (now_ms // self._tick_ms))
+
+    def next_ms(self, row: Any, now_ms: int) -> int | None:
+        operands = [_attempt(read, row) for read in self._readers]
+        number, tick = now_ms // self._tick_ms, self._tick
+        now = EPOCH_UTC + tick * number
+        # The row stays the same for `low` ticks, and perhaps not for `high`.
+        low, high = 0, (_LAST_MOMENT - now) // tick
+        if self._stays(operands, (now, _LAST_MOMENT)):
+            return None
+        count, step = self._guess(operands, now), 1
+        while high - low > 1:
+            if not low < count < high:
+                count = (low + high) // 2
+            if self._stays(operands, (now, now + tick * count)):
+                low, count = count, count + step
+            else:
+                high, count = count, count - step
+            step *= 2
+        return (number + high) * self._tick_ms
+
+    def _stays(self, operands: Operands, span: Range) -> bool:
+        holds = self._condition(operands, span)
+        if holds is None or holds[0] is not holds[1]:
+            return False
+        return holds[0] is not True or all(_is_single(x(operands, span)) for x in self._values)
+
+    def _guess(self, operands: Operands, now: datetime) -> int:
+        """In how many ticks the clock reaches a time of the row. It only shortens the search."""
+        counts, span = [], single(now)
+        for fixed, moving in self._races:
+            goal, reached = fixed(operands, span), moving(operands, span)
+            if goal and reached and type(goal[0]) is type(reached[0]) not in (object, type(None)):
+                counts.append((goal[0] - reached[0]) // self._tick)
+        return max(1, min((one for one in counts if one >= 0), default=1))
+
+    # From expressions to functions
+
+    def _ranged(self, expr: Expr, *, as_test: bool = False) -> Ranged:
+        """`as_test`: NULL counts as false here, so that AND does not go on after it."""
+        if expr == NOW:
+            return lambda _, span: span
+        if isinstance(expr, Constant):
+            value = single(expr.value)
+            return lambda *_: value
+        if not reads_clock(expr):
+            at = len(self._readers)
+            self._readers.append((compile_filter if as_test else compile_value)(expr, self._row))
+            return lambda operands, _: operands[at]
+        assert isinstance(expr, Call), expr
+        if expr.function.code:
+            return self._call(expr)
+        if expr.name == "coalesce":
+            return _coalesce([self._ranged(one) for one in expr.args])
+        if expr.name == "case":
+            tests = [self._ranged(one, as_test=True) for one in expr.args[:-1:2]]
+            results = [self._ranged(one) for one in expr.args[1::2]]
+            last = self._ranged(expr.args[-1] if len(expr.args) % 2 else constant(None))
+            return _case(list(zip(tests, results, strict=True)), last)
+        parts = [self._ranged(one, as_test=as_test) for one in expr.args]
+        return _logic(parts, decides=expr.name == "or", as_test=as_test)
+
+    def _call(self, call: Call) -> Ranged:
+        columns = [Column(str(at), one.type) for at, one in enumerate(call.args)]
+        inputs = [TupleInput([one], is_bare=True) for one in columns]
+        function = compile_value(call.function.of(columns, call.type), inputs)
+        args, rule = [self._ranged(one) for one in call.args], rule_of(call)
+        is_strict, moves = not call.function.takes_nulls, list(map(reads_clock, call.args))
+        compares = is_call(call, *ORDERINGS, "=")
+        if compares and call.args[0].type.kind in (*MOMENTS, "interval") and not all(moves):
+            self._races.append((args[moves.index(False)], args[moves.index(True)]))
+
+        def ranged(operands: Operands, span: Range) -> Range | None:
+            ranges: list[Any] = [one(operands, span) for one in args]
+            if is_strict and _NULL in ranges:
+                return _NULL
+            if _FAILS in ranges:
+                return _FAILS
+            if None in ranges:
+                return None
+            is_now_twice = (
+                compares and ranges[0] is ranges[1] is span
+            )  # coalesce(t, now()) >= now()
+            if is_now_twice or all(low is high for low, high in ranges):
+                return _attempt(function, *(low for low, _ in ranges))
+            try:
+                return rule(function, ranges) if rule else None
+            except Exception:  # It fails at an end of the span, but perhaps not in all of it.
+                return None
+
+        return ranged
+
+
+def _attempt(function: Callable[..., Any], *args: Any) -> Range:
+    try:
+        return single(function(*args))
+    except Exception:  # `shown` reports it, if it gets to this part.
+        return _FAILS
+
+
+def _is_single(found: Range | None) -> bool:
+    return found is not None and found[0] is found[1]
+
+
+def _logic(parts: Sequence[Ranged], *, decides: bool, as_test: bool) -> Ranged:
+    """AND or OR. `decides`: the value of a part that is also that of the whole."""
+
+    def ranged(operands: Operands, span: Range) -> Range | None:
+        is_known, rest = True, single(not decides)
+        for part in parts:
+            found = part(operands, span)
+            if found is None or found[0] is not found[1]:
+                is_known = False
+            elif found is _FAILS:
+                return found if is_known else None
+            elif found[0] is None and not as_test:
+                rest = _NULL
+            elif bool(found[0]) is decides:
+                return single(decides)
+        return rest if is_known else None
+
+    return ranged
+
+
+def _case(branches: Sequence[tuple[Ranged, Ranged]], last: Ranged) -> Ranged:
+    def ranged(operands: Operands, span: Range) -> Range | None:
+        for test, result in branches:
+            holds = test(operands, span)
+            if holds is None or holds[0] is not holds[1]:
+                return None
+            if holds[0]:
+                return holds if holds is _FAILS else result(operands, span)
+        return last(operands, span)
+
+    return ranged
+
+
+def _coalesce(parts: Sequence[Ranged]) -> Ranged:
+    def ranged(operands: Operands, span: Range) -> Range | None:
+        return next((x for part in parts if (x := part(operands, span)) != _NULL), _NULL)
+
+    return ranged

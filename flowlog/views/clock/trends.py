@@ -1,0 +1,105 @@
+"""What holds for an expression with the clock, whatever the row."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import timedelta
+from typing import Final
+
+from flowlog.views.expressions import Call, Constant, Expr, UnsupportedSqlError, value_of
+from flowlog.views.expressions.clock import NOW, clock_node, reads_clock
+from flowlog.views.expressions.tree import IMPLICIT_CAST
+from flowlog.views.terms import is_call
+
+from .ranges import ORDERINGS, RISING, keeps_order, period_fields, rule_of
+
+_MINUTE: Final = timedelta(minutes=1)
+
+
+def tick_of(exprs: Iterable[Expr]) -> timedelta:
+    """They can change only at multiples of this."""
+    calls = (one for expr in exprs for one in expr.walk() if isinstance(one, Call))
+    reads_days = all(keeps_order(x) and x.type.kind == "date" for x in calls if NOW in x.args)
+    return timedelta(days=1) if reads_days else timedelta(seconds=1)
+
+
+def check_pace(expr: Expr) -> None:
+    """Raises UnsupportedSqlError if a step would have to visit every row more than once a minute."""
+    if _is_restless(expr):
+        raise _too_fast(expr)
+
+
+def _is_restless(expr: Expr) -> bool:
+    """Whether its value may change each second."""
+    if not isinstance(expr, Call) or expr == NOW:
+        return expr == NOW
+    if not [one for one in expr.args if _is_restless(one)]:
+        return False
+    if rule_of(expr) is None and not is_call(expr, "case", "coalesce"):
+        raise _too_fast(expr)
+    if expr.name in ("date_trunc", "date_diff"):
+        return "second" in value_of(expr.args[0])
+    if expr.name == "time_bucket":
+        return isinstance(width := value_of(expr.args[0]), timedelta) and width < _MINUTE
+    is_coarse = expr.type.kind in ("boolean", "date") or expr.name in ("year", "isoyear")
+    return not (is_coarse or period_fields(expr))
+
+
+def _too_fast(expr: Expr) -> UnsupportedSqlError:
+    return UnsupportedSqlError(
+        "with now() here, every row would have to be computed again each second",
+        hint="write current_date or date_trunc('minute', now()) in its place, or only compare it, as"
+        " in t > now() - interval 1 hour. For the time at which a record came, put that into the"
+        " record, in a step before the view",
+        node=clock_node(expr),
+    )
+
+
+def final_truth(condition: Expr) -> bool | None:
+    """What it is for each row from some time on, unless it is NULL; None if that is not known."""
+    if is_call(condition, "and", "or"):
+        parts, decides = set(map(final_truth, condition.args)), condition.name == "or"
+        return decides if decides in parts else None if None in parts else not decides
+    if is_call(condition, "not"):
+        return None if (inner := final_truth(condition.args[0])) is None else not inner
+    if is_call(condition, "in"):
+        return False if _trend(condition.args[0]) else None
+    if not is_call(condition, *ORDERINGS, "=", "<>"):
+        return None
+    if not (trend := _sum(_trend(condition.args[0]), _negated(_trend(condition.args[1])))):
+        return None
+    return (">" if trend > 0 else "<") in condition.name
+
+
+def _trend(expr: Expr) -> int | None:
+    """1 or -1 if it rises or falls without a limit; 0 if it does not read the clock."""
+    if expr == NOW or not reads_clock(expr):
+        return int(expr == NOW)
+    assert isinstance(expr, Call), expr
+    if rule_of(expr) is None:
+        return None
+    trends = list(map(_trend, expr.args))
+    if expr.name in ("+", "timezone", *RISING) or keeps_order(expr):
+        return _sum(*trends)
+    if expr.name == "-":
+        return _sum(trends[0], _negated(trends[1]))
+    if expr.name == "date_diff":
+        return _sum(trends[2], _negated(trends[1]))
+    if expr.name in ("*", "/", "//") and any(map(_is_positive, expr.args)):
+        return _sum(*trends)
+    return None
+
+
+def _is_positive(expr: Expr) -> bool:
+    if is_call(expr, IMPLICIT_CAST):
+        expr = expr.args[0]
+    return isinstance(expr, Constant) and expr.type.is_number and expr.value > 0
+
+
+def _negated(trend: int | None) -> int | None:
+    return trend and -trend
+
+
+def _sum(*trends: int | None) -> int | None:
+    moving = set(trends) - {0}
+    return moving.pop() if len(moving) == 1 else None
