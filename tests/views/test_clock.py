@@ -83,6 +83,7 @@ QUERIES = [
     "select median(current_date - day) as m, count(distinct t < now()) as c from a",
     "select string_agg(who, '' order by t < now(), who) as names from a",
     "select n, (select count(*) from b where b.who = a.who and b.t < now()) as c from a",
+    "select date_diff('hour', t, now()) as h from a where date_diff('week', t, now()) = 0",
     "select n from a where current_date - 1 in (select day from b)",
     "select n from a where day > (select max(day) from b where t < now())",
     "select who, max(day) - current_date as d from s group by who",
@@ -235,6 +236,19 @@ def test_a_view_is_added_by_a_rebuild_or_a_backfill(options):
         assert rows(view) == [(1,), (2,)]
         t.advance("1d")
         assert rows(view) == [(2,), (3,)]
+
+
+def test_a_backfill_reads_the_records_of_a_stream_that_are_still_recent():
+    earlier = made("select count(*) as c from s")[0]
+    with earlier.test(partitions=2) as t:
+        for n in range(4):
+            t.send("s", sale("x", 10**n, -n * DAY + HOUR), key=str(n))
+        app = made("select count(*) as c from s")[0]
+        view = app.view("sums", SUMS, backfill=True)
+        t.deploy(app)
+        assert rows(view) == [("x", 111)]
+        t.advance("1d")
+        assert rows(view) == [("x", 11)]
 
 
 def test_a_row_that_the_clock_makes_fail_is_a_dead_letter():

@@ -8,19 +8,28 @@ from typing import Final
 
 from flowlog.views.expressions import Call, Constant, Expr, UnsupportedSqlError, value_of
 from flowlog.views.expressions.clock import NOW, clock_node, reads_clock
+from flowlog.views.expressions.times import LENGTHS
 from flowlog.views.expressions.tree import IMPLICIT_CAST
 from flowlog.views.terms import is_call
 
 from .ranges import ORDERINGS, RISING, keeps_order, period_fields, rule_of
 
+_SECOND: Final = timedelta(seconds=1)
 _MINUTE: Final = timedelta(minutes=1)
+_DAY: Final = timedelta(days=1)
 
 
 def tick_of(exprs: Iterable[Expr]) -> timedelta:
     """They can change only at multiples of this."""
     calls = (one for expr in exprs for one in expr.walk() if isinstance(one, Call))
-    reads_days = all(keeps_order(x) and x.type.kind == "date" for x in calls if NOW in x.args)
-    return timedelta(days=1) if reads_days else timedelta(seconds=1)
+    return min((_tick_in(one) for one in calls if NOW in one.args), default=_SECOND)
+
+
+def _tick_in(call: Call) -> timedelta:
+    """For a function that gets `now()` itself."""
+    if is_call(call, "date_trunc", "date_diff"):
+        return min(max(LENGTHS.get(value_of(call.args[0]), _DAY), _SECOND), _DAY)
+    return _DAY if keeps_order(call) and call.type.kind == "date" else _SECOND
 
 
 def check_pace(expr: Expr) -> None:

@@ -201,6 +201,7 @@ class _Writer:
             return self._tuple_item(expr)
         assert isinstance(expr, Call), expr
         assert not expr.function.is_aggregate, f"{expr.text()} was not replaced by its result"
+        assert not expr.function.is_clock, "the clock was not replaced by its time"
         self._computes_times |= expr.type.kind in (*MOMENTS, "time", "interval")
         self.calls_the_app |= expr.function.is_python
         if expr.function.code:
