@@ -185,7 +185,7 @@ def test_substitution_replaces_whole_expressions_and_follows_null() -> None:
         ("o.nope", "line 1, column 1: there is no column o.nope"),
         ("l1 < random()", "line 1, column 6: RANDOM.. changes from call to call"),
         ("random()", "changes from call to call"),
-        ("current_time", "changes from call to call"),
+        ("uuid()", "changes from call to call"),
         ("s1 + 1", r"no \+ for \(varchar, integer\)"),
         ("s1 = l1", "no common type"),
         ("l1 and b1", "must be a boolean"),
