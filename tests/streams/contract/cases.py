@@ -319,7 +319,7 @@ class Noted:
     count: int
 
 
-def aggregate(kit, **options):
+def aggregate(kit, *, shows_states=False, **options):
     ledger = kit.app.aggregate("ledger", state=int, **options)
 
     @ledger.command
@@ -334,11 +334,12 @@ def aggregate(kit, **options):
     def notes(seen: list[int], event: Noted) -> list[int]:
         return [*seen, event.n, event.count]
 
-    yield notes
+    yield ledger.states if shows_states else notes
 
 
 case(aggregate, refuses={"erasure": "is not erasable"})
 case(partial(aggregate, erasable=True), name="erasable_aggregate")
+case(partial(aggregate, erasable=True, shows_states=True), name="states_of_an_aggregate")
 
 # The order of event time
 

@@ -166,9 +166,12 @@ def test_each_kind_of_window_has_a_case_for_each_emit_with_and_without_by():
 def test_each_declared_kind_of_row_is_stored_in_some_case():
     declared = {kind.name for _, node, _ in built_stores() for kind in node.layout.kinds}
     seen = set().union(*(undisturbed(case, 0, False)[1] for case in CASES.values()))
-    with Scenario(CASES["stream_joins"], 0, disturbance=tiny_cache) as scenario:
-        scenario.run()  # A join stores single rows only if they do not fit the memory.
-    assert declared - seen - scenario.seen_kinds == ONLY_WITHIN_A_BURST
+    # Only here does a join store single rows, and a sorter packs of so few.
+    for name in "stream_joins", "sorted_records":
+        with Scenario(CASES[name], 0, disturbance=tiny_cache) as scenario:
+            scenario.run()
+        seen |= scenario.seen_kinds
+    assert declared - seen == ONLY_WITHIN_A_BURST
 
 
 @pytest.mark.parametrize("seed", [17, 19, 21])
