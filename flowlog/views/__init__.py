@@ -7,6 +7,7 @@
 
 `expressions` has the types, and generates the functions that the steps call. What goes by event time has its
 nodes in `time_plan`: `reading.timed` and `rewrites.timed` make them, with the sums of `time_terms`.
+Any other OVER with an order has its node in `over_plan`.
 
 To add a kind of relation, write a file with:
 

@@ -24,12 +24,13 @@ from flowlog.streams.topology.graph.nodes.sources import source_topics
 from flowlog.streams.topology.graph.topics import without_local_times
 from flowlog.streams.topology.upkeep.failed_rows import is_packed_row
 
-from .building import over, time_joins  # noqa: F401  # They register their steps.
+from .building import over, table_over, time_joins  # noqa: F401  # They register their steps.
 from .building.builder import Builder
 from .building.results import add_result
 from .building.values import RowType
 from .building.windows import add_open_windows
 from .expressions import Call, Functions, UnsupportedSqlError
+from .over_plan import TableOver
 from .plan import Query, Scan
 from .plan_text import plan_text
 from .reading.queries import Reader
@@ -71,10 +72,12 @@ def add_view(
     by_name, known_topics = _by_name(functions), set(app._topics)
     has_grace = timing.grace is not None
 
-    def add_steps(find: Find) -> tuple[Node, list[Node]]:
+    def add_steps(find: Find, *, may_sort: bool = True) -> tuple[Node, list[Node]]:
         builder = Builder(app, name, keep_streams=keep_streams, has_grace=has_grace)
         with _naming(name), _new_steps(app) as added:
             query = plan_of(app, sql, by_name, timing, find)
+            if not may_sort and any(isinstance(one, TableOver) for one in query.plan.walk()):
+                raise UnsupportedSqlError("an OVER does not go by event time", hint="")
             plan = with_empty_totals_excused(with_late_failures(query.plan), name)
             add = add_open_windows if timing.emit == "update" else add_result
             try:
@@ -115,13 +118,21 @@ def add_view(
     )
 
 
-def _guessing_times_if_needed(add: Callable[[Find], T], find: Find, has_grace: bool) -> T:
-    """A view that can do without the times of steps keeps that plan, because it may be stored."""
+def _guessing_times_if_needed(add: Callable[..., T], find: Find, has_grace: bool) -> T:
+    """A view that can do without the times of steps keeps that plan, because it may be stored.
+
+    But an OVER that could go by such a time does, and does not keep all rows.
+    """
     if not has_grace:
         return add(find)
-    with suppress(UnsupportedSqlError):
-        return add(find)
-    return add(lambda name: with_guessed_time(find(name)))
+
+    def guess(name: str) -> Source:
+        return with_guessed_time(find(name))
+
+    for one, may_sort in (find, False), (guess, False), (find, True):
+        with suppress(UnsupportedSqlError):
+            return add(one, may_sort=may_sort)
+    return add(guess)
 
 
 def plan_of(app: AppCore, sql: str, functions: Functions, timing: Timing, find: Find) -> Query:

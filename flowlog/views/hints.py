@@ -3,10 +3,6 @@
 from typing import Final
 
 JOIN_ALL_ROWS: Final = "select 1 as k on both sides and join on k, if the rows are few"
-OVER_AS_JOIN: Final = (
-    "write it with a join and GROUP BY: join on the columns of PARTITION BY, or else"
-    f" {JOIN_ALL_ROWS}. For a running total, also join on b.month <= a.month"
-)
 JOINS_IN_TIME: Final = (
     "With grace=, an inner or outer join forgets old records if the two event times bound it at both"
     " ends. EXISTS does not: write JOIN with SELECT DISTINCT a.id, a.time, and for NOT EXISTS or ANTI"

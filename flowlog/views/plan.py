@@ -418,7 +418,7 @@ class Union(Plan):
 class Top(Unary):
     """The first rows of each partition, and perhaps their number from 1 on.
 
-    size: None until a filter on the `rank` has given it one.
+    size: None until a filter on the `rank` has given it one. Without any, it becomes a `TableOver`.
     """
 
     partition: tuple[Expr, ...]

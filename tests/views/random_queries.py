@@ -78,6 +78,8 @@ class Queries:
         columns = [Value(f"c{at}", x.is_text, x.may_be_null) for at, x in enumerate(values)]
         items = ", ".join(f"{x.sql} as {y.sql}" for x, y in zip(values, columns, strict=True))
         sql = f"select {self._of('', '', '', '', 'distinct ')}{items} from {source}{tail}"
+        if self._chance(0.2):
+            sql, columns = self._with_order(sql, columns, may_add=not kinds)
         return (
             self._ranked(sql, columns, may_add=not kinds) if self._chance(0.25) else (sql, columns)
         )
@@ -132,6 +134,64 @@ class Queries:
             Value(f"max({text}) over {self._of(name, partition())}", True),
         ]
         return [*scope, *values, *values], f" window {name} as {partition()}"
+
+    def _with_order(
+        self, sql: str, columns: list[Value], *, may_add: bool
+    ) -> tuple[str, list[Value]]:
+        """Functions with OVER and ORDER BY. Those that tell ties apart share a window of all columns."""
+        name, count = self._name("p"), self.random.randint(1, len(columns))
+        whole, part = self._window(columns, len(columns)), self._window(columns, count)
+        values = [
+            self._by_peers(columns, part) if self._chance(0.4) else self._by_place(columns, name)
+            for _ in range(self.random.randint(1, 3))
+        ]
+        added = [Value(self._name("o"), x.is_text) for x in values if may_add]
+        items = "".join(f", {x.sql} as {y.sql}" for x, y in zip(values, added, strict=False))
+        sql = f"select *{items} from ({sql}) window {name} as ({whole})"
+        if not may_add or self._chance(0.3):
+            rank = f"{self._of('rank', 'dense_rank')}() over ({self._of(whole, part)})"
+            sql += f" qualify {rank} {self._of('<=', '<=', '=', '<', '>')} {self._of(1, 2, 3)}"
+        return f"select * from ({sql})", [*columns, *added]
+
+    def _window(self, columns: list[Value], count: int) -> str:
+        ways = "", " desc", " nulls first", " desc nulls first"
+        order = ", ".join(x.sql + self._of(*ways) for x in self.random.sample(columns, count))
+        return f"{self._of('', f'partition by {self._of(*columns).sql} ')}order by {order}"
+
+    def _by_peers(self, columns: list[Value], window: str) -> Value:
+        frame = self._of("", "", " range unbounded preceding", " range current row")
+        return Value(
+            self._of(
+                f"{self._of('rank', 'dense_rank')}() over ({window})",
+                f"round(997 * {self._of('percent_rank', 'cume_dist')}() over ({window}) + 1e-6)::bigint",
+                *[f"{self._aggregate(columns)} over ({window}{frame})"] * 2,
+            )
+        )
+
+    def _by_place(self, columns: list[Value], window: str) -> Value:
+        is_text = self._chance(0.3)
+        value, nulls = self._column(columns, is_text), self._of("", "", " ignore nulls")
+        ends = ["2 preceding", "1 preceding", "current row", "1 following", "3 following"]
+        ends = ["unbounded preceding"] * 2 + ends + ["unbounded following"]
+        start = self.random.randrange(len(ends) - 1)
+        frame = f"({window} rows between {ends[start]} and {self._of(*ends[max(2, start) :])})"
+        more = self._of(nulls, f", {self._of(0, 2, 3)}", f", 1, {value}")
+        nth = f"nth_value({value}, 2{nulls})" if start < 2 else f"first_value({value})"
+        picks = f"first_value({value}{nulls})", f"last_value({value}{nulls})", nth
+        return self._of(
+            Value(f"{self._of('row_number()', 'ntile(3)')} over {window}"),
+            Value(f"{self._of('lag', 'lead')}({value}{more}) over {window}", is_text),
+            Value(f"{self._of(*picks)} over {self._of(frame, frame, window)}", is_text),
+            Value(f"{self._aggregate(columns)} over {frame}"),
+        )
+
+    def _aggregate(self, columns: list[Value]) -> str:
+        number = self._column(columns, False)
+        return self._of(
+            "count(*)",
+            f"{self._of('sum', 'sum', 'min', 'max', 'count')}({number})",
+            f"sum({number}) filter (where {self._condition(columns)})",
+        )
 
     def _subquery_value(self, scope: list[Value], depth: int) -> Value:
         source, inner = self._relation(depth - 1)

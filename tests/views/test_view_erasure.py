@@ -21,6 +21,7 @@ OF_STREAMS = {
     "left join": "select customer, total from orders o left join customers c on customer = c._key",
     "exists": "select _key as name from customers c where _key in (select customer from orders)",
     "top": BEST,
+    "over": "select customer, sum(total) over (partition by customer order by total) from orders",
     "two streams": f"select customer, count(*) as n from ({SELF_JOIN}) group by all",
     "top of two streams": f"select customer, other from ({SELF_JOIN}) qualify"
     " row_number() over (partition by customer order by other) = 1",

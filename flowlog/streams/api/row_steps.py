@@ -4,7 +4,7 @@ Each function adds a step after the nodes that it is given, and returns it. Name
 
     into the algebra    table_rows, stream_rows, regrouped
     without a store     map_rows (also filters), key_rows, merge_rows
-    with a store        join_rows, top_rows, single_rows
+    with a store        join_rows, top_rows, over_rows, single_rows
     out of it           rows_table, added_rows; or a fold: `app.table(Stream(app, node), agg=..., drop_empty=True)`
 
 **What travels** is a `RowChange` under a key: an encoded row with the weight -1, one with +1, or both, and
@@ -35,6 +35,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from flowlog.streams.errors import TopologyError
+from flowlog.streams.operators.changing_rows.over_rows import OverFunction, OverRules
 from flowlog.streams.operators.changing_rows.row_changes import numbered_serde, pair_serde
 from flowlog.streams.operators.changing_rows.row_join import JoinRules, RowHow
 from flowlog.streams.operators.changing_rows.top_rows import TopRules
@@ -53,6 +54,7 @@ from flowlog.streams.topology.graph.nodes.changes import (
     TableRowsNode,
 )
 from flowlog.streams.topology.graph.nodes.row_stores import (
+    OverRowsNode,
     RowCopiesNode,
     RowJoinNode,
     RowTableNode,
@@ -240,6 +242,30 @@ def top_rows(
         row_serde=numbered_serde(rows.row_serde) if rules.is_numbered else rows.row_serde,
         order_of=order_of,
         rules=rules,
+    )
+    rows.add(node)
+    return node
+
+
+def over_rows(
+    rows: ChangesNode,
+    order_of: Callable[[Any], bytes],
+    functions: Sequence[OverFunction],
+    values: Serde[Any],
+    *,
+    name: str,
+) -> OverRowsNode:
+    """`(row, values)` for each copy of a row, where `values` is the serde for a tuple of the functions' values.
+
+    The rows of a key are sorted as for `top_rows`. See `ranked_identity` for the identities.
+    """
+    assert rows.key_serde is not None, rows.name
+    node = OverRowsNode(
+        name=checked_name(name, "step"),
+        key_serde=rows.key_serde,
+        state_key_serde=rows.key_serde,
+        row_serde=pair_serde(rows.row_serde, values),
+        rules=OverRules(order_of, functions, values.encode),
     )
     rows.add(node)
     return node

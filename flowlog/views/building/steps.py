@@ -108,7 +108,7 @@ def _(plan: Join, builder: Builder) -> Rows:
     sides = [builder.changes(rows_of(one, builder), one.columns) for one in plan.inputs]
     name, inputs = builder.name("join"), [TupleInput(one.columns) for one in plan.inputs]
     left, right = (
-        _keyed(sides[at], [x[at] for x in plan.equal], inputs[at], f"{name}-{side}", is_join=True)
+        keyed_by(sides[at], [x[at] for x in plan.equal], inputs[at], f"{name}-{side}", is_join=True)
         for at, side in enumerate(("left", "right"))
     )
     condition = all_of(plan.conditions)
@@ -139,7 +139,7 @@ def _(plan: Top, builder: Builder) -> Rows:
     assert plan.size is not None, "the rewrites refuse that"
     rows, source = rows_of(plan.input, builder), TupleInput(plan.input.columns)
     changes, name = builder.changes(rows, source.columns), builder.name("top")
-    keyed = _keyed(changes, plan.partition, source, name)
+    keyed = keyed_by(changes, plan.partition, source, name)
     rules = TopRules(plan.size, is_numbered=plan.rank is not None)
     top = row_steps.top_rows(keyed, compile_order(plan.order, source), rules, name=name)
     if keyed.only_grows:
@@ -152,7 +152,7 @@ def _(plan: Top, builder: Builder) -> Rows:
     return Rows(top, "changes", (TupleInput([plan.rank], is_bare=True), source))
 
 
-def _keyed(
+def keyed_by(
     rows: ChangesNode,
     values: Sequence[Expr],
     source: TupleInput,

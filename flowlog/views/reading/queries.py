@@ -133,7 +133,7 @@ def _with_ctes(node: Node, scope: Scope) -> Scope:
 
 
 def _is_worth_sharing(query: Query) -> bool:
-    """A `row_number()` without a limit must get one from each use."""
+    """A `row_number()` without a limit may get one from each use."""
     nodes = list(query.plan.walk())
     has_store = not all(isinstance(one, Scan | Values | Filter | Project | Union) for one in nodes)
     is_open = any(isinstance(one, Top) and one.size is None for one in nodes)

@@ -12,27 +12,22 @@ from flowlog.views.expressions import Column, Expr, SortKey, UnsupportedSqlError
 from flowlog.views.expressions.sql_types import BIGINT
 from flowlog.views.plan import Plan, Top, filtered
 
+from .over import goes_by_place, read_over
 from .partitions import is_over_partition
 from .syntax import Node, check_parts, refusal
-from .timed import read_over
 
 if TYPE_CHECKING:
     from .select import Lift, Select
 
 
-def read_window(select: Select, node: Node) -> Column:
-    """The column of a function with OVER."""
-    if isinstance(node.this, exp.Rank | exp.DenseRank):
-        raise refusal(
-            node,
-            "ties would make the result any size: use row_number(), or join with the max() of each group",
-        )
+def read_window(select: Select, node: Node) -> Expr:
+    """The value of a function with OVER."""
     node = _written_out(node, select.named_windows)
     if not isinstance(node.this, exp.RowNumber):
-        if is_over_partition(node):
+        if is_over_partition(node) and not goes_by_place(node):
             return select.partitions.read(node)
         return read_over(select, node)
-    check_parts(node, "this partition_by order over")
+    check_parts(node, "this partition_by order spec over")
     check_parts(node.this, "")
 
     def bind(term: Node) -> Expr:

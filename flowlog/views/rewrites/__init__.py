@@ -11,6 +11,7 @@ from flowlog.views.time_plan import Timing
 from .decorrelation import decorrelated
 from .filters import with_filters_pushed
 from .pruning import pruned
+from .table_over import with_table_overs
 from .timed import with_running_numbers, with_times
 from .totals import with_lasting_totals
 from .values import without_values
@@ -20,6 +21,6 @@ def rewritten(query: Query, namer: Namer, timing: Timing) -> Query:
     """Raises UnsupportedSqlError for a plan that cannot be made to run."""
     plan = without_values(decorrelated(query.plan, namer), namer)
     plan = with_filters_pushed(with_running_numbers(plan, timing))
-    plan = with_times(plan, timing, query.columns)
+    plan = with_table_overs(with_times(plan, timing, query.columns))
     plan = with_lasting_totals(plan, namer)
     return pruned(replace(query, plan=plan))

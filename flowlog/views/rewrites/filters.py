@@ -32,7 +32,7 @@ from .few_rows import on_one_key
 
 
 def with_filters_pushed(plan: Plan) -> Plan:
-    """Raises UnsupportedSqlError for a join without an equality, or a rank without a limit."""
+    """Raises UnsupportedSqlError for a join without an equality."""
     return push(plan, [])
 
 
@@ -70,23 +70,18 @@ def _(plan: Aggregate, conditions: Sequence[Expr]) -> Plan:
 def _(plan: Top, conditions: Sequence[Expr]) -> Plan:
     size, above = plan.size, []
     for condition in conditions:
-        limit, says_all = _limit(condition, plan.rank)
+        limit, says_all = rank_limit(condition, plan.rank)
         if limit is not None:
             size = limit if size is None else min(size, limit)
         if not says_all:
             above.append(condition)
     if size is None:
-        raise UnsupportedSqlError(
-            "row_number() needs a limit, as one new row could change the number of all others",
-            hint="add QUALIFY row_number() OVER (...) <= 10, or filter by it in the enclosing"
-            " query. In the order of a stream's event time, it needs only grace=",
-            node=plan.origin,
-        )
+        return filtered(plan.map_inputs(with_filters_pushed), above)
     below = push(plan.input, [] if size > 0 else [constant(False)])
     return filtered(replace(plan, input=below, size=max(size, 1)), above)
 
 
-def _limit(condition: Expr, rank: Column | None) -> tuple[int | None, bool]:
+def rank_limit(condition: Expr, rank: Column | None) -> tuple[int | None, bool]:
     """The greatest rank that a condition allows, and whether it allows all up to that."""
     if rank is None or not is_call(condition, "<", "<=", "=", ">=", ">"):
         return None, False

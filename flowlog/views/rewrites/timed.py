@@ -10,7 +10,8 @@ from flowlog.errors import ConfigError
 from flowlog.views.expressions import Column, Expr, UnsupportedSqlError
 from flowlog.views.expressions.sql_types import BIGINT
 from flowlog.views.expressions.tree import Function
-from flowlog.views.hints import JOINS_IN_TIME, OVER_AS_JOIN
+from flowlog.views.hints import JOINS_IN_TIME
+from flowlog.views.over_plan import TableOver
 from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, Top, filtered
 from flowlog.views.terms import Ref, ref, refs
 from flowlog.views.time_plan import (
@@ -29,12 +30,19 @@ from flowlog.views.time_terms import is_time
 from .filters import push
 from .interval_joins import as_interval_join
 from .pruning import SharedNeeds, prune
+from .table_over import as_table_over
 from .windows import as_windows
 
 _COUNT: Final = Function("count", "", "count(*)", nulls="never", is_aggregate=True).of([], BIGINT)
 _DECLARE_TIME: Final = (
     'a stream has one if its topic is declared with ts="field", and the results of a step if they'
     " keep that field"
+)
+_OVER_IN_TIME: Final = (
+    "For lead(), use lag(), which gives the same pairs when the later row comes. For IGNORE NULLS,"
+    " arg_max(x, time) OVER (...) is the latest x that is not NULL; take lag() of that in an enclosing"
+    " query. A stream takes lag(), row_number() and aggregates up to the current row, in the"
+    " ascending order of its event time, with further terms only for ROWS"
 )
 _GIVE_GRACE: Final = 'say how late a record may come, as in app.view(..., grace="10s")'
 
@@ -58,6 +66,12 @@ def with_times(plan: Plan, timing: Timing, shown: Sequence[Column]) -> Plan:
     if timing.history is not None and not any(isinstance(one, AsOf) for one in nodes):
         raise ConfigError("history= is for a view with ASOF JOIN", hint="leave it out")
     if timing != Timing() and not any(isinstance(x, Windows | TimeJoin | Over) for x in nodes):
+        for one in (x for x in nodes if isinstance(x, TableOver) and x.input.only_grows):
+            raise UnsupportedSqlError(
+                "this OVER does not go by event time, so grace= has no effect",
+                hint=f"leave it out, for a table of all records. {_OVER_IN_TIME}; {_DECLARE_TIME}",
+                node=one.origin,
+            )
         raise UnsupportedSqlError(
             "nothing in it goes by event time, so grace=, late= and idle_close= have no effect",
             hint=f"leave them out, or group by time_bucket() of the event time; {_DECLARE_TIME}."
@@ -83,6 +97,8 @@ def _timed(plan: Plan, timing: Timing, read: Set[Ref]) -> Plan:
     plan = plan.map_inputs(lambda one: _timed(one, timing, read | refs(plan.expressions)))
     if timing.grace is not None:
         timing = replace(timing, grace=timing.grace_ms + max(map(_lag_ms, plan.inputs), default=0))
+    if isinstance(plan, Over) and not plan.is_by_time:
+        return as_table_over(plan)
     if isinstance(plan, Over | AsOf):
         _check(plan, timing)
         return replace(plan, timing=timing)
@@ -102,19 +118,16 @@ def _lag_ms(plan: Plan) -> int:
 
 
 def _check(plan: Over | AsOf, timing: Timing) -> None:
-    if isinstance(plan, Over):
-        what, is_by_time = "OVER", plan.is_by_time
-        reason = "OVER with a frame needs a stream, in the ascending order of its event time"
-        hint = f"{_DECLARE_TIME}. For a table, {OVER_AS_JOIN}"
-    else:
+    if isinstance(plan, AsOf):
         sides = zip(plan.inputs, plan.times, strict=True)
-        what = "ASOF JOIN"
-        is_by_time = all(x.only_grows and is_time(time, x.time_column) for x, time in sides)
-        reason = "ASOF JOIN needs two streams, and must compare their event times"
-        hint = f"{_DECLARE_TIME}. A table has only its latest rows: declare it with app.topic"
-    if not is_by_time:
-        raise UnsupportedSqlError(reason, hint=hint, node=plan.origin)
+        if not all(x.only_grows and is_time(time, x.time_column) for x, time in sides):
+            raise UnsupportedSqlError(
+                "ASOF JOIN needs two streams, and must compare their event times",
+                hint=f"{_DECLARE_TIME}. A table has only its latest rows: declare it with app.topic",
+                node=plan.origin,
+            )
     if timing.grace is None:
+        what = "OVER" if isinstance(plan, Over) else "ASOF JOIN"
         raise UnsupportedSqlError(f"{what} needs a grace", hint=_GIVE_GRACE, node=plan.origin)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from flowlog.views.expressions import Call, Column, Expr, call, cast, constant
+from flowlog.views.over_plan import TableOver
 from flowlog.views.plan import Aggregate, Filter, Plan, Project, Scan, Shared, Top, Union
 from flowlog.views.sources import Source
 from flowlog.views.terms import Namer, by_ref, inlined, joined, or_null, ref, refs
@@ -48,7 +49,7 @@ def _passes_any_row(plan: Plan) -> bool:
     """Whether it has a row whenever one of its sources has one."""
     if isinstance(plan, Scan):
         return not plan.source.causes
-    is_plain = isinstance(plan, Project | Shared | Aggregate | Top | Union)
+    is_plain = isinstance(plan, Project | Shared | Aggregate | Top | TableOver | Union)
     return is_plain and all(map(_passes_any_row, plan.inputs))
 
 

@@ -449,6 +449,17 @@ def views_of_tables(kit):
 
 
 @case
+def views_with_over(kit):
+    kit.events, kit.table()
+    items = "n, rank() over w as place, sum(n) over w as total, lead(n) over w as next"
+    window = "window w as (partition by n % 2 order by n % 5)"
+    yield kit.app.view("places", f"select {items} from rows {window}")
+    earlier = "select _key as name, n, lag(n) over (partition by _key order by n) as x from events"
+    sql = f"select name, sum(n * x) as total from ({earlier}) group by name"
+    yield kit.app.view("products", sql, keep_streams=True)
+
+
+@case
 def views_of_streams(kit):
     kit.events, kit.table()
     joined = "select e._key as name, sum(e.n) as total, max(r.n) as latest from events e left join rows r using (_key)"

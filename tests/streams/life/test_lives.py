@@ -27,7 +27,7 @@ RARE_STORIES = {
     "an event's letter outlives its command": ("turnover", "turnover", "expire_input reset"),
     "backfilled twice": ("", "", "backfill_table bring_table_back"),
     "migrated, and removed for a while": ("counted", "", "migrate bring_table_back"),
-    "changing rows lose commits": ("matches extremes podium queued", "", "lose_commits"),
+    "changing rows lose commits": ("matches extremes podium places queued", "", "lose_commits"),
     "changing rows freeze": ("loners matches podium queued", "", "freeze_for_days"),
 }
 """Few random lives have these."""

@@ -24,6 +24,9 @@ VIEWS = {
     "peers": View("""select a._key as who, b._key as other from {rows} a
         left join {rows} b on a.kind = b.kind and a.weight < b.weight"""),
     "heaviest": View("select _key as who, weight from {rows} order by weight desc, _key limit 2"),
+    "places": View("""select _key as who, rank() over w as place, sum(weight) over w as total,
+        lead(weight) over (order by weight, _key) as next from {rows}
+        window w as (partition by kind order by weight)"""),
     "loners": View("""select min(a.weight) as least, count(distinct a.kind) as kinds from {rows} a
         anti join {rows} b on a.weight = b.weight + 1 group by a.weight % 2"""),
     "matches": View(

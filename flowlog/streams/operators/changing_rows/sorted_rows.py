@@ -92,6 +92,8 @@ class SortedRows(Operator):
         """They have entries that the store lacks, and so are neither shortened nor evicted."""
         self._beyond_heads: dict[bytes, dict[bytes, Counted]] = {}
         """By list, the other entries that the store lacks."""
+        self._names_beyond_heads: dict[bytes, list[bytes]] = {}
+        """Their sorted names, for the lists that have been read since."""
 
     def get(self, prefix: bytes, name: bytes) -> Counted | None:
         if (head := self._heads.get(prefix)) is None:
@@ -122,7 +124,10 @@ class SortedRows(Operator):
             head = self._heads[prefix] = _Head([], {}, None)
             self._cached_count += 1
         if head is None or not (head.end is None or name < head.end):
-            self._beyond_heads.setdefault(prefix, {})[name] = entry
+            unwritten = self._beyond_heads.setdefault(prefix, {})
+            if prefix in self._names_beyond_heads and name not in unwritten:
+                insort(self._names_beyond_heads[prefix], name)
+            unwritten[name] = entry
             return
         self._changed_heads[prefix], entries = head, head.entries
         if entry.count:
@@ -170,7 +175,7 @@ class SortedRows(Operator):
             if len(names) <= 1 <= limit:  # Most lists of a join are so short.
                 return [*entries.items()]
         elif len(names) < limit:
-            # Each read passes all unwritten entries, so with many of those it reads more at once.
+            # A read may pass all unwritten entries, so with many of those it reads more at once.
             spare = max(SPARE_ENTRIES, len(self._beyond_heads.get(prefix, ())) // SPARE_ENTRIES)
             head.size, wanted = max(head.size, limit + 2 * spare), limit - len(names) + spare
             more = self._read(prefix, head.end, wanted)
@@ -196,8 +201,10 @@ class SortedRows(Operator):
         rows = self._store.scan(prefix + begin, prefix_end(prefix))
         if not unwritten:
             return [(key[size:], read_entry(value)) for key, value in islice(rows, limit)]
-        changed = [(name, x) for name, x in unwritten.items() if x.count and name >= begin]
-        changed.sort(key=_name_of)
+        if (names := self._names_beyond_heads.get(prefix)) is None:
+            names = self._names_beyond_heads[prefix] = sorted(unwritten)
+        later = map(names.__getitem__, range(bisect_left(names, begin), len(names)))
+        changed = ((name, unwritten[name]) for name in later if unwritten[name].count)
         stored = ((key[size:], read_entry(x)) for key, x in rows if key[size:] not in unwritten)
         return list(islice(merge(changed, stored, key=_name_of), limit))
 
@@ -219,6 +226,7 @@ class SortedRows(Operator):
         if not self._pending:
             self._shorten_changed_heads()
             self._beyond_heads.clear()
+            self._names_beyond_heads.clear()
         self._evict()
 
     def _shorten_changed_heads(self) -> None:

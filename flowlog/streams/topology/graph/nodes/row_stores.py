@@ -8,6 +8,7 @@ from functools import cached_property, partial
 from typing import Any
 
 from flowlog.streams.operators.changing_rows.group_table import GroupTable, SortedColumn
+from flowlog.streams.operators.changing_rows.over_rows import OVER_LAYOUT, OverRows, OverRules
 from flowlog.streams.operators.changing_rows.row_changes import (
     CHANGES,
     joined_identities,
@@ -185,6 +186,37 @@ class TopRowsNode(PrivateRowsNode):
         )
         top.after_flush = _sweep(self, self.expires_with, context)
         return top
+
+
+@dataclass(eq=False, kw_only=True)
+class OverRowsNode(PrivateRowsNode):
+    """Each row with values that depend on its place. No wiring has its rules: a view's plan says them."""
+
+    rules: OverRules
+
+    kind = "over"
+    only_grows = False
+
+    @property
+    def rows(self) -> RowFacts:
+        return super().rows._replace(
+            record_sides=self.growing_sides, split_identity=lambda one: [ranked_identity(one)]
+        )
+
+    def declare_rows(self) -> StoreLayout:
+        return OVER_LAYOUT
+
+    def build(self, context: StepContext) -> OverRows:
+        [parent] = self.parents
+        assert isinstance(parent, ChangesNode), parent.name
+        return OverRows(
+            self.name,
+            context.stores[self.name],
+            self.rules,
+            decode_row=parent.row_serde.decode,
+            on_failure=context.on_failure,
+            cache_entries=context.cache_entries,
+        )
 
 
 @dataclass(eq=False, kw_only=True)

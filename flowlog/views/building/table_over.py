@@ -1,0 +1,151 @@
+"""The step of the functions with OVER that do not go by event time."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from flowlog.streams.api import row_steps
+from flowlog.streams.operators.changing_rows.over_rows import OverFunction
+from flowlog.views.expressions import (
+    Call,
+    Column,
+    Constant,
+    Expr,
+    TupleInput,
+    UnsupportedSqlError,
+    call,
+    compile_order,
+    compile_value,
+    keeps_values,
+    plan_aggregates,
+    row_serde,
+)
+from flowlog.views.expressions.sql_types import BOOLEAN
+from flowlog.views.hints import JOIN_ALL_ROWS
+from flowlog.views.over_plan import OverCall, Pick, Span, TableOver
+from flowlog.views.terms import Ref, ref
+
+from .builder import Builder, Rows, serde_of
+from .over_functions import Aggregating, Picking, Ranking, framed
+from .steps import build, keyed_by, rows_of
+
+FRAME_ROWS_MAX: Final = 1_000
+"""A change reads so many rows on either side, and adds up the frame of each."""
+
+
+@build.register
+def _(plan: TableOver, builder: Builder) -> Rows:
+    computed = _computed_columns(plan)
+    source = TupleInput([*plan.input.columns, *computed.values()])
+    functions = _Functions(source, computed)
+    functions.add(plan.calls)
+    sort_values = compile_order(
+        [replace(one, expr=computed.get(one.expr, one.expr)) for one in plan.order], source
+    )
+
+    def order_of(row: Any) -> bytes:
+        for one in functions.aggregates:  # A variance, for one, cannot take NaN.
+            one.added(None, (row,))
+        return sort_values(row)
+
+    changes = builder.changes(rows_of(plan.input, builder), [*plan.input.columns, *computed])
+    keyed = keyed_by(changes, plan.partition, source, name := builder.name("over"))
+    over = row_steps.over_rows(
+        keyed, order_of, functions.all, serde_of(functions.columns), name=name
+    )
+    builder.keeps(over, "each row of its input, in order", plan, plan.input.streams)
+    return Rows(over, "changes", (source, TupleInput(functions.columns)), functions.results)
+
+
+def _computed_columns(plan: TableOver) -> dict[Expr, Column]:
+    """For the sort values and arguments. A step before the store computes them, where a row may still fail."""
+    exprs = [one.expr for one in plan.order]
+    for one in plan.calls:
+        exprs += one.call.args[:1] if _pick_of(one.call) else one.call.args
+    needed = dict.fromkeys(one for one in exprs if not isinstance(one, Column | Constant))
+    return {one: Column(str(at), one.type, "over arguments") for at, one in enumerate(needed)}
+
+
+def _pick_of(called: Call) -> Pick | None:
+    return bound if isinstance(bound := called.function.bound, Pick) else None
+
+
+class _Functions:
+    """What the step computes. `results` reads the plan's columns from `columns`, which are its values."""
+
+    def __init__(self, source: TupleInput, computed: dict[Expr, Column]) -> None:
+        self._source, self._computed = source, computed
+        self.all: list[OverFunction] = []
+        self.aggregates: list[Aggregating] = []
+        self.columns: list[Column] = []
+        self.results: dict[Ref, Expr] = {}
+
+    def add(self, calls: Sequence[OverCall]) -> None:
+        by_span: dict[Span, list[OverCall]] = {}
+        for one in calls:
+            if one.span is None:
+                self.all.append(Ranking(one.call.name, one.limit))
+                self.columns.append(one.column)
+            elif pick := _pick_of(one.call):
+                self._add_pick(one, pick, _checked(one.span))
+            else:
+                by_span.setdefault(_checked(one.span), []).append(one)
+        for span, same in by_span.items():
+            self._add_aggregates(same, span)
+
+    def _add_pick(self, one: OverCall, pick: Pick, span: Span) -> None:
+        if span.start is not None and span.end is None:
+            if pick.place not in (1, None):
+                raise UnsupportedSqlError(
+                    "nth_value() cannot have a frame with a start and no end", hint="use lead()"
+                )
+            pick = replace(pick, place=None if pick.place else 1)
+        (value, default), table = one.call.args, f"over {len(self.all)}"
+        read = compile_value(self._computed.get(value, value), self._source)
+        self.all.append(framed(Picking(pick, read, row_serde([value.type])), span))
+        is_found = Column("is_found", BOOLEAN, table)
+        found = Column(one.call.name, value.type.or_null(), table)
+        self.columns += is_found, found
+        self.results[ref(one.column)] = call("case", is_found, found, default)
+
+    def _add_aggregates(self, same: Sequence[OverCall], span: Span) -> None:
+        calls = [
+            replace(one.call, args=tuple(self._computed.get(x, x) for x in one.call.args))
+            for one in same
+        ]
+        if (span.start is None or span.end is None) and any(map(keeps_values, calls)):
+            raise UnsupportedSqlError(
+                "with DISTINCT, a quantile or string_agg, each row would keep all values of its frame",
+                hint="write ROWS 100 PRECEDING. For a running count of distinct values, count the"
+                " rows whose row_number() among those with the same value is 1",
+            )
+        planned = plan_aggregates(calls, self._source, table=f"over {len(self.all)}")
+        results = [planned.results[one] for one in calls]
+        read = dict.fromkeys(column for one in results for column in one.columns())
+        ready = planned.agg.for_values(serde_of(self._source.columns).type)
+        self.aggregates.append(fold := Aggregating(ready, [one.name for one in read]))
+        self.all.append(framed(fold, span))
+        self.columns += read
+        self.results.update(zip((ref(one.column) for one in same), results, strict=True))
+
+
+def _checked(span: Span) -> Span:
+    if span.kind == "range" and (span.start or span.end):
+        raise UnsupportedSqlError(
+            "a RANGE with a length needs a stream, in the ascending order of its event time",
+            hint="use ROWS, or a join with GROUP BY: join on b.day between a.day - 6 and a.day, and on"
+            f" the columns of PARTITION BY, or else {JOIN_ALL_ROWS}",
+        )
+    if span == Span("range", 0, None):
+        raise UnsupportedSqlError(
+            "views have no RANGE from the current row to UNBOUNDED FOLLOWING",
+            hint="reverse the ORDER BY, and leave out the frame",
+        )
+    if max(abs(span.start or 0), abs(span.end or 0)) > FRAME_ROWS_MAX:
+        raise UnsupportedSqlError(
+            f"a frame, lag() or lead() may reach at most {FRAME_ROWS_MAX} rows from the current one",
+            hint="aggregate the rows first, such as by day",
+        )
+    return span

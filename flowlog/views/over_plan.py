@@ -1,0 +1,94 @@
+"""The node of a plan for functions with OVER that do not go by event time."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from .expressions import Call, Column, Expr, SortKey
+from .expressions.sql_types import BIGINT
+from .expressions.tree import Function
+from .plan import Show, Unary
+
+ROW_NUMBER: Final = Function("row_number", nulls="never").of([], BIGINT)
+RANK: Final = Function("rank", nulls="never").of([], BIGINT)
+DENSE_RANK: Final = Function("dense_rank", nulls="never").of([], BIGINT)
+RANKS: Final = ROW_NUMBER, RANK, DENSE_RANK
+
+
+@dataclass(frozen=True, slots=True)
+class Pick:
+    """The `bound` of a function such as `lag`, which picks one row of its frame. Its name says the same.
+
+    Its arguments are the value, and the default for a frame without that row.
+
+    place: 1 for the first row, and so on; None for the last.
+    """
+
+    place: int | None
+    skips_nulls: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Span:
+    """A frame. Its ends are inclusive, negative before the current row, and None if unbounded."""
+
+    kind: Literal["rows", "range"]
+    start: int | None
+    end: int | None
+
+    @property
+    def has_current_row(self) -> bool:
+        return (self.start or 0) <= 0 <= (self.end or 0)
+
+    def text(self) -> str:
+        start, end = ("unbounded" if one is None else one for one in (self.start, self.end))
+        return f"{self.kind} {start} to {end}"
+
+
+@dataclass(frozen=True, slots=True)
+class OverCall:
+    """One of `RANKS`, which has no span; or an aggregate or a `Pick`.
+
+    limit: for a rank, the greatest that is needed. Rows beyond it are left out.
+    """
+
+    column: Column
+    call: Call
+    span: Span | None = None
+    limit: int | None = None
+
+    def text(self, show: Show) -> str:
+        span = "" if self.span is None else f" {self.span.text()}"
+        limit = "" if self.limit is None else f" up to {self.limit}"
+        return f"{show(self.call)}{span}{limit} as {show(self.column)}"
+
+
+@dataclass(frozen=True, eq=False)
+class TableOver(Unary):
+    """Each row with the values of functions of its sorted partition. Any new row may change the others."""
+
+    partition: tuple[Expr, ...]
+    order: tuple[SortKey, ...]
+    calls: tuple[OverCall, ...]
+
+    only_grows = has_copies = False
+    time_column = None
+
+    def line(self, show: Show) -> str:
+        order = ", ".join(show(x.expr) + x.text().removeprefix(x.expr.text()) for x in self.order)
+        calls = ", ".join(one.text(show) for one in self.calls)
+        return f"over all rows of ({', '.join(map(show, self.partition))}) by ({order}): {calls}"
+
+    @property
+    def expressions(self) -> Sequence[Expr]:
+        return [*self.partition, *(x.expr for x in self.order), *(x.call for x in self.calls)]
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        return *self.input.columns, *(one.column for one in self.calls)
+
+    @property
+    def most_rows(self) -> float:
+        return self.input.most_rows

@@ -1,0 +1,60 @@
+"""Gathers the functions with OVER that do not go by event time, so that one sorted store serves each order."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence, Set
+from dataclasses import replace
+
+from flowlog.views.expressions import Call, Expr
+from flowlog.views.over_plan import RANKS, ROW_NUMBER, OverCall, Span, TableOver
+from flowlog.views.plan import Filter, Plan, Top
+from flowlog.views.terms import Ref, ref, refs
+from flowlog.views.time_plan import Over
+
+from .filters import rank_limit
+from .pruning import SharedNeeds, prune, prune_stored
+
+
+def as_table_over(plan: Over) -> TableOver:
+    """The same functions, for any input and order."""
+    kind, start = plan.frame.kind, plan.frame.size and -plan.frame.size
+    span = Span("rows", start, start) if kind == "lag" else Span(kind, start, 0)
+    calls = tuple(OverCall(column, x, span) for column, x in plan.outputs if isinstance(x, Call))
+    return TableOver(plan.input, plan.partition, plan.order, calls, origin=plan.origin)
+
+
+def with_table_overs(plan: Plan) -> Plan:
+    """Run it after the conditions are pushed, which gives each top N its size."""
+    plan = plan.map_inputs(with_table_overs)
+    if isinstance(plan, Top) and plan.size is None and plan.rank is not None:
+        calls = (OverCall(plan.rank, ROW_NUMBER),)
+        plan = TableOver(plan.input, plan.partition, plan.order, calls, origin=plan.origin)
+    if isinstance(plan, TableOver):
+        return _merged(plan, plan.input) or plan
+    if isinstance(plan, Filter) and isinstance(over := plan.input, TableOver):
+        calls = tuple(_limited(one, plan.conditions) for one in over.calls)
+        return plan.with_inputs(replace(over, calls=calls))
+    return plan
+
+
+def _merged(plan: TableOver, below: Plan) -> Plan | None:
+    """The nodes below it, if one with the same order can take its calls. They then agree on ties too."""
+    if not (isinstance(below, TableOver) and refs(plan.expressions) <= below.input.refs):
+        return None
+    if (below.partition, below.order) == (plan.partition, plan.order):
+        return replace(below, calls=(*below.calls, *plan.calls))
+    merged = _merged(plan, below.input)
+    return merged and below.with_inputs(merged)
+
+
+def _limited(one: OverCall, conditions: Sequence[Expr]) -> OverCall:
+    """A change then visits no rows beyond the greatest rank that the conditions allow."""
+    limits = (rank_limit(x, one.column)[0] for x in conditions if one.call in RANKS)
+    return replace(one, limit=min((max(0, x) for x in limits if x is not None), default=None))
+
+
+@prune.register
+def _(plan: TableOver, needed: Set[Ref], shared: SharedNeeds) -> Plan:
+    if calls := tuple(one for one in plan.calls if ref(one.column) in needed):
+        return prune_stored(replace(plan, calls=calls), needed, shared)
+    return prune(plan.input, needed, shared)
