@@ -121,3 +121,17 @@ def test_a_step_behind_a_topic_without_ts_has_no_event_time():
     with pytest.raises(UnsupportedSqlError) as refused:
         app.view("minutes", MINUTES.format(time='"time"', source="kept"), grace="30s")
     assert 'ts="field", and the results of a step' in refused.value.hint
+
+
+def test_an_over_goes_by_the_time_of_a_step_even_if_it_may_keep_all_records():
+    app, sales = shop()
+
+    @app.stream(sales)
+    def kept(sale: Sale) -> Sale:
+        return sale
+
+    sql = "select lag(price) over (order by time) as x from {}"
+    both = f"{sql.format('sales')} union all {sql.format('kept')}"
+    app.view("report", both, grace="30s", keep_streams=True).to("out")
+    [view] = app.topology().describe()["views"]
+    assert str(view["plan"]).count("lag 1, grace") == 2

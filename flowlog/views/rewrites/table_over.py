@@ -27,8 +27,8 @@ def with_table_overs(plan: Plan) -> Plan:
     """Run it after the conditions are pushed, which gives each top N its size."""
     plan = plan.map_inputs(with_table_overs)
     if isinstance(plan, Top) and plan.size is None and plan.rank is not None:
-        calls = (OverCall(plan.rank, ROW_NUMBER),)
-        plan = TableOver(plan.input, plan.partition, plan.order, calls, origin=plan.origin)
+        number = OverCall(plan.rank, ROW_NUMBER)
+        plan = TableOver(plan.input, plan.partition, plan.order, (number,), origin=plan.origin)
     if isinstance(plan, TableOver):
         return _merged(plan, plan.input) or plan
     if isinstance(plan, Filter) and isinstance(over := plan.input, TableOver):
