@@ -15,7 +15,7 @@ from flowlog.views.terms import all_of
 
 from .builder import Builder, Rows, serde_of, tuples
 from .keys import identity_key
-from .steps import _keyed, build, rows_of
+from .steps import build, keyed_by, rows_of
 
 _ADD_AN_END = (
     "add a condition that old records fail for good, as in WHERE t > now() - interval 30 days, or"
@@ -48,7 +48,7 @@ def _in_place(plan: Clocked, rows: Rows, builder: Builder, name: str) -> Changes
         return builder.changes(rows, columns, stays=True)
     changes = builder.changes(rows, columns)
     if plan.by:
-        keyed = _keyed(changes, plan.by, TupleInput(columns), name, is_join=True)
+        keyed = keyed_by(changes, plan.by, TupleInput(columns), name, is_join=True)
     elif rows.form == "records" and rows.key is not None:
         assert changes.key_serde is not None, name
         keyed = row_steps.key_rows(changes, changes.key_serde, name=name)

@@ -12,6 +12,7 @@ from .clock import has_clock, with_clocks
 from .decorrelation import decorrelated
 from .filters import with_filters_pushed
 from .pruning import pruned
+from .table_over import with_table_overs
 from .timed import with_running_numbers, with_times
 from .totals import with_lasting_totals
 from .values import without_values
@@ -21,9 +22,9 @@ def rewritten(query: Query, namer: Namer, timing: Timing) -> Query:
     """Raises UnsupportedSqlError for a plan that cannot be made to run."""
     plan = without_values(decorrelated(query.plan, namer), namer)
     plan = with_filters_pushed(with_running_numbers(plan, timing))
-    if has_clock(plan):  # No stored plan of such a view needs `with_lasting_totals`.
-        plan = with_times(with_clocks(plan, namer), timing, query.columns)
-        return pruned(replace(query, plan=plan))
-    plan = with_times(plan, timing, query.columns)
-    plan = with_lasting_totals(plan, namer)
+    reads_clock = has_clock(plan)
+    plan = with_clocks(plan, namer) if reads_clock else plan
+    plan = with_table_overs(with_times(plan, timing, query.columns))
+    if not reads_clock:  # No stored plan with the clock has this form.
+        plan = with_lasting_totals(plan, namer)
     return pruned(replace(query, plan=plan))
