@@ -89,6 +89,9 @@ QUERIES = [
     "select who, max(day) - current_date as d from s group by who",
     "select who from a where t < now() except select who from b where day = current_date",
     "select s.n, x.n as m from s join (from s) x using (who) where s.day - x.n::int < current_date",
+    f"select who, rank() over (order by sum(n) desc) as place from s where {RECENT} group by who",
+    f"select n, sum(n) over (order by n) as so_far from a where {RECENT}",
+    f"select n, rank() over (order by n) as place from a qualify {RECENT}",
 ]
 
 
