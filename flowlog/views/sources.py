@@ -167,7 +167,9 @@ def _of_step(node: Node) -> Source:
         declared = _declared(node.name, node.result_serde)
         head = node.in_view.plan.partition("\n")[0] if node.in_view else ""
         is_total = head.endswith("; a table by ()")  # See `plan_text`, whose text is a format.
-        return Source(node.name, True, declared, keys, lambda: node, "", names, is_total)
+        return Source(
+            node.name, True, declared, keys, lambda: node, key_names=names, is_total=is_total
+        )
     declared = _declared(node.name, node.value_serde)
     time = node.in_view.time_column if node.in_view else ""
     return Source(node.name, False, declared, node.key_serde or STR, lambda: node, time)
