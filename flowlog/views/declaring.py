@@ -98,6 +98,7 @@ def add_view(
                     bound=builder.bounds.get(step, ""),
                     time_column=_time_name(query) if step is result else "",
                     needs=builder.needs.get(step),
+                    may_fail=step in builder.failing,
                 )
             if backfill:
                 _set_backfill(name, steps)

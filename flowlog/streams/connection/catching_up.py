@@ -27,9 +27,10 @@ from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.logs.resync import ResyncLog, unfinished_partitions
 from flowlog.streams.control.resources.connector_runs import own_positions, stored_positions
 from flowlog.streams.errors import NotHereError
+from flowlog.streams.ports import TopicPart
 from flowlog.streams.queries.local import QueryService, ReadOptions
 from flowlog.streams.queries.query import Query
-from flowlog.streams.stored.positions import decode_position
+from flowlog.streams.stored.positions import TaskPosition, decode_position
 from flowlog.streams.stored.resyncs import Resync
 from flowlog.streams.stored.versions import role_of
 from flowlog.streams.topology.analysis.history import history_topics
@@ -148,6 +149,8 @@ class CatchUp:
                 self._pass_ends(copied, passed)
             topics = {written for topic in grown for written in writes[topic]}
         self._until(self._backfill)  # The tasks behind a repartition topic end theirs later.
+        if any(node.failing_steps for _, node in self._topology.stores()):
+            self._until(partial(self._unreported, self._view.positions(self._topology.app)))
         changelogs = [self._topology.changelog_of(node) for _, node in self._topology.tables()]
         events = [one.events for one in self._topology.aggregate_topics()]  # for `history`
         ends = self._view.end_offsets(self._partitions([*changelogs, *events]))
@@ -301,6 +304,18 @@ class CatchUp:
         has_files = any(one.kind == "source" and one.info.can_reread for one in connectors)
         positions = self._view.positions(self._topology.app) if has_files else {}
         return "the backlog of files" if any(one.held for one in positions.values()) else ""
+
+    def _unreported(self, before: Mapping[TopicPart, TaskPosition]) -> str:
+        """See `jobs.failure_reports`. Rows that fail after these commits do not count."""
+        topics = self._topology.source_topics()
+        failing = {
+            part: one for part, one in before.items() if one.unreported and part[0] in topics
+        }
+        now = self._view.positions(self._topology.app) if failing else {}
+        for part in sorted(failing.keys() & now.keys()):
+            if 0 < now[part].unreported <= failing[part].commit_number:
+                return f"the report of the rows that have failed behind {Partition(*part)}"
+        return ""
 
     def _last_resyncs(self) -> Collection[Resync]:
         """Of each table that has outputs. Its tasks carry out the requests in their order."""

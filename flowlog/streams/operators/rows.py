@@ -15,6 +15,9 @@ Record = tuple[bytes | None, Any, int, Any, int, Any]
 OnFailure = Callable[[Exception, Row | Record], None]
 """Called with a row whose function raised; returns to skip the row, or raises to stop."""
 
+OnRetraction = Callable[[bytes, bytes, int], None]
+"""Called with the key, the identity and the count of a changing row that had failed, and is retracted."""
+
 Joined = tuple[bytes | None, Any, int, Any, int, None]
 """A `Record` that a join emits: it has no headers."""
 

@@ -88,8 +88,10 @@ class Workload:
 
     @property
     def has_new_job(self) -> bool:
-        """Whether a task holds its input for a job that has yet to begin."""
-        return not self.has_unfinished_job and any(task.shares.holds_input for task in self._tasks)
+        """Whether a task holds its input, or has failed rows, for a job that has yet to begin."""
+        return not self.has_unfinished_job and any(
+            task.shares.holds_input or task.committed_position.unreported for task in self._tasks
+        )
 
     # Async calls
 

@@ -177,6 +177,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     reads_joint_marks: the task has repartition topics, and its worker understands a joint mark.
     walks: those that are not complete.
     due: the steps that owe results, and those that wait for them.
+    unreported: its failed rows that wait for their report are of this commit or later; 0 if it has none.
     ends: by step; only in clusters that end with their test or their run.
     held, late_steps: only under `flowlog dev` and `flowlog run`; see `jobs.backlog`.
     migrations: the `migrations_id` of the code that committed it.
@@ -223,6 +224,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     resync: ResyncProgress = msgspec.field(default=NO_RESYNC, name="rs")
     walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")
     due: tuple[DueResults, ...] = msgspec.field(default=(), name="du")
+    unreported: int = msgspec.field(default=0, name="uf")
     ends: dict[str, StepEnd] = msgspec.field(default_factory=dict, name="en")
     held: HeldTime | None = msgspec.field(default=None, name="hd")
     late_steps: tuple[str, ...] = msgspec.field(default=(), name="hl")

@@ -65,6 +65,7 @@ class Segment:
     parameters: every name that `make` takes.
     constants: functions and encoders.
     functions: the names of those that steps call for a record, with their step.
+    changers: the names of those that steps over changing rows call, with their step.
     sinks: names of append functions for rows (key, value, timestamp ms, headers, message) to topics.
     stages: names of append functions for rows to steps that gather them, and to which side of them.
     lookups: names of functions from a key to its value in a table.
@@ -83,6 +84,7 @@ class Segment:
     parameters: tuple[str, ...]
     constants: Mapping[str, Any]
     functions: Mapping[str, Node]
+    changers: Mapping[str, Node]
     sinks: Mapping[str, Topic[Any, Any]]
     stages: Mapping[str, tuple[Node, int]]
     lookups: Mapping[str, StoreNode | GlobalTableNode]

@@ -27,7 +27,7 @@ from flowlog.views.expressions import (
     compile_row,
     row_serde,
 )
-from flowlog.views.failing import FAILURES
+from flowlog.views.failing import FAILURES, can_fail
 from flowlog.views.hints import JOINS_IN_TIME
 from flowlog.views.plan import Join, Plan
 from flowlog.views.terms import Output, Ref, all_of, inlined, ref, refs, title_of
@@ -149,6 +149,8 @@ class Builder:
         self.bounds: dict[Node, str] = {}
         """For each store, what it keeps. The text follows the word "keeps"."""
         self.needs: dict[Node, RecordNeeds] = {}
+        self.failing: set[Node] = set()
+        """See `ViewPart.may_fail`."""
         self.shared: dict[str, Rows] = {}
         self._keep_streams = keep_streams
         self._counts = Counter[str]()
@@ -157,6 +159,11 @@ class Builder:
         """For a new step, such as "revenue-join-1"."""
         self._counts[kind] += 1
         return f"{self.view}-{kind}-{self._counts[kind]}"
+
+    def computes(self, step: Node, exprs: Iterable[Expr]) -> None:
+        """Note the expressions that a step computes for each changing row."""
+        if any(map(can_fail, exprs)):
+            self.failing.add(step)
 
     def keeps(self, store: Node, bound: str, plan: Plan, streams: Sequence[str] = ()) -> None:
         """Note a store's bound. `streams`: those that it has a row of for each record.
@@ -230,13 +237,15 @@ class Builder:
             assert isinstance(node, StoreNode), node.name
             node = row_steps.table_rows(node, name=self.name("rows"), stays=stays)
         assert isinstance(node, ChangesNode), node.name
-        return row_steps.map_rows(
+        mapped = row_steps.map_rows(
             node,
             rows.function(exprs, make),
             serde or serde_of(exprs),
             name=self.name("select"),
             takes_key=rows.needs_key(exprs),
         )
+        self.computes(mapped, [*rows.read(exprs), *rows.conditions])
+        return mapped
 
 
 def _with_key(function: Callable[[Any, Any], Any]) -> Callable[[Any, Ctx], Any]:

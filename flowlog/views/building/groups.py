@@ -24,6 +24,7 @@ from flowlog.streams.topology.graph.nodes.changes import ChangesNode
 from flowlog.streams.topology.graph.nodes.row_stores import GroupFoldNode
 from flowlog.views.expressions import (
     AggregatePlan,
+    Call,
     Column,
     Expr,
     TupleInput,
@@ -98,6 +99,7 @@ def add_groups(
         first_key=None if plan.groups else grouped.key_serde.encode(ONLY_KEY),
     )
     if isinstance(fold, GroupFoldNode):
+        builder.computes(fold, [x for one in calls if isinstance(one, Call) for x in one.args])
         fold.drops_empty = bool(plan.groups)
         fold.is_total = not refs(expr for _, expr in plan.groups)
     parent.add(fold)
@@ -160,10 +162,12 @@ def _group_changes(
         if (condition := all_of(rows.conditions)) is not None:
             key_of = _only_if(compile_filter(condition, source), key_of)
         grouped = row_steps.table_rows(table, name=name, key_of=key_of, key_serde=serde)
+        builder.computes(grouped, [*rows.read(groups), *rows.conditions])
         return _Grouped(grouped, rows, serde, key.reader())
     columns = _read_by(plan, plan.expressions)
     key_of = key.function(groups, TupleInput(columns))
     keyed = row_steps.key_rows(builder.changes(rows, columns), serde, name=name, key_of=key_of)
+    builder.computes(keyed, groups)
     return _Grouped(keyed, tuples(keyed, columns), serde, key.reader())
 
 

@@ -72,6 +72,13 @@ def _row_may_fail(row: RowType, exprs: Sequence[Expr]) -> bool:
     return row.convert is not None or not all(map(is_plainly_safe, exprs))
 
 
+def _shown(builder: Builder, rows: Rows, row: RowType, *, stays: bool = False) -> ChangesNode:
+    changes = builder.changes(rows, row.values, make=row.make, serde=row.serde, stays=stays)
+    if row.convert is not None:  # The user's class may refuse the values.
+        builder.failing.add(changes)
+    return changes
+
+
 def _under_same_keys(
     builder: Builder, rows: Rows, row: RowType, key_names: Sequence[str]
 ) -> StoreNode:
@@ -85,7 +92,7 @@ def _under_same_keys(
     keys = replace(table.state_key_serde, key_names=tuple(key_names) or None)
     conditions = [one for one in rows.conditions if not is_check(one)]
     if rows.needs_key(row.values) or _row_may_fail(row, [*rows.read(row.values), *conditions]):
-        changes = builder.changes(rows, row.values, make=row.make, serde=row.serde, stays=True)
+        changes = _shown(builder, rows, row, stays=True)
         return row_steps.rows_table(changes, name=builder.view, key_serde=keys)
     function = rows.function(row.values, row.make)
     node = TableJoinNode(
@@ -113,13 +120,13 @@ def _under_own_keys(builder: Builder, rows: Rows, query: Query, row: RowType) ->
         name=f"{name}-key",
         key_of=key.function(parts, TupleInput(plan.columns)),
     )
-    shown = builder.changes(tuples(keyed, plan.columns), row.values, make=row.make, serde=row.serde)
+    shown = _shown(builder, tuples(keyed, plan.columns), row)
     return row_steps.rows_table(shown, name=name)
 
 
 def _under_identities(builder: Builder, rows: Rows, plan: Plan, row: RowType) -> StoreNode:
     name = builder.view
-    changes: ChangesNode = builder.changes(rows, row.values, make=row.make, serde=row.serde)
+    changes = _shown(builder, rows, row)
     if plan.has_copies:
         if not rows.node.has_store:
             changes = row_steps.key_rows(

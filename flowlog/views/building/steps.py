@@ -114,6 +114,9 @@ def _(plan: Join, builder: Builder) -> Rows:
     condition = all_of(plan.conditions)
     matches = None if condition is None else compile_filter(condition, inputs)
     join = row_steps.join_rows(left, right, name=name, how=plan.how, condition=matches)
+    for at, side in enumerate((left, right)):
+        builder.computes(side, [x[at] for x in plan.equal])
+    builder.computes(join, plan.conditions)
     # Equal records are only counted. So for a test of keys alone, a stream costs one row for each key.
     counts_keys = not plan.has_pairs and condition is None and _is_plain_stream(plan.right)
     streams = plan.left.streams + (() if counts_keys else plan.right.streams)
@@ -142,6 +145,8 @@ def _(plan: Top, builder: Builder) -> Rows:
     keyed = _keyed(changes, plan.partition, source, name)
     rules = TopRules(plan.size, is_numbered=plan.rank is not None)
     top = row_steps.top_rows(keyed, compile_order(plan.order, source), rules, name=name)
+    builder.computes(keyed, plan.partition)
+    builder.computes(top, [one.expr for one in plan.order])
     if keyed.only_grows:
         each = " for each partition" * bool(plan.partition)
         builder.keeps(top, f"at most {plan.size} row{'s' * (plan.size > 1)}{each}", plan)

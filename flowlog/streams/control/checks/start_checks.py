@@ -30,7 +30,11 @@ from flowlog.streams.refusals import (
 )
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.stored.start_position import steps_moved_ahead
-from flowlog.streams.topology.graph.names import changelog_topic, definition_topic
+from flowlog.streams.topology.graph.names import (
+    UNREPORTED_SUFFIXES,
+    changelog_topic,
+    definition_topic,
+)
 from flowlog.streams.topology.graph.nodes import StoreNode, source_topics
 from flowlog.streams.topology.graph.walks import in_order
 from flowlog.streams.topology.identity.checksums import KEY_FIELD, KEY_FUNCTION
@@ -278,8 +282,9 @@ def _refusals(topology: Topology, inventory: Inventory) -> Iterator[ChangeFindin
             hint="internal topics are named after app and step: rename the step with name=",
             error_class=TopologyError,
         )
-    own = {node.name for _, node in topology.stores()}
-    renamed = _renamed(topology, own, inventory.tables, inventory.partition_counts)
+    own = {node.name for _, node in topology.stores() if not node.failing_steps}
+    known = {name for name in inventory.tables if not name.endswith(UNREPORTED_SUFFIXES)}
+    renamed = _renamed(topology, own, known, inventory.partition_counts)
     if renamed is not None:
         yield ChangeFinding.of(renamed)
     yield from map(ChangeFinding.of, _deleted(topology, inventory))

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from flowlog.streams.operators.fold import Fold
-from flowlog.streams.operators.rows import LEFT, OnFailure, Row
+from flowlog.streams.operators.rows import LEFT, OnFailure, OnRetraction, Row
 from flowlog.streams.operators.tables.keyed_table import KeyedStates
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
@@ -66,12 +66,13 @@ class GroupTable(KeyedStates):
         columns: Sequence[SortedColumn],
         drops_empty: bool,
         on_failure: OnFailure,
+        on_retraction: OnRetraction = lambda *_: None,
         **options: Any,
     ) -> None:
         super().__init__(store, serde, fold, on_failure=on_failure, **options)
         self._lists, self._decode_row = lists, decode_row
         self._columns = [(one, b"=%b\0" % one.name.encode()) for one in columns]
-        self._drops_empty = drops_empty
+        self._drops_empty, self._on_retraction = drops_empty, on_retraction
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         self._read_ahead(rows)
@@ -88,6 +89,8 @@ class GroupTable(KeyedStates):
                 failed_count = 0
                 if group.has_failed_rows:
                     failed_count = lists.add(list_of(key, b"!"), identity, -count, time_ms)
+                if failed_count:
+                    self._on_retraction(key, identity, count)
                 for _ in range(count - failed_count):
                     self._apply(group, row, old, -1)
             for _ in range(0 if new is None else count):

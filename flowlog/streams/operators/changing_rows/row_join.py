@@ -20,7 +20,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from flowlog.streams.operators.rows import LEFT, OnFailure, Row
+from flowlog.streams.operators.rows import LEFT, OnFailure, OnRetraction, Row
 from flowlog.streams.state.entry import Flushed, Update, leading_key
 from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout
 from flowlog.streams.state.store import Store
@@ -99,10 +99,12 @@ class RowJoin(SortedRows):
         rules: JoinRules,
         *,
         on_failure: OnFailure,
+        on_retraction: OnRetraction = lambda *_: None,
         cache_entries: int,
     ) -> None:
         super().__init__(store, cache_entries)
         self._name, self._rules, self._on_failure = name, rules, on_failure
+        self._on_retraction = on_retraction
         self._has_pairs, self._alone = rules.has_pairs, tuple(map(rules.shows_alone, (0, 1)))
         self._fresh: dict[tuple[bytes, int, bytes], _Work] = {}
         self._results = NetChanges()
@@ -295,6 +297,8 @@ class RowJoin(SortedRows):
             if is_new:
                 change = None, _pair(work.side, own, other), _identity(work, work.identity, name), 1
                 self._on_failure(error, (work.key, change, work.time_ms, None, work.time_ms))
+            else:
+                self._on_retraction(work.key, _identity(work, work.identity, name), 1)
             return False
 
     def _if_alone(self, side: int, copies: Copies, has_match: bool) -> Copies:

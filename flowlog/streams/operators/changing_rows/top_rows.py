@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import chain, islice, repeat
 from typing import Any
 
-from flowlog.streams.operators.rows import LEFT, OnFailure, Row
+from flowlog.streams.operators.rows import LEFT, OnFailure, OnRetraction, Row
 from flowlog.streams.serdes.windowed import START_BYTES
 from flowlog.streams.state.entry import Flushed, leading_key
 from flowlog.streams.state.index_values import descending, encode_value
@@ -46,6 +46,7 @@ class TopRows(SortedRows):
         only_grows: bool = False,
         retention_ms: int | None = None,
         on_failure: OnFailure,
+        on_retraction: OnRetraction = lambda *_: None,
         cache_entries: int,
     ) -> None:
         """`order_of` gives the sort values of an encoded row, or None to leave the row out.
@@ -57,7 +58,7 @@ class TopRows(SortedRows):
         super().__init__(store, cache_entries, is_swept=retention_ms is not None)
         self._name, self._order_of, self._rules = name, order_of, rules
         self._only_grows, self._retention_ms = only_grows, retention_ms
-        self._on_failure = on_failure
+        self._on_failure, self._on_retraction = on_failure, on_retraction
         self._before: dict[bytes, list[Counted]] = {}
         """For each changed key, its first entries as of the last flush."""
         self._times: dict[bytes, int] = {}
@@ -132,7 +133,8 @@ class TopRows(SortedRows):
         try:
             name = self._name_of(row, identity)
         except Exception:
-            return  # It was reported when it was new, and is in no list.
+            self._on_retraction(leading_key(prefix), identity, count)
+            return  # It failed when it was new too, and is in no list.
         if name is not None and self.add(prefix, name, -count, time_ms) < count:
             report_unknown_row(self._name)
 

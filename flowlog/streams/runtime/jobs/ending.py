@@ -137,7 +137,8 @@ class EndJob(Job[EndShare]):
 
 def _has_nothing_to_do(task: Task) -> bool:
     is_held = task.shares.holds_handover or task.shares.held_times
-    return task.has_committed_all and task.progress.is_settled and not is_held
+    is_done = task.has_committed_all and not task.committed_position.unreported
+    return is_done and task.progress.is_settled and not is_held
 
 
 def _in_order_of_flow(topology: Topology) -> list[Node]:

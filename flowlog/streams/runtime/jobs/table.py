@@ -9,6 +9,7 @@ from .backlog import BacklogJob
 from .due_results import DueResultsJob
 from .ending import EndJob
 from .erasure import ErasureJob
+from .failure_reports import ReportJob
 from .history import HistoryJob
 from .index import IndexJob
 from .layouts import LayoutJob
@@ -27,6 +28,7 @@ JOBS: Final[JobTable] = {
     ReplayJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
     ResyncJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob),
     IndexJob: (),
+    ReportJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
     BacklogJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
     EndJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
 }

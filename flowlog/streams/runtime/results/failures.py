@@ -47,6 +47,19 @@ REPORTED_CHARACTERS: Final = 500
 OWN_CODE: Final = str(Path(__file__).parents[2])
 
 
+class StoredError(Exception):
+    """Stands for an exception of which only the texts are left."""
+
+    place = ""
+
+    @classmethod
+    def like(cls, kind: str, message: str, trace: str, place: str) -> Exception:
+        error: Exception = type(kind, (cls,), {"place": place})(message)
+        if trace:
+            error.add_note(trace)
+        return error
+
+
 class Failures:
     """Applies each step's error policy and counts the failures."""
 
@@ -61,6 +74,8 @@ class Failures:
         self._replay: tuple[Node, Any, Dlq] | None = None
         self.is_erased: Callable[[Node | None, bytes | None, Any], bool] = lambda *_: False
         """See `OldRecords.is_old_failure`."""
+        self.hold: Callable[[Exception, Node, Given], bool] = lambda *_: False
+        """See `Unreported.hold`."""
 
     def expect_replay(self, step: Node, message: Any, topic: str) -> None:
         """If this message fails in this step it becomes a letter again, whatever the step's policy."""
@@ -80,12 +95,13 @@ class Failures:
         given: Given | str = HAS_EFFECTS,
         *,
         only: tuple[str, ...] = (),
+        may_wait: bool = True,
     ) -> None:
         """Skip the record or send it to the dead-letter topic.
 
         `row` begins with key, value and timestamp; it stands in where there is no message. `serde`
         is that of its value, if known. `given`: the step's record, or why it cannot be replayed.
-        `only`: see `StepInput`.
+        `only`: see `StepInput`. `may_wait`: the row may be only passing.
 
         Raises:
             ProcessingError: the step's policy is to stop.
@@ -101,6 +117,8 @@ class Failures:
         goes_on = isinstance(error, NotStorableError) and policy != STOP
         if isinstance(error, ProcessingError | StateError | RegistryError) and not goes_on:
             raise error
+        if may_wait and step and isinstance(given, Given) and self.hold(error, step, given):
+            return
         key = given.key if isinstance(given, Given) else None
         if policy != STOP and self.is_erased(step, key, message):
             self._tally.steps["?" if step is None else step.name]["dropped"] += 1
@@ -163,7 +181,7 @@ class Failures:
         where = "" if message is None else f" at {_place_of(message)}"
         if message is None and key is not None:
             where = f" for key {_key_text(key, step)}"
-        reason = " ".join(_excerpt(f"{type(error).__name__}: {error}").split())
+        reason = " ".join(excerpt(f"{type(error).__name__}: {error}").split())
         return f"{self._app}/{place}{where}: {reason}"
 
 
@@ -205,7 +223,7 @@ def dead_letter(
         fields["topic"] = message.topic()
         fields["partition"], fields["offset"] = str(message.partition()), str(message.offset())
     fields["timestamp"] = str(timestamp_ms)
-    headers += [(PREFIX + name, _excerpt(text).encode()) for name, text in fields.items()]
+    headers += [(PREFIX + name, excerpt(text).encode()) for name, text in fields.items()]
     headers.append((INPUT_HEADER, msgspec.json.encode(kept)))
     # With its event time, retention could delete it at once, or the topic refuse it.
     return key, value, time.time_ns() // 1_000_000, headers, None
@@ -229,8 +247,8 @@ def _report(
         at_ms=time.time_ns() // 1_000_000,
         step=step,
         outcome=outcome,
-        error=shortened(_excerpt(f"{type(error).__name__}: {error}"), REPORTED_CHARACTERS),
-        place=_excerpt(line_of_user(error)),
+        error=shortened(excerpt(f"{type(error).__name__}: {error}"), REPORTED_CHARACTERS),
+        place=excerpt(line_of_user(error)),
         topic=topic,
         partition=partition,
         offset=offset,
@@ -247,7 +265,7 @@ def _beginning(data: bytes | None) -> str | None:
     return f"{text}...({more:,} more)" if more > 0 else text
 
 
-def _excerpt(text: str) -> str:
+def excerpt(text: str) -> str:
     """An error may quote a huge value, or half a character."""
     if len(text) > 2 * EXCERPT_CHARACTERS:
         text = f"{text[:EXCERPT_CHARACTERS]} ... {text[-EXCERPT_CHARACTERS:]}"
@@ -273,6 +291,8 @@ def _encoded(value: Any, serde: Serde[Any] | None) -> bytes | None:
 
 def line_of_user(error: Exception) -> str:
     """The innermost line in the traceback that is not flowlog's; "" if there is none."""
+    if isinstance(error, StoredError):
+        return error.place
     lines = [(f.f_code.co_filename, line) for f, line in traceback.walk_tb(error.__traceback__)]
     own = [(file, line) for file, line in lines if not file.startswith(("<flowlog", OWN_CODE))]
     return f"{Path(own[-1][0]).name}:{own[-1][1]}" if own else ""

@@ -92,6 +92,7 @@ class OperatorStages:
             now_ms=delayed_ms(pipeline.time_of(node), self._delays_ms[node]),
             goes_on=(node.on_error or pipeline.writer.failures.default) != STOP,
             on_failure=pipeline.writer.on_failure(node),
+            on_retraction=pipeline.unreported.on_retraction(node),
             send=partial(pipeline.writer.send, node),
             time_before_loop=lambda: pipeline.time_before_loop(node),
             new_ctx=partial(pipeline.new_ctx, node),

@@ -18,6 +18,7 @@ from flowlog.streams.runtime.results.counters import Tally, TaskCounts
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.runtime.results.newer_rows import NewerRows
 from flowlog.streams.runtime.results.record_ids import RecordIds
+from flowlog.streams.runtime.results.unreported import Unreported
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
@@ -88,6 +89,11 @@ class Pipeline:
         self.old_records = OldRecords(around.erased, topology, sub_topology)
         self.outputs.before_send = self.old_records.before_send
         self.writer.failures.is_erased = self.old_records.is_old_failure
+        stores_on = (one for one in sub_topology.stores if one not in topology.off)
+        self.unreported = Unreported(
+            stores_on, lambda node: self.stage_of(node).operator, self.writer.failures
+        )
+        self.writer.failures.hold = self.unreported.hold
         self._ids = self.writer.inputs.ids
         self._drops = Drops(self.tally)
         self._newer_rows = NewerRows(topology, self.tally, around.joined_newer_rows)
@@ -451,6 +457,8 @@ class Pipeline:
         for parameter, step in bound.functions.items():
             if (function := step.record_function) and function.resources:
                 arguments[parameter] = self.pool.resources.bind(function)
+        for parameter, step in bound.changers.items():
+            arguments[parameter] = self.unreported.watching(step, arguments[parameter])
         arguments.update(replaced or {})
         traces = None if replaced else self.writer.traces
         if traces is not None:

@@ -219,7 +219,7 @@ class StateCheck:
             self._check_offsets(node.name, moved, start.offsets)
             if node.mirrors_topic and node.name in moved:
                 self._check_same_topic(node.name, moved[node.name])
-            if start.has_skipped(node.name, read):
+            if start.has_skipped(node.name, read) and not node.failing_steps:
                 log.warning(
                     "table %s, partition %d: records consumed by a version of the app without"
                     " this table are missing from it. To recompute it, raise version= and run: %s%s",

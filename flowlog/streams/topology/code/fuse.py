@@ -564,6 +564,7 @@ class Fuser(TimeWriter):
         outside = self._indent
         key, change = self._name_for("key"), self._name_for("change")
         function = self._constant("changer", node.changer())
+        self._changers[function] = node
         given = (
             f"(old, raw, {cursor.key}, 1)" if node.carries_rows else self._value_only(cursor).value
         )

@@ -69,6 +69,7 @@ class CodeWriter:
         self._serial = 0
         self._constants = dict(constants)
         self._functions: dict[str, Node] = {}
+        self._changers: dict[str, Node] = {}
         self._sinks: dict[str, Topic[Any, Any]] = {}
         self._stages: dict[str, tuple[Node, int]] = {}
         self._lookups: dict[str, StoreNode | GlobalTableNode] = {}
@@ -221,6 +222,7 @@ class CodeWriter:
             parameters=parameters,
             constants=self._constants,
             functions=self._functions,
+            changers=self._changers,
             sinks=self._sinks,
             stages=self._stages,
             lookups=self._lookups,

@@ -8,6 +8,8 @@ from typing import Any, Final
 
 from flowlog.errors import ConfigError
 
+UNREPORTED_SUFFIXES: Final = "-unreported", "-unreported-rows"
+"""Of the stores that hold the failed rows of views."""
 WALL_TIMERS_SUFFIX: Final = "-wall-timers"
 CRON_SUFFIX: Final = "-cron"
 ROUTED_SUFFIX: Final = "-flowlog-routed-repartition"

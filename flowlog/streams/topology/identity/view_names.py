@@ -35,7 +35,9 @@ class ViewNames:
         """ "" if it is no part of a view. A part that the code no longer has is known by its name."""
         if name in self._views or name in self._known:
             return self._views.get(name, "")
-        parts = r"(-[a-z]+)+-\d+(-.+)?|-(key|copies|identities|groups)"
+        parts = (
+            r"(-[a-z]+)+-\d+(-.+)?|-(key|copies|identities|groups)|(-copies)?-unreported(-rows)?"
+        )
         views = sorted({*self._views.values()}, key=len, reverse=True)
         return next((x for x in views if re.fullmatch(f"{re.escape(x)}({parts})", name)), "")
 

@@ -31,6 +31,8 @@ from flowlog.streams.topology.topology import (
 )
 
 from .compilation import Compilation, Root
+from .passing_rows import unreported_stores
+from .steps import check_unique
 
 log: Final = logging.getLogger("flowlog.streams.topology")
 
@@ -38,6 +40,7 @@ log: Final = logging.getLogger("flowlog.streams.topology")
 def generate_code(app: Compilation) -> None:
     """Turn each group of sources into a sub-topology."""
     app.update(sub_topologies=tuple(_sub_topology(app, at) for at in range(len(app.parts))))
+    check_unique([*app.steps, *(one for _, one in app.topology.stores() if one.failing_steps)])
 
 
 def warn_of_borrowed_time(app: Compilation) -> None:
@@ -58,6 +61,9 @@ def _sub_topology(app: Compilation, number: int) -> SubTopology:
     roots, readers, repartitions = app.parts[number], app.readers, app.repartitions
     steps = app.steps_behind(roots)
     steps += dict.fromkeys(history for step in steps if (history := step.history_read))
+    steps += list(
+        unreported_stores(steps)
+    )  # Steps fail while they are flushed, so these come last.
     looked_up = tables_looked_up(steps)
     moves_time = {root: _moves_time(readers.get(root, root), steps) for root in roots}
     has_marks = any(root in readers for root in roots)

@@ -56,6 +56,7 @@ def _needed_for(topology: Topology, targets: Iterable[Node]) -> set[Node]:
     """The stores among the targets, and all steps that give them records, rows or their time."""
     steps = all_steps(topology)
     histories = [node for _, node in topology.stores() if node.keeps_earlier_rows]
+    failures = [node for _, node in topology.stores() if node.failing_steps]
     writers = {
         source.node: written.node
         for sub in topology.sub_topologies
@@ -69,6 +70,7 @@ def _needed_for(topology: Topology, targets: Iterable[Node]) -> set[Node]:
         yield from (one for one in steps if node in one.children)
         yield from (*node.tables_read, *node.side_stores)
         yield from (one for one in histories if one.served_step is node)
+        yield from (one for one in failures if node in one.failing_steps)
         yield from (writer for reader, writer in writers.items() if reader is node)
         yield from (one.served_step for one in histories if one is node)
         for sub, later in behind if node.time.affects_results else ():

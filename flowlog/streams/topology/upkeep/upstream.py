@@ -54,6 +54,23 @@ class Upstream:
             yield from self.writers.get(topic, ())
 
 
+def topics_by_hop(topology: Topology, number: int) -> list[list[str]]:
+    """The topics that lead to a sub-topology, the farthest first. A loop is gone round a few times."""
+    inputs = defaultdict[str, set[str]](set)
+    for part in topology.sub_topologies:
+        segments = [*(one.segment for one in part.sources), *(one.segment for one in part.stages)]
+        for segment in filter(None, segments):
+            for written in segment.sinks.values():
+                inputs[written.name].update(part.topics)
+    hops: list[list[str]] = []
+    topics, seen = set(topology.sub_topologies[number].topics), set[str]()
+    while topics and len(hops) <= len(seen):
+        hops.insert(0, sorted(topics))
+        seen |= topics
+        topics = {earlier for topic in topics for earlier in inputs[topic]}
+    return hops
+
+
 def written_by(node: Node) -> set[str | None]:
     """The topics that a step writes, except repartition topics; None as in `Upstream.writers`."""
     names: set[str | None] = {one.name for one in (node.written_topic, node.late_topic) if one}

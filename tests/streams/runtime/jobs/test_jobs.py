@@ -247,7 +247,9 @@ def tell(jobs, monkeypatch, *, kills, seed=0):
 def test_each_job_has_a_story():
     in_the_contract = "the end of the input"  # It waits for all others, and nothing follows it.
     in_the_file_story = "the backlog of files"  # Only `flowlog dev` and `flowlog run` start it.
-    assert {job.name for job in JOBS} == {*KINDS.values(), in_the_contract, in_the_file_story}
+    in_the_views = "the report of failed rows"  # See tests/views/test_passing_failures.py.
+    elsewhere = in_the_contract, in_the_file_story, in_the_views
+    assert {job.name for job in JOBS} == {*KINDS.values(), *elsewhere}
 
 
 @pytest.mark.thorough

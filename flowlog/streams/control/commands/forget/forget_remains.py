@@ -74,6 +74,11 @@ def _topics(
     changelogs = [
         topology.changelog_of(one) for node in affected for one in (node, *node.side_stores)
     ]
+    changelogs += (
+        topology.changelog_of(one)
+        for _, one in topology.stores()
+        if any(x.name in request.tables for step in one.failing_steps for x in steps_before(step))
+    )
     outputs = [topic for node in affected for topic in output_topics(node)]
     deleted = {*changelogs, *outputs, *request.secrets.values()}
     letters = *topology.dead_letter_topics, replay_topic(topology.app), failure_topic(topology.app)

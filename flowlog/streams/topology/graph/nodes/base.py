@@ -94,6 +94,7 @@ class ViewPart:
     needs: what the step asks of each record, if anything.
     causes, empty_row: see `Source` in `flowlog.views`.
     has_grace: the view goes by event time.
+    may_fail: the step takes changing rows, and its expressions can fail for some.
     """
 
     view: str
@@ -106,6 +107,7 @@ class ViewPart:
     causes: tuple[str, ...] = ()
     empty_row: tuple[tuple[str, Any], ...] = ()
     has_grace: bool = False
+    may_fail: bool = False
 
     @property
     def fact(self) -> wiring.ViewSql:
@@ -589,6 +591,11 @@ class StoreNode(OperatorNode, ABC):
     def served_step(self) -> Node:
         """The step whose state it holds. A key that is erased there is erased here."""
         return self
+
+    @property
+    def failing_steps(self) -> Sequence[Node]:
+        """The steps whose failed rows it holds, until they are retracted or reported."""
+        return ()
 
     @property
     def keeps_earlier_rows(self) -> bool:

@@ -24,6 +24,7 @@ from flowlog.streams.operators.changing_rows.row_join import (
 from flowlog.streams.operators.changing_rows.row_table import RowTable
 from flowlog.streams.operators.changing_rows.sorted_rows import SortedRows
 from flowlog.streams.operators.changing_rows.top_rows import TopRows, TopRules
+from flowlog.streams.operators.changing_rows.unreported import UnreportedFailures
 from flowlog.streams.operators.operator import Table
 from flowlog.streams.operators.windows.window_rows import ExpiredRows
 from flowlog.streams.serdes.serde import BYTES, Serde
@@ -90,6 +91,30 @@ class SortedRowsNode(SideStoreNode):
         lists = SortedRows(context.stores[self.name], context.cache_entries, is_swept=is_swept)
         lists.after_flush = _sweep(self, self.expires_with, context)
         return lists
+
+
+@dataclass(eq=False, kw_only=True)
+class UnreportedNode(SideStoreNode):
+    """The failed rows of a view's steps in one task; see `passes.passing_rows`.
+
+    It follows their rows, also through an erasure. It may begin empty in an app that has run.
+    """
+
+    steps: tuple[Node, ...]
+
+    @property
+    def failing_steps(self) -> Sequence[Node]:
+        return self.steps
+
+    @cached_property
+    def window_bytes(self) -> int:
+        return 0
+
+    def declare_rows(self) -> StoreLayout:
+        return StoreLayout(RowKind("failed row", leading_key, Expiry.WHEN_DUE))
+
+    def build(self, context: StepContext) -> UnreportedFailures:
+        return UnreportedFailures(context.stores[self.name], context.cache_entries)
 
 
 def _lists_layout(window: WindowKind | None) -> StoreLayout:
@@ -181,6 +206,7 @@ class TopRowsNode(PrivateRowsNode):
             only_grows=self._input.only_grows,
             retention_ms=None if self.expires_with is None else self.expires_with.retention_ms,
             on_failure=context.on_failure,
+            on_retraction=context.on_retraction,
             cache_entries=context.cache_entries,
         )
         top.after_flush = _sweep(self, self.expires_with, context)
@@ -248,6 +274,7 @@ class RowJoinNode(PrivateRowsNode):
                 self.how, self._encoded_condition(context), self.growing_sides, self.only_grows
             ),
             on_failure=context.on_failure,
+            on_retraction=context.on_retraction,
             cache_entries=context.cache_entries,
         )
 
@@ -349,5 +376,6 @@ class GroupFoldNode(KeyedFoldNode, RowStoreNode):
             decode_row=parent.row_serde.decode,
             columns=self.columns,
             drops_empty=self.drops_empty,
+            on_retraction=context.on_retraction,
             **options,
         )

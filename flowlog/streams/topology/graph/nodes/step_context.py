@@ -10,7 +10,7 @@ from flowlog.streams.functions.context import Ctx, Send
 from flowlog.streams.functions.signatures import Parameter
 from flowlog.streams.operators.event_sourcing.sealed_events import Keyring
 from flowlog.streams.operators.operator import Operator
-from flowlog.streams.operators.rows import OnFailure
+from flowlog.streams.operators.rows import OnFailure, OnRetraction
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.store import Store
 
@@ -72,6 +72,7 @@ class StepContext:
     keyring: Callable[[str, str], Keyring]
     operators: Callable[[OperatorNode], Operator]
     is_repartitioned: bool = False
+    on_retraction: OnRetraction = lambda *_: None
     time_before_loop: Callable[[], int] = lambda: -1
     may_split_causes: Callable[[], bool] = lambda: True
 

@@ -1,0 +1,160 @@
+"""Reports the failed rows of views that still stand once the app has caught up with their cause.
+
+A sale may meet its shop's total before that includes it, and so have a share of 1900 %. Such a row is left
+out, and its failure is committed to a store, where the row's retraction cancels it. Meanwhile the job waits
+as `caught_up` does: in rounds, until the commits have passed the ends of the topics that lead to the task.
+A failure that is older than the wait was not passing. It is deleted in the transaction that reports it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import cache, partial
+from typing import Any, Final
+
+from flowlog.base.logs import RARELY
+from flowlog.client.errors import ClientError
+from flowlog.client.offsets import Partition
+from flowlog.streams.operators.changing_rows.unreported import Place
+from flowlog.streams.runtime.tasks.shares import Share
+from flowlog.streams.runtime.tasks.task import Task
+from flowlog.streams.stored.positions import TaskPosition
+from flowlog.streams.topology.graph.nodes import StoreNode
+from flowlog.streams.topology.upkeep.upstream import topics_by_hop
+
+from .barrier import Positions
+from .job import IsOver, Job, JobTools, Need
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+WAITS_MAX: Final = 10
+"""A row that has changed during so many waits, and has always failed, is reported all the same."""
+
+
+@dataclass(slots=True)
+class _Wait:
+    """For the failures of a commit, and earlier ones.
+
+    erasure_count: an erasure retracts rows, so the wait begins again after one.
+    rounds: the partitions of those that have not begun.
+    ends: what is left of the present round.
+    """
+
+    commit: int
+    erasure_count: int
+    rounds: deque[list[Partition]]
+    ends: dict[Partition, int]
+
+
+class ReportShare(Share):
+    """It holds nothing back. Whoever needs all reports waits for `TaskPosition.unreported`."""
+
+    def __init__(self, task: Task) -> None:
+        super().__init__(task)
+        self.wait: _Wait | None = None
+        self.passed = deque[int]([0], maxlen=WAITS_MAX)
+        """The commits of the last waits that have ended."""
+        self.left = deque[tuple[StoreNode, Place]]()
+        """The failures to look at after the last of them."""
+
+    def start(self) -> None:
+        self.written()
+
+    def position_fields(self) -> Mapping[str, Any]:
+        return {"unreported": self.task.pipeline.unreported.oldest_commit}
+
+    def written(self) -> None:
+        self.task.pipeline.unreported.commit = self.task.committed_position.commit_number + 1
+
+
+class ReportJob(Job[ReportShare]):
+    name = "the report of failed rows"
+
+    def __init__(self, tools: JobTools) -> None:
+        super().__init__(tools)
+        self._erased, topology = tools.around.erased, tools.links.topics.topology
+        self._hops = cache(partial(topics_by_hop, topology))
+        self._written = {
+            topic: [one.topic.name for one in part.writes]
+            for part in topology.sub_topologies
+            for topic in part.topics
+        }
+        self._repartitions = {name for names in self._written.values() for name in names}
+
+    def join(self, task: Task, last: TaskPosition) -> ReportShare:
+        return ReportShare(task)
+
+    def poll(self, shares: Sequence[ReportShare]) -> Sequence[ReportShare]:
+        failing = [one for one in shares if one.task.committed_position.unreported]
+        for share in failing:
+            if self._erased.in_progress or (
+                share.wait and share.wait.erasure_count != len(self._erased.requests)
+            ):
+                share.wait = None
+                share.left.clear()
+        waiting = [one for one in failing if not (one.left or self._erased.in_progress)]
+        if waiting and self._barriers.may_ask():
+            try:
+                self._check(waiting)
+            except ClientError as error:  # A topic of a pattern may have been deleted.
+                log.warning("%s: %s waits: %s", self._links.app, self.name, error, extra=RARELY)
+        return failing
+
+    def need(self, share: ReportShare) -> Need | None:
+        return Need.COMMIT if share.left else None
+
+    def step(self, share: ReportShare, is_over: IsOver) -> bool:
+        task, passed = share.task, share.passed
+        task.progress.needs_commit = True
+        while share.left:
+            task.pipeline.unreported.maybe_report(
+                *share.left.popleft(), unchanged_since=passed[-1], failing_since=passed[0]
+            )
+            if is_over():
+                break
+        self._steps.maybe_send(task)
+        return True
+
+    def _check(self, shares: Sequence[ReportShare]) -> None:
+        """The ends are read after the commits, so they include all that those have written."""
+        positions = self._barriers.positions()
+        parts = {part for one in shares for hop in self._rounds(one.task) for part in hop}
+        ends = self._links.quick_admin.end_offsets(sorted(parts))
+        for share in shares:
+            task, wait = share.task, share.wait
+            if wait is None or not (wait.rounds or wait.ends):
+                commit, count = task.committed_position.commit_number, len(self._erased.requests)
+                wait = share.wait = _Wait(commit, count, self._rounds(task), {})
+            while True:
+                wait.ends = {
+                    part: end
+                    for part, end in wait.ends.items()
+                    if not self._has_passed(part, min(end, ends[part]), task, positions)
+                }
+                if wait.ends or not wait.rounds:
+                    break
+                wait.ends = {part: ends[part] for part in wait.rounds.popleft()}
+            if not wait.ends:
+                share.passed.append(wait.commit)
+                share.left += task.pipeline.unreported.places()
+
+    def _rounds(self, task: Task) -> deque[list[Partition]]:
+        counts, hops = self._links.topics.counts, self._hops(task.id.sub_topology)
+        return deque([Partition(x, n) for x in hop for n in range(counts[x])] for hop in hops)
+
+    def _has_passed(self, part: Partition, end: int, task: Task, positions: Positions) -> bool:
+        """Whether all results of the records below this offset are committed."""
+        position = positions.get((part.topic, part.number))
+        offset = 0 if position is None else position.offset
+        if (part.topic, part.number) in task.parts:  # Another worker may have taken the task.
+            position, offset = task.committed_position, task.committed_offsets.get(part.topic, 0)
+        if position is None:
+            return not end
+        if position.due or not all(map(position.has_filled, self._written[part.topic])):
+            return False
+        request = self._links.guard.drain_request
+        has_stopped = request and position.stopped == request  # This version reads no further.
+        return offset >= end or bool(has_stopped and part.topic not in self._repartitions)
