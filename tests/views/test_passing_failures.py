@@ -66,6 +66,19 @@ def held(monkeypatch):
     return errors
 
 
+def delay_reports(monkeypatch, begins=lambda job: True):
+    """The job does nothing until it has been asked several times while that is true."""
+    checks, check = [], failure_reports.ReportJob._check
+
+    def late(job, shares):
+        checks.append(bool(begins(job)))
+        if sum(checks) > 8:
+            check(job, shares)
+
+    monkeypatch.setattr(failure_reports.ReportJob, "_check", late)
+    return checks
+
+
 @pytest.mark.parametrize("sql", PASSING.values(), ids=PASSING)
 def test_a_passing_value_is_no_failure_but_one_that_stays_is(sql, held):
     app, view = made(sql, on_error=fl.dlq())
@@ -128,6 +141,7 @@ def test_a_view_of_the_last_release_goes_on(monkeypatch, caplog):
     with monkeypatch.context() as patch:
         patch.setattr(sub_topologies, "unreported_stores", lambda _: ())
         old = made()[0]
+        old.view("removed", TOTALS)  # The new store must not look like its new name.
         assert not stores_of(old)
     with old.test() as t:
         send(t, {"o1": 5})
@@ -135,11 +149,13 @@ def test_a_view_of_the_last_release_goes_on(monkeypatch, caplog):
         t.deploy(app)
         send(t, {"o2": 95})
         assert rows(view) == [(Decimal(5),), (Decimal(95),)]
-        assert not [one for one in caplog.records if one.levelname != "INFO"]
+        warnings = [one.getMessage() for one in caplog.records if one.levelname != "INFO"]
+        assert not [one for one in warnings if "report" in one]
 
 
 @pytest.mark.parametrize("tables", [(), ["report"]])
-def test_a_rebuild_counts_only_the_failures_that_stay(tables):
+def test_a_rebuild_counts_only_the_failures_that_stay(tables, monkeypatch):
+    delay_reports(monkeypatch, lambda job: job._links.guard.drain_request)
     with made(PAIRS, on_error=fl.dlq())[0].test(partitions=2) as t:
         send(t, STANDING)
         with pytest.raises(StateError) as refusal:
@@ -167,7 +183,8 @@ def test_a_failure_that_waits_follows_a_repartitioning_and_an_erasure(monkeypatc
         assert [one.key for one in t.dead_letters()] == [b"f", b"f"]
 
 
-def test_a_run_ends_after_its_reports(tmp_path):
+def test_a_run_ends_after_its_reports(tmp_path, monkeypatch):
+    delay_reports(monkeypatch, lambda job: job._tools.input_end.is_requested)
     lines = "customer,total\nada,5\nada,95\nbob,100\nbob,-91\n"
     (path := tmp_path / "orders.csv").write_text(lines)
     app = fl.App("shop", on_error=fl.dlq(), partitions=1)
@@ -178,20 +195,13 @@ def test_a_run_ends_after_its_reports(tmp_path):
 
 
 def test_caught_up_waits_for_the_reports(tmp_path, monkeypatch):
-    checks, check = [], failure_reports.ReportJob._check
-
-    def late(self, shares):
-        checks.append(shares)
-        if len(checks) > 5:
-            check(self, shares)
-
-    monkeypatch.setattr(failure_reports.ReportJob, "_check", late)
+    checks = delay_reports(monkeypatch)
     app, _ = made(on_error=fl.dlq(), partitions=1)
     with fl.Broker() as broker, app.running(broker.bootstrap, state_dir=str(tmp_path)) as client:
         for key, total in STANDING.items():
             client.send(app.topics["orders"], Order("ada", total), key=key)
         client.caught_up()
-        assert len(checks) > 5
+        assert len(checks) > 8
 
 
 # Several workers
