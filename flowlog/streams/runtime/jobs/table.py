@@ -10,6 +10,7 @@ from .clock import ClockJob
 from .due_results import DueResultsJob
 from .ending import EndJob
 from .erasure import ErasureJob
+from .failure_reports import ReportJob
 from .history import HistoryJob
 from .index import IndexJob
 from .layouts import LayoutJob
@@ -29,6 +30,7 @@ JOBS: Final[JobTable] = {
     ResyncJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob),
     IndexJob: (),
     ClockJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
+    ReportJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
     BacklogJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
     EndJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
 }

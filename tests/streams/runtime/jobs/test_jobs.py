@@ -247,10 +247,9 @@ def tell(jobs, monkeypatch, *, kills, seed=0):
 def test_each_job_has_a_story():
     in_the_contract = "the end of the input"  # It waits for all others, and nothing follows it.
     in_the_file_story = "the backlog of files"  # Only `flowlog dev` and `flowlog run` start it.
-    with_views = (
-        "rows that go by the clock"  # It stores no progress; see tests/views/test_clock.py.
-    )
-    elsewhere = in_the_contract, in_the_file_story, with_views
+    # See test_clock.py and test_passing_failures.py in tests/views.
+    of_views = "rows that go by the clock", "the report of failed rows"
+    elsewhere = in_the_contract, in_the_file_story, *of_views
     assert {job.name for job in JOBS} == {*KINDS.values(), *elsewhere}
 
 
