@@ -31,6 +31,8 @@ PASSING = {
     "a group's key": f"select {SHARE} as share, count(*) as n {BOTH} group by all",
     "an aggregate": f"select sum({SHARE}) as total {BOTH}",
     "an order": f"select o.total {BOTH} order by {SHARE} limit 5",
+    "the clock": f"select o.total {BOTH} where {SHARE} < year(now())",
+    "a partition": f"select rank() over (partition by {SHARE} order by o.total) as n {BOTH}",
     "a union": f"select {OF_PAIRS} as share from (select total as part, total as whole from orders"
     f" union all {PAIRS})",
     "another view's row": f"select {OF_PAIRS} as share from pairs",

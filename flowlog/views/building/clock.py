@@ -36,6 +36,7 @@ def _(plan: Clocked, builder: Builder) -> Rows:
         serde_of(plan.columns),
         name=name,
     )
+    builder.computes(step, plan.expressions)
     bound = "each row that matches now or may match later" if plan.conditions else "each row"
     builder.keeps(step, bound, plan, plan.streams, remedy=_ADD_AN_END)
     return tuples(step, plan.columns)

@@ -55,6 +55,7 @@ def _(plan: TableOver, builder: Builder) -> Rows:
     over = row_steps.over_rows(
         keyed, order_of, functions.all, serde_of(functions.columns), name=name
     )
+    builder.computes(keyed, plan.partition)
     builder.keeps(over, "each row of its input, in order", plan, plan.input.streams)
     return Rows(over, "changes", (source, TupleInput(functions.columns)), functions.results)
 

@@ -17,6 +17,8 @@ from tests.streams.contract.cases import CASES, Kit
 FILE = Path(__file__).with_suffix(".json")
 OF_BYTECODE = "code", "other_codes", "row_functions"
 """These differ between versions of Python."""
+ADDED = "-unreported"
+"""A view of 0.3.0 may get such a store, which begins empty; see tests/views/test_passing_failures.py."""
 
 
 def stored_by(case):
@@ -25,10 +27,11 @@ def stored_by(case):
     stores = {
         name: {field: one for field, one in store.items() if field not in OF_BYTECODE}
         for name, store in definition["stores"].items()
+        if ADDED not in name
     }
     return {
         "state id": definition["id"].partition(".")[0],
-        "topics": sorted(one.name for one in topology.internal_topics),
+        "topics": sorted(one.name for one in topology.internal_topics if ADDED not in one.name),
         "inputs": definition["inputs"],
         **{f"store {name}": one for name, one in stores.items()},
     }

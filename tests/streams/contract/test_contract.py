@@ -39,7 +39,14 @@ BY_DEFAULT = {
     "stream_joins-repartition-backlog",
     "totals-crash-backlog",
 }
-ONLY_WITHIN_A_BURST = {"parked record", "unanswered", "change to join", "sweep", "replaced row"}
+ONLY_WITHIN_A_BURST = {
+    "failed row",
+    "parked record",
+    "unanswered",
+    "change to join",
+    "sweep",
+    "replaced row",
+}
 """No store has these rows at rest; tests/streams/runtime/jobs and the test of a loop kill workers while they exist."""
 WITHOUT_STORE = {"FrameStep"}
 

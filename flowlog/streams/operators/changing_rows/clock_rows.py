@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from flowlog.streams.operators.rows import LEFT, OnFailure, Row
+from flowlog.streams.operators.rows import LEFT, OnFailure, OnRetraction, Row
 from flowlog.streams.state.entry import Flushed, leading_key
 from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout
 from flowlog.streams.state.store import Store, prefix_end
@@ -67,12 +67,14 @@ class ClockRows(SortedRows):
         encode: Callable[[Any], bytes],
         wall_clock: Callable[[], int],
         on_failure: OnFailure,
+        on_retraction: OnRetraction,
         cache_entries: int,
     ) -> None:
         """`decode` is for the rows that it gets, and `encode` for those that it shows."""
         super().__init__(store, cache_entries)
         self._rules, self._decode, self._encode = rules, decode, encode
-        self._wall_clock, self._on_failure = wall_clock, on_failure
+        self._wall_clock = wall_clock
+        self._on_failure, self._on_retraction = on_failure, on_retraction
         self._results = NetChanges()
         self._stream_time_ms = 0
         self.stopped_ms: int | None = None
@@ -89,6 +91,7 @@ class ClockRows(SortedRows):
             left_count = 0 if before is None else before.count
             if old is not None:
                 left_count = max(0, left_count - count)
+                self._on_retraction(key, identity, count)
             if new is not None:
                 after = self._judged(new, left_count + count, now_ms, row)
             elif before is not None:
@@ -117,6 +120,7 @@ class ClockRows(SortedRows):
             # With the row's own time, the change would be late for any window behind this step.
             time_ms = max(before.time_ms, self._stream_time_ms)
             key, identity = _parts(name)
+            self._on_retraction(key, identity, before.count)
             row = key, (None, before.row, identity, before.count), time_ms, None, time_ms
             self._replace(name, before, self._judged(before.row, before.count, now_ms, row))
 

@@ -155,8 +155,10 @@ def define(
             if not (source.is_repartition or source.node.owner or is_match):
                 inputs[source.topic.name] = TypeForm.of(source.topic.value_serde)
     topics = {topic_checksum(name): topic_ids.get(name, "")[:8] for name in sorted(watched)}
-    state = {name: (store.form, store.wiring) for name, store in stores.items()}
-    own_ids = {name: topic_ids.get(name, "") for name in own}
+    # The store of a view's failed rows may begin empty, so the state fits with it and without it.
+    failed = {x.name: topology.changelog_of(x) for _, x in topology.stores() if x.failing_steps}
+    state = {name: (one.form, one.wiring) for name, one in stores.items() if name not in failed}
+    own_ids = {name: topic_ids.get(name, "") for name in own if name not in failed.values()}
     return Definition(
         stores, topics, f"{_hash(state, own_ids)}.{_hash(stores, topics, inputs)}", inputs
     )

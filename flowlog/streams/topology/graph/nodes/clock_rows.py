@@ -50,5 +50,6 @@ class ClockRowsNode(PrivateRowsNode):
             encode=self.checked_serde(context, self.row_serde).encode,
             wall_clock=context.wall_clock,
             on_failure=context.on_failure,
+            on_retraction=context.on_retraction,
             cache_entries=context.cache_entries,
         )
