@@ -165,6 +165,17 @@ def test_an_app_too_large_for_its_commits_keeps_its_checks(shop):
     assert "table-29: its windows changed from tumbling(1m) to tumbling(5m)" in str(shop.refusal())
 
 
+def test_an_app_with_compressed_commits_goes_on_after_its_offsets_have_expired(shop):
+    shop.source.count(name="seen")
+    for number in range(42):
+        shop.source.count(name=str(number).rjust(100, "t"))
+    shop.send(0, 1)
+    shop.count_to(2)
+    shop.expire(0)
+    shop.send(2)
+    shop.count_to(3)
+
+
 def test_a_changed_app_is_refused_after_its_offsets_have_expired(shop):
     shop.source.count(name="seen")
     shop.send(0, 1)

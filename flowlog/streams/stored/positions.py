@@ -302,10 +302,11 @@ def encode_position(position: TaskPosition) -> str:
     if position.format >= LAYOUT_FORMAT:
         number = position.format
     plain = f'{{"flowlog":{number}{"" if rest == "}" else ","}{rest}'
-    if number < BLOCK_FORMAT or len(plain) <= PLAIN_BYTES_MAX:
+    if number < BLOCK_FORMAT or len(plain) < PLAIN_BYTES_MAX:  # A client may add a NUL.
         return plain
     # In sorted order, the topics of one view follow each other, and share most of their names.
-    packed = zlib.compress(msgspec.json.encode(position, order="deterministic"))
+    in_order = structs.replace(position, sent=dict(sorted(position.sent.items())))
+    packed = zlib.compress(msgspec.json.encode(in_order))
     return msgspec.json.encode(_Compressed(number, b85encode(packed).decode())).decode()
 
 

@@ -63,10 +63,17 @@ def test_the_commits_of_200_views_fit_once_they_may_be_compressed():
         sent[f"analytics-{name}-join-1-left-repartition"] = 18 * 10**11 + rng.randrange(60_000)
         sent[f"analytics-{name}-join-1-right-repartition"] = 18 * 10**11
     position = TaskPosition(sent=sent, stores=("orders", "customers"), format=BLOCK_FORMAT)
+    position = replace(position, routed={"orders": {0: 5}})
     assert len(metadata := encode_position(position)) < KAFKA_LIMIT - 300
     assert decode_position(metadata) == position
     assert "analytics" in encode_position(replace(position, format=LAYOUT_FORMAT))
     assert "orders" in encode_position(replace(position, sent={})), "a short commit stays readable"
+
+
+def test_a_commit_of_just_the_limit_leaves_room_for_a_clients_last_byte():
+    position = TaskPosition(stores=("",), format=BLOCK_FORMAT)
+    name = "t" * (KAFKA_LIMIT - len(encode_position(position)))
+    assert len(encode_position(replace(position, stores=(name,)))) < KAFKA_LIMIT
 
 
 @pytest.mark.thorough

@@ -17,6 +17,7 @@ from flowlog.client.bounded import read_records
 from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import ids_differ
+from flowlog.streams import formats
 from flowlog.streams.control.checks.start_checks import next_definition
 from flowlog.streams.control.logs.app_logs import record_definition
 from flowlog.streams.control.resources.changelog_reading import changelog_messages
@@ -24,7 +25,7 @@ from flowlog.streams.control.resources.inventory import Inventory, filled_topics
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import move_command
 from flowlog.streams.stored.changelog import INPUTS_KEY, Inputs, decode_inputs
-from flowlog.streams.stored.positions import TaskPosition, encode_position
+from flowlog.streams.stored.positions import PLAIN_BYTES_MAX, TaskPosition, encode_position
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.topology.upkeep.row_paths import has_walks
@@ -83,7 +84,7 @@ def recover_offsets(
         p: "" if has_walks(topology.sub_topology_of(p.topic)) else definition.id for p in positions
     }
     metadata = {
-        part: encode_position(replace(position, definition=ids[part], commit_number=now_ms))
+        part: _encoded(replace(position, definition=ids[part], commit_number=now_ms))
         for part, position in positions.items()
     }
     try:
@@ -98,6 +99,14 @@ def recover_offsets(
         topology.app,
         ", ".join(sorted({part.topic for part in positions})),
     )
+
+
+def _encoded(position: TaskPosition) -> str:
+    """No earlier worker is left, so the app waits for no format. A wide app could not commit without one."""
+    position = replace(position, reads=formats.NEWEST_FORMAT)
+    if len(plain := encode_position(position)) < PLAIN_BYTES_MAX:
+        return plain
+    return encode_position(replace(position, format=formats.BLOCK_FORMAT))
 
 
 def may_resume(sub_topology: SubTopology) -> bool:
