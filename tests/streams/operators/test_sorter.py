@@ -97,3 +97,30 @@ def test_an_erasure_or_a_repartitioning_splits_a_pack_by_its_keys():
     store.write([(at, stored[:8] + rest)], StorePosition())
     records = start(store, 100, packs=True).advance(1_000)
     assert [record[1] for record in records] == list(range(1, 100, 2))
+
+
+def test_a_commit_that_is_cut_off_anywhere_loses_no_waiting_record():
+    one = start(store := MemoryStore(), -1, packs=True)
+    one.process([(b"ann", n, 100 + n, None, 100, None) for n in range(100)])
+    commit(one, store)
+    assert len(one.advance(100 + GRACE_MS + 10)) == 10
+    changelog = one.flush().changelog
+    for count in range(len(changelog) + 1):
+        restored = MemoryStore()
+        restored.write(list(store.scan(b"", None)), StorePosition())
+        cut = [(at, value and bytes(8) + value) for at, value, _ in changelog[:count]]
+        restored.write(cut, StorePosition())
+        records = start(restored, 100, packs=True).advance(1_000)
+        assert {record[1] for record in records} >= set(range(10, 100))
+
+
+def test_rows_beyond_the_room_for_packs_are_stored_singly_until_packs_have_left(monkeypatch):
+    monkeypatch.setattr(sorter, "PACKED_BYTES_MAX", 1)
+    one = start(store := MemoryStore(), -1, packs=True)
+    for time_ms in 100, 1_000:
+        for _ in range(2):
+            one.process([(b"ann", n, time_ms, None, time_ms, None) for n in range(100)])
+            commit(one, store)
+            one = start(store, time_ms, packs=True)
+        assert pack_count(store) == 1
+        assert len(one.advance(time_ms + 500)) == 200

@@ -39,6 +39,8 @@ ROW_MAX_BYTES: Final = 1_000_000
 
 PACK_ROWS: Final = 256
 PACK_BYTES_MAX: Final = 256 << 10
+PACKED_BYTES_MAX: Final = 32 << 20
+"""Of all packs together, because an erasure or a rewrite may have to hold them all."""
 
 _PACKS: Final = b"\xff"
 _HEAD: Final = struct.Struct(">QI")
@@ -123,13 +125,14 @@ class Sorter(Operator):
         """Likewise, of the first pack that is not opened."""
         self._opened: list[_Stored] = []
         """The rows of opened packs that are not emitted, in order."""
-        self._last_ms = self._sequence = 0
+        self._last_ms = self._sequence = self._packed_bytes = 0
         for at, stored in store.scan(b"", None):
             keys = [at]
             if at < _PACKS:
                 self._first = self._first or at
             else:
                 self._first_pack = self._first_pack or at
+                self._packed_bytes += len(stored) - TIMESTAMP_BYTES
                 keys += (row[0] for row in _decode_pack(stored[TIMESTAMP_BYTES:]))
             self._last_ms = max(self._last_ms, _time_in(keys[-1]))
             self._sequence = max(self._sequence, *map(_sequence_in, keys))
@@ -195,9 +198,7 @@ class Sorter(Operator):
         return 0
 
     def flush(self) -> Flushed:
-        flushed = Flushed(
-            [(at, None) for at in self._emitted], [(at, None, 0) for at in self._emitted]
-        )
+        flushed = Flushed()
         rows: list[_Stored] = []
         for record in self._fresh:
             try:
@@ -219,6 +220,9 @@ class Sorter(Operator):
             self._unwritten.append(row := (at, pack_timestamp(time_ms) + value))
             flushed.changes.append(row)
             flushed.changelog.append((at, value, time_ms))
+        # Without a transaction, a commit may be cut off. A pack must not go before its rows are back.
+        flushed.changes += [(at, None) for at in self._emitted]
+        flushed.changelog += [(at, None, 0) for at in self._emitted]
         self._fresh, self._emitted, self._opened = [], [], []
         return flushed
 
@@ -231,7 +235,9 @@ class Sorter(Operator):
         singles, packs = rows[:first], list[_Stored]()
         for start in range(first, len(rows), PACK_ROWS):
             some = rows[start : start + PACK_ROWS]
-            if len(some) >= self.pack_rows_min and len(value := _encode(some)) <= PACK_BYTES_MAX:
+            may_pack = len(some) >= self.pack_rows_min and self._packed_bytes < PACKED_BYTES_MAX
+            if may_pack and len(value := _encode(some)) <= PACK_BYTES_MAX:
+                self._packed_bytes += len(value)
                 at = some[0][0]
                 packs.append((_PACKS + at[:TIMESTAMP_BYTES] + at[-_SEQUENCE_BYTES:], value))
             else:
@@ -309,6 +315,7 @@ class Sorter(Operator):
                 self._first_pack, end = at, min(end, at[len(_PACKS) : -_SEQUENCE_BYTES])
                 break
             self._emitted.append(at)
+            self._packed_bytes -= len(stored) - TIMESTAMP_BYTES
             opened += _decode_pack(stored[TIMESTAMP_BYTES:])
         opened.sort(key=_key_of)
         return end
