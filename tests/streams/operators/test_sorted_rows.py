@@ -1,6 +1,7 @@
 """The sorted store equals a dictionary, whatever its cache holds."""
 
 import random
+from collections import OrderedDict
 
 import pytest
 
@@ -63,3 +64,26 @@ def test_a_store_that_began_empty_is_not_read_and_forgets_its_empty_lists():
             assert len(lists.first(list_of(b"%d" % key), 5)) == max(0, weight)
         commit(lists, store)
     assert lists.cached_count() == 0
+
+
+def test_reads_beside_many_unwritten_lists_do_not_pass_those_again_and_again():
+    class Heads(OrderedDict):
+        visit_count = 0
+
+        def popitem(self, last=True):
+            self.visit_count += 1
+            return super().popitem(last)
+
+    store = MemoryStore()
+    earlier = SortedRows(store, 0)
+    earlier.add(list_of(b"earlier"), b"", 1, 0)
+    commit(earlier, store)
+    lists = SortedRows(store, 50)
+    lists._heads = Heads()
+    for number in range(2_000):
+        lists.first(prefix := list_of(b"%d" % number), 1)
+        if number % 2:
+            lists.add(prefix, b"a", 1, 0)
+    assert lists._heads.visit_count < 10 * 2_000
+    commit(lists, store)
+    assert lists.cached_count() <= 50

@@ -167,7 +167,8 @@ class SortedRows(Operator):
         elif self._has_all_heads:
             return []
         else:
-            self._evict()
+            if len(self._heads) > 2 * len(self._changed_heads):  # It has to pass all changed ones.
+                self._evict()
             head = self._heads[prefix] = _Head([], {}, b"")
             self._cached_count += 1
         names, entries = head.names, head.entries
