@@ -133,6 +133,8 @@ ALWAYS_INLINE bool read_fields(const Part *whole, const Part *part, Cursor *text
         const Part *field = &part->fields[at];
         if (seen >> at & 1) continue;
         if (field->make_default == Py_None) return false;
+        /* Encoding the object again would write this default, so its JSON is no substitute. */
+        if (part->traits & HAS_ONLY_FIELDS && !(field->traits & IS_IN_CLASS)) return false;
         if (field->traits & IS_UNUSED) continue;
         if (!field->position && PyObject_HasAttr(object, field->name)) continue; /* The class has it. */
         if (!set_field(object, field, PyObject_CallNoArgs(field->make_default))) return false;

@@ -41,7 +41,7 @@ class Trait(IntFlag):
     IS_UNUSED = 32
     """It is checked, but not kept."""
     HAS_ONLY_FIELDS = 64
-    """An object with further attributes, or JSON with further members, goes to the fallback."""
+    """The fallback gets an object with further attributes, and JSON with other members than its encoding."""
     IS_STAND_IN = 128
     """The class is called with the JSON, and then the fields that are used."""
     IS_IN_CLASS = 256
@@ -89,7 +89,7 @@ def fast_decoder(
 ) -> Decode:
     """A function like `fallback`. It may give objects of the class `stand_in`; see `StandIn`.
 
-    With `only_fields`, it gives none for JSON that has members which the class lacks.
+    With `only_fields`, it gives none for JSON whose members differ from those that encoding would write.
     """
     if not (codec and _is_plain_class(value_type)):
         return fallback

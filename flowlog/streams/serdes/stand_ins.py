@@ -34,8 +34,8 @@ class StandIn(msgspec.Struct, gc=False):
 def partial_decoder(serde: Serde[Any], used: Set[str] | None, *, is_stored: bool = False) -> Decode:
     """Like `serde.decode`, but it may give a stand-in with the `used` fields. None means all.
 
-    `is_stored`: a step stores a stand-in's JSON as it is. So that must have no undeclared members,
-    and no time zones in its padding.
+    `is_stored`: a step stores a stand-in's JSON as it is. So that must have the members that encoding
+    would write, and no time zones in its padding.
     """
     if (
         used is None

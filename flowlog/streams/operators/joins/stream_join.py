@@ -198,7 +198,11 @@ class StreamJoin(Operator):
             heappop(self._queues[side].heap)
             self._queues[side].sequences.discard(sequence)
             encoded = self._buffers[side].take(timestamp_ms, sequence, key)
-            row = key, self._serdes[side].decode(encoded), timestamp_ms, None, stream_time_ms
+            try:
+                row = key, self._serdes[side].decode(encoded), timestamp_ms, None, stream_time_ms
+            except Exception as error:  # The type has changed since the record came.
+                self._on_failure(error, (key, encoded, timestamp_ms, None, stream_time_ms))
+                continue
             results: list[Joined] = []
             self._emit_unmatched(side, row, results)
             yield from results
