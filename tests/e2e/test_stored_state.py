@@ -272,7 +272,7 @@ def test_a_store_that_a_query_finds_damaged_is_restored(shop, caplog):
 
 def test_commits_of_a_later_release_are_refused_and_kept(shop):
     shop.source.count(name="seen")
-    newer = '{"flowlog":6,"t":"changed"}'
+    newer = '{"flowlog":7,"t":"changed"}'
     alter_offsets(shop.cluster, shop.name, {shop.input: 0}, {shop.input: newer})
     assert shop.refusal().code == "NEWER_FORMAT"
     assert [entry.metadata for entry in committed_entries(shop.cluster, shop.name)] == [newer]

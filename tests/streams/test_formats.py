@@ -28,13 +28,13 @@ def test_commits_of_both_released_formats_are_read():
 @pytest.mark.parametrize(
     ("read", "data"),
     [
-        (decode_position, '{"flowlog":6,"t":[]}'),
+        (decode_position, '{"flowlog":7,"t":[]}'),
         (decode_inputs, msgspec.msgpack.encode([3, {}])),
         (read_mark, pack_mark(0, 0, 16) + b"more"),
     ],
 )
 def test_a_later_format_is_refused(read, data):
-    with pytest.raises(NewerFormatError, match=r"has format [36]"):
+    with pytest.raises(NewerFormatError, match=r"has format [37]"):
         read(data)
 
 
