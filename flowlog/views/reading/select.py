@@ -251,7 +251,12 @@ class Select:
 
     def _read_by(self, additions: Sequence[Addition], plan: Plan) -> list[Expr]:
         seen: list[Expr] = []
-        self._added(plan, additions, lambda expr: seen.append(expr) or expr)  # type: ignore[func-returns-value]  # It notes them.
+
+        def note(expr: Expr) -> Expr:
+            seen.append(expr)
+            return expr
+
+        self._added(plan, additions, note)
         return seen
 
     def _added(self, plan: Plan, additions: Sequence[Addition], lift: Lift) -> Plan:

@@ -16,6 +16,7 @@ Marks reach the store only if the sweeps are too long for one commit, and so are
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import product
@@ -76,7 +77,7 @@ class Placed:
     entry: Counted
 
 
-class OverFunction:
+class OverFunction(ABC):
     """Nothing in it may raise. A state is made of what MessagePack keeps, and is None before the first row.
 
     `is_peer`: the row has the same sort values as the one that the given state is from.
@@ -94,9 +95,9 @@ class OverFunction:
     def backward(self, state: Any, row: Any, own_forward: Any, *, is_peer: bool) -> Any:
         return None
 
+    @abstractmethod
     def values(self, rows: Sequence[Placed], at: int, number: int) -> Sequence[Any] | None:
         """Those of `rows[at]`; None leaves it out. `number` is this function's place in the states."""
-        raise NotImplementedError
 
 
 @dataclass(frozen=True, slots=True)
