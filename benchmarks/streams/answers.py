@@ -58,6 +58,5 @@ def _field(job: Job, name: str) -> str:
 @lru_cache(maxsize=2)
 def _wanted(job: Job, source: Input) -> pa.Table:
     with database() as db:
-        db.sql(f"select *, file_row_number as arrival from '{source.bids}'").to_view("bids")
-        db.sql(f"from '{source.auctions}'").to_view("auctions")
+        source.register(db)
         return db.sql(job.query).to_arrow_table()

@@ -38,13 +38,13 @@ class Profiled:
     name = "flowlog, profiled"
     updates_windows = False
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
+    def __init__(self, worker: Flowlog, path: Path) -> None:
+        self._worker, self._path = worker, path
         self._spy = python_with(["py-spy==0.4.1"]).with_name("py-spy")
 
     @contextmanager
     def running(self, *arguments: str) -> Iterator[Sequence[Program]]:
-        with Flowlog(self.name).running(*arguments) as [worker]:
+        with self._worker.running(*arguments) as [worker]:
             worker.wait_until(lambda: worker.report("first"), "get records", _DEADLINE_S)
             command = [str(self._spy), "record", "--gil", "--nonblocking", "--rate=250"]
             command += ["--format=raw", f"--output={self._path}", f"--pid={worker.pid}"]
@@ -81,17 +81,21 @@ def costs(job: str, bootstrap: str, source: Input, frameworks: Sequence[Framewor
     ]
     if len(runs) > 1:
         parts.append(f"{runs[0].cpu_s / runs[1].cpu_s:.2f} times its CPU")
-    if job in FUNCTIONS:
+    if job in FUNCTIONS and len(runs) == 1:
         parts.append(f"bare loop {bare_loop_us(job, source.bids):.2f} µs")
     return "; ".join(parts)
 
 
 def _frameworks(options: argparse.Namespace) -> list[Framework]:
+    flags = ("--views",) * options.views
+    if options.state_memory:
+        flags += (f"--state-memory={options.state_memory}",)
     if options.baseline:
-        return [Flowlog("flowlog"), Flowlog("baseline", checkout=options.baseline)]
+        return [Flowlog("flowlog", flags), Flowlog("baseline", flags, checkout=options.baseline)]
     if options.metrics:
-        return [Flowlog(f"flowlog {one}", (one,)) for one in ("--metrics", "--no-counts")]
-    return [Profiled(options.profile) if options.profile else Flowlog("flowlog")]
+        return [Flowlog(f"flowlog {one}", (*flags, one)) for one in ("--metrics", "--no-counts")]
+    worker = Flowlog("flowlog", flags)
+    return [Profiled(worker, options.profile) if options.profile else worker]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -102,6 +106,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     other.add_argument("--metrics", action="store_true")
     other.add_argument("--profile", type=Path, metavar="FILE", help="for the collapsed stacks")
     parser.add_argument("--events", default="500000", help="one count, or several with commas")
+    parser.add_argument("--views", action="store_true", help="run the jobs as SQL views")
+    parser.add_argument("--state-memory", metavar="SIZE")
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--jobs", default=",".join(QUERIES))
     options = parser.parse_args(arguments)

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from uuid import uuid4
 
+from duckdb import DuckDBPyConnection
+
 from benchmarks.streams.events import auctions_file, bids_file, rows
-from benchmarks.streams.jobs import LARGE
+from benchmarks.streams.jobs import LARGE, REVENUE
+from benchmarks.streams.shop import write_shop
 from benchmarks.streams.topics import create_input, publish
 
 
@@ -22,17 +25,40 @@ class Input:
         self.total = publish(bootstrap, self.topic, rows(self.bids))
         """The number of bids, including the closing ones."""
 
+    def register(self, db: DuckDBPyConnection) -> None:
+        """Give DuckDB the tables that the jobs' queries name."""
+        db.sql(f"select *, file_row_number as arrival from '{self.bids}'").to_view("bids")
+        db.sql(f"from '{self.auctions}'").to_view("auctions")
+
+
+class ShopInput(Input):
+    """A topic of items, and the topics `TOPIC-orders` and `TOPIC-customers`."""
+
+    def __init__(self, bootstrap: str, count: int) -> None:
+        self.count, self.topic = count, f"shop-{uuid4().hex[:8]}"
+        written = list(write_shop(bootstrap, self.topic, count))
+        self.total = next(total for name, total, _ in written if name == "items")
+        self._tables = {name: rows for name, _, rows in written}
+
+    def register(self, db: DuckDBPyConnection) -> None:
+        for name, table in self._tables.items():
+            db.register(name, table)
+
 
 class Inputs:
     """The inputs on one broker."""
 
     def __init__(self, bootstrap: str) -> None:
         self._bootstrap = bootstrap
-        self._known: dict[tuple[int, int | None], Input] = {}
+        self._known: dict[tuple[str, int], Input] = {}
 
     def of(self, job: str, count: int) -> Input:
-        """A job's input of `count` bids, which is written if it is not there yet."""
-        counts = count, count * 2 // 3 if job == LARGE else None
-        if counts not in self._known:
-            self._known[counts] = Input(self._bootstrap, *counts)
-        return self._known[counts]
+        """A job's input of `count` events, which is written if it is not there yet."""
+        kind = job if job in (LARGE, REVENUE) else "", count
+        if kind not in self._known:
+            self._known[kind] = (
+                ShopInput(self._bootstrap, count)
+                if job == REVENUE
+                else Input(self._bootstrap, count, count * 2 // 3 if job == LARGE else None)
+            )
+        return self._known[kind]

@@ -7,6 +7,8 @@ from typing import Final, Literal
 
 RESTORE: Final = "restore"
 LARGE: Final = "large"
+REVENUE: Final = "revenue"
+"""Only flowlog runs it, as a view."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +108,14 @@ JOBS: Final = {
         "updates",
         event_count=2_000_000,
     ),
+    REVENUE: Job(
+        "two joins under updates, grouped",
+        """select nation, priority, count(*) as items, sum(price * (100 - discount))::bigint as revenue
+        from items join orders on order_id = orders.id join customers on customer = customers.id
+        where quantity < 40 group by all""",
+        "updates",
+        event_count=300_000,
+    ),
 }
-QUERIES: Final = tuple(name for name in JOBS if name != LARGE)
+QUERIES: Final = tuple(name for name in JOBS if name not in (LARGE, REVENUE))
 """The jobs that run unless others are chosen."""

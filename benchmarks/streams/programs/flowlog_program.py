@@ -41,6 +41,7 @@ def main() -> None:
     parser.add_argument("--no-counts", action="store_true", help="do not even count records")
     parser.add_argument("--classic", action="store_true", help="use the classic group protocol")
     parser.add_argument("--views", action="store_true", help="run the job as an SQL view")
+    parser.add_argument("--state-memory")
     parser.add_argument("arguments", nargs=6)
     options = parser.parse_args()
     job, bootstrap, source, target, name, folder = options.arguments
@@ -55,12 +56,12 @@ def main() -> None:
     restore_log.setLevel(logging.INFO)
     restore_log.addHandler(RestoreTime())
     _report_first_records()
-    build = flowlog_views.build if options.views else flowlog_jobs.build
+    build = flowlog_views.build if options.views or job == "revenue" else flowlog_jobs.build
     build(job, source, target, fl.App(name, processing=options.processing)).run(
         bootstrap,
         state_dir=folder,
         http="127.0.0.1:0" if options.metrics else None,
-        state_memory="32MB" if job == "large" else None,
+        state_memory=options.state_memory or ("32MB" if job == "large" else None),
         settings={"group.protocol": "classic"} if options.classic else None,
     )
 

@@ -6,7 +6,7 @@ from typing import Final, Literal, NamedTuple
 
 import flowlog as fl
 from benchmarks.streams.programs.flowlog_jobs import GRACE
-from benchmarks.streams.programs.model import Auction, Bid
+from benchmarks.streams.programs.model import Auction, Bid, Customer, Item, Order
 
 
 class View(NamedTuple):
@@ -69,15 +69,25 @@ VIEWS: Final = {
     "frames": View(
         "select channel as id, sum(price) as total from {bids} where price >= 1000 group by all"
     ),
+    "revenue": View(
+        """select nation, priority, count(*) as items, sum(price * (100 - discount)) as revenue
+        from {items} join {orders} o on order_id = o.id join {customers} c on customer = c.id
+        where quantity < 40 group by all"""
+    ),
 }
 
 
 def build(job: str, source: str, target: str, app: fl.App) -> fl.App:
     """Add a job to an app, and return the app."""
     view = VIEWS[job]
-    app.topic(source, value=Bid, ts="date_time")
-    if "{auctions}" in view.sql:
-        app.topic(f"{source}-auctions", value=Auction, ts="date_time")
-    sql = view.sql.format(bids=f'"{source}"', auctions=f'"{source}-auctions"')
+    names = {name: f"{source}-{name}" for name in ("auctions", "orders", "customers")}
+    names |= {"bids": source, "items": source}
+    for name, kind in {"bids": Bid, "auctions": Auction}.items():
+        if f"{{{name}}}" in view.sql:
+            app.topic(names[name], value=kind, ts="date_time")
+    for name, kind in {"items": Item, "orders": Order, "customers": Customer}.items():
+        if f"{{{name}}}" in view.sql:
+            app.table(names[name], value=kind)
+    sql = view.sql.format_map({name: f'"{topic}"' for name, topic in names.items()})
     app.view(job, sql, grace=view.grace, emit=view.emit).to(target)
     return app

@@ -1,4 +1,7 @@
-"""Nexmark's events. Both are keyed by the auction's id, and times are milliseconds since 1970."""
+"""Nexmark's events, and the rows of a shop.
+
+Bids and auctions are keyed by the auction's id, and their times are milliseconds since 1970.
+"""
 
 from __future__ import annotations
 
@@ -27,3 +30,29 @@ class Auction:
     expires: int
     seller: int
     category: int
+
+
+@dataclass
+class Customer:
+    id: int
+    nation: int
+    name: str
+    comment: str
+
+
+@dataclass
+class Order:
+    id: int
+    customer: int
+    priority: int
+    comment: str
+
+
+@dataclass
+class Item:
+    id: int
+    order_id: int
+    price: int
+    discount: int
+    quantity: int
+    comment: str
