@@ -23,7 +23,7 @@ DUE_FORMAT: Final = 4
 LAYOUT_FORMAT: Final = 5
 """Of commits, while the app's stores may have packs of a join, sessions by their start, or panes."""
 BLOCK_FORMAT: Final = 6
-"""Of commits, once the app's sorters may store packs, and long commits may be compressed."""
+"""Of commits, once repartition topics may have blocks, sorters may store packs, and long commits may be compressed."""
 NEWEST_FORMAT: Final = BLOCK_FORMAT
 """The highest that this release reads in a commit."""
 UNNUMBERED: Final = 2

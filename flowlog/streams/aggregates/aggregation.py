@@ -441,18 +441,15 @@ class _Generator:
     def _in_groups(self, update: Callable[..., Any]) -> GroupFold | None:
         if self._needs_time:
             return None
-        inputs = []
+        inputs, can_combine = [], all(part.is_exact for _, part, _ in self._parts.values())
         for of, (x, kind) in self._reads.items():
             if (function := column_function(of, self._value_type)) is None:
                 return None
             parts = [part for _, part, read in self._parts.values() if read == x]
-            bests = tuple(part.best for part in parts if part.best)
             needs_records = any(part.needs_records for part in parts)
-            inputs.append(GroupInput(function, _atoms(kind), proof_for(kind), bests, needs_records))
-        keeps_extremes = all(part.best or part is _KEY_PART for _, part, _ in self._parts.values())
-        return GroupFold(
-            update, inputs, keeps_extremes and all(one.is_comparable for one in inputs)
-        )
+            inputs.append(one := GroupInput(function, _atoms(kind), proof_for(kind), needs_records))
+            can_combine &= one.is_comparable or not any(part.compares for part in parts)
+        return GroupFold(update, inputs, can_combine)
 
     def _needs_a_value(self) -> tuple[str, ...]:
         """The columns that are None for no values, although the result class does not allow that."""

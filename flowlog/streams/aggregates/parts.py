@@ -5,8 +5,7 @@
 
 from __future__ import annotations
 
-import builtins
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from decimal import Context, Decimal
@@ -29,7 +28,7 @@ class Part:
     field, {p} this part's name. Compute lines may raise; store lines must not.
 
     The group lines take {x}s, a list of values that is not empty. Without `group_store`, `store` applies.
-    `best`: for a minimum or maximum, finds the only value of such a list that matters.
+    `compares`: it compares new values with stored ones, which may fail.
     """
 
     type: Any
@@ -41,7 +40,7 @@ class Part:
     undo_store: str = ""
     group_compute: str = ""
     group_store: str = ""
-    best: Callable[[list[Any]], Any] | None = None
+    compares: bool = False
     needs_records: bool = False
     is_exact: bool = True
 
@@ -177,7 +176,7 @@ def one_value_part(which: str, kind: Any) -> Part:
         store="s.{p} = {p}",
         merge="if b.{p} is not None and (a.{p} is None or " + later + "): a.{p} = b.{p}",
         group_compute="{x} = " + chosen + "\n" + compute,
-        best=vars(builtins).get(which),
+        compares=which in ("min", "max"),
         is_exact=which in ("min", "max"),
     )
 
@@ -240,6 +239,7 @@ def ranking_part(kind: Any) -> Part:
         merge="a.{p} = of_{p}.merge(a.{p}, b.{p})",
         group_compute="{p} = of_{p}.add_group(s.{p}, {x}s, {x}_records)",
         needs_records=True,
+        compares=True,
     )
 
 

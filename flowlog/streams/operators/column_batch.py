@@ -5,8 +5,9 @@ A pane is a span of time whose records all belong to the same windows.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
+from itertools import compress
 from math import gcd
 from typing import Any
 
@@ -45,10 +46,13 @@ class ColumnBatch:
 
     def only(self, places: Sequence[int]) -> ColumnBatch:
         """The records at these indexes."""
+        return self._with(lambda column: [column[at] for at in places])
 
-        def pick(column: Sequence[Any]) -> list[Any]:
-            return [column[at] for at in places]
+    def where(self, conditions: Sequence[Any]) -> ColumnBatch:
+        """The records whose condition is true."""
+        return self if all(conditions) else self._with(lambda x: list(compress(x, conditions)))
 
+    def _with(self, pick: Callable[[Sequence[Any]], list[Any]]) -> ColumnBatch:
         fields = {name: pick(column) for name, column in self.fields.items()}
         records = pick(self.messages), pick(self.keys), pick(self.values)
         return ColumnBatch(*records, pick(self.times), pick(self.clocks), fields, self.decode)
@@ -58,6 +62,13 @@ class ColumnBatch:
         if not keys:
             return self
         return replace(self, keys=[None if key in keys else key for key in self.keys])
+
+    def without(self, places: Iterable[int]) -> ColumnBatch:
+        """Likewise, with None in place of the keys at these indexes."""
+        keys = self.keys.copy()
+        for at in places:
+            keys[at] = None
+        return replace(self, keys=keys)
 
     def row(self, at: int, *, has_value: bool) -> Row:
         """One record, as generated code gives it to a table."""

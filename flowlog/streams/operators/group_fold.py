@@ -25,14 +25,12 @@ class GroupInput:
     """One field or function that is aggregated.
 
     classes, fits: tell that a value has its declared type. `fits` applies if there are no classes.
-    bests: `min` and `max`, as far as the fold keeps them.
     needs_records: the fold keeps whole records, which this input ranks.
     """
 
     function: ColumnFunction
     classes: frozenset[type] | None
     fits: Callable[[Any], bool]
-    bests: tuple[Callable[[list[Any]], Any], ...]
     needs_records: bool
 
     @property
@@ -57,12 +55,12 @@ class GroupInput:
 class GroupFold:
     """It gives the same state as folding the records one by one.
 
-    keeps_extremes: the state has nothing but minimums and maximums, and no record can fail in it.
+    can_combine: states of its groups merge exactly, and no merge can fail; see `blocks`.
     """
 
     update: GroupUpdate
     inputs: Sequence[GroupInput] = ()
-    keeps_extremes: bool = False
+    can_combine: bool = False
 
     def columns(self, batch: ColumnBatch) -> Iterator[list[Any]]:
         """The columns that `update` expects in a group. Raises whatever an input raises."""
@@ -72,20 +70,6 @@ class GroupFold:
             if one.needs_records:
                 pairs = zip(column, batch.values, strict=True)
                 yield [None if score is None else (batch.decode, value) for score, value in pairs]
-
-    def decisive(self, group: Group) -> Iterator[int]:
-        """For a fold that `keeps_extremes`: records that have the same effect as their whole group.
-
-        The group's columns are the records' indexes, their times, and then `columns`.
-        """
-        _, _, latest_ms, count, places, times, *columns = group
-        yield places[times.index(latest_ms)]  # It gives the row its timestamp.
-        for one, values in zip(self.inputs, columns, strict=True):
-            if len(values) < count:  # Some were None, so the indexes do not match.
-                yield from places
-                return
-            for best in one.bests:
-                yield places[values.index(best(values))]
 
 
 def _add_size(count: int, group: Group) -> Any:

@@ -16,8 +16,9 @@ from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.tasks.shares import Share
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import PLAIN_BYTES_MAX, LayoutUse, TaskPosition
+from flowlog.streams.topology.code.batch_plan import plan_batches
 from flowlog.streams.topology.graph.nodes import StoreNode
-from flowlog.streams.topology.topology import SubTopology
+from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.windows.panes import read_cursor
 
 from .job import IsOver, Job, JobTools, Need
@@ -33,7 +34,6 @@ class LayoutShare(Share):
     def __init__(self, task: Task, last: LayoutUse, *, is_wanted: bool, is_allowed: bool) -> None:
         super().__init__(task)
         self.is_allowed = is_allowed
-        self.has_blocks = False
         self._committed = last
         self._least = LayoutUse.READABLE if is_wanted else LayoutUse.UNKNOWN
         self._converting = [
@@ -55,7 +55,7 @@ class LayoutShare(Share):
             stage.operator.may_use_new_layout = is_allowed
 
     def allow_blocks(self) -> None:
-        self.has_blocks = True
+        self.task.pipeline.may_use_blocks = True
         for stage in self.task.pipeline.operator_stages:
             stage.operator.may_use_blocks = True
 
@@ -99,11 +99,13 @@ class LayoutShare(Share):
         return LayoutUse.STORED if is_stored else self._least
 
 
-def _has_use_for_blocks(sub_topology: SubTopology) -> bool:
-    """It has if a store can use them, or if the names in its commits take much of their room."""
+def _has_use_for_blocks(topology: Topology, sub_topology: SubTopology) -> bool:
+    """It has if a store or a repartition topic can use them, or if the names in its commits take much of their room."""
     names = [x.name for x in sub_topology.stores] + [x.topic.name for x in sub_topology.writes]
     is_wide = sum(len(one) + _ENTRY_BYTES for one in names) > PLAIN_BYTES_MAX // 2
-    return is_wide or any(node.uses_blocks for node in sub_topology.stores)
+    if is_wide or any(node.uses_blocks for node in sub_topology.stores):
+        return True
+    return (plan := plan_batches(topology, sub_topology)) is not None and plan.makes_blocks
 
 
 class LayoutJob(Job[LayoutShare]):
@@ -114,7 +116,8 @@ class LayoutJob(Job[LayoutShare]):
         has_use = any(node.knows_new_layout for _, node in tools.around.topology.stores())
         self._is_wanted = has_use and not tools.links.formats.keeps_old_formats
         self._is_allowed = self._is_wanted and tools.links.formats.allows(LAYOUT_FORMAT)
-        self._wants_blocks = any(map(_has_use_for_blocks, tools.around.topology.sub_topologies))
+        topology = tools.around.topology
+        self._wants_blocks = any(_has_use_for_blocks(topology, x) for x in topology.sub_topologies)
         if self._wants_blocks:  # An app without commits begins at once.
             tools.links.formats.allows(BLOCK_FORMAT)
 
@@ -130,7 +133,7 @@ class LayoutJob(Job[LayoutShare]):
         for share in shares if self._is_allowed else ():
             if not share.is_allowed:
                 share.allow(is_allowed=True)
-        waiting = [one for one in shares if not one.has_blocks] if self._wants_blocks else ()
+        waiting = [x for x in shares if self._wants_blocks and not x.task.pipeline.may_use_blocks]
         for share in waiting if waiting and self._links.formats.allows(BLOCK_FORMAT) else ():
             share.allow_blocks()
         return [

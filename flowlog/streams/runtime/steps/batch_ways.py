@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import compress, count
 from operator import attrgetter, sub
 from typing import TYPE_CHECKING, Any, Final
 
@@ -35,8 +34,6 @@ Effect = Callable[[], None]
 
 COLUMN_ROWS_MIN: Final = 64
 """Fewer records are faster one by one."""
-SAFE_BYTES: Final = 16_384
-"""A larger record stands for no others: its repartition topic might refuse it."""
 
 
 def writers_of(node: Node, outputs: Outputs) -> list[Run]:
@@ -140,7 +137,7 @@ class ColumnWay(BatchWay):
     """
 
     def run(self, messages: Sequence[Any]) -> None:
-        """Process a batch. Deletes and marks go the usual way, and so cut it into pieces."""
+        """Process a batch. Deletes, marks and blocks go the usual way, and so cut it into pieces."""
         if len(messages) < COLUMN_ROWS_MIN:
             self._usual(messages)
             return
@@ -158,7 +155,7 @@ class ColumnWay(BatchWay):
         self._usual(messages[done:])
 
     def _pieces(self, keys: list[Any], values: list[Any]) -> Iterator[slice]:
-        """The runs without a mark or a delete that are long enough."""
+        """The runs of plain records that are long enough."""
         cuts = [] if all(values) else [at for at, value in enumerate(values) if not value]
         if self._plan.source.is_repartition and not all(keys):
             cuts += [at for at, key in enumerate(keys) if key is None]
@@ -217,8 +214,8 @@ class ColumnWay(BatchWay):
                     else _encoded(node, selected)
                 )
                 yield self._prepare_send(step, replace(batch, keys=keys))
-            elif kept := list(compress(count(), selected)):
-                yield from self._effects(step.children, batch.only(kept))
+            elif kept := batch.where(selected):
+                yield from self._effects(step.children, kept)
 
     def _prepare_send(self, step: BatchStep, batch: ColumnBatch) -> Effect:
         """The function that writes records with their new keys to a repartition topic."""
@@ -228,9 +225,16 @@ class ColumnWay(BatchWay):
         clocks, earliest_ms = codec.running_max(batch.times, sent.time_ms)
         self._check_times(earliest_ms, clocks[-1], topic)
         batch = replace(batch, clocks=clocks)
-        if table is not None:
-            batch = self._decisive(table, batch, is_sole_writer=sent.grace_ms == EVERYTHING)
-        headers = [message.headers() for message in batch.messages]
+        if table and (blocks := self._blocks(table, batch, sent)):
+            batch = batch.only(places := sorted(blocks))
+            headers = [
+                blocks[at] or one.headers() for at, one in zip(places, batch.messages, strict=True)
+            ]
+            values = [
+                b"" if blocks[at] else one for at, one in zip(places, batch.values, strict=True)
+            ]
+        else:
+            headers, values = [message.headers() for message in batch.messages], batch.values
         if step.written.delay_ms is None and clocks[-1] - earliest_ms > sent.grace_ms:
             for at, lag_ms in enumerate(map(sub, batch.clocks, batch.times)):
                 if lag_ms > sent.grace_ms:
@@ -238,28 +242,22 @@ class ColumnWay(BatchWay):
 
         def send() -> None:
             sent.time_ms = clocks[-1]
-            rows = zip(batch.keys, batch.values, batch.times, headers, batch.messages, strict=True)
+            rows = zip(batch.keys, values, batch.times, headers, batch.messages, strict=True)
             self._pipeline.outputs.extend_to(topic)(list(rows))
             if table is not None and len(batch) < len(clocks):
                 self._count(table, len(clocks) - len(batch))
 
         return send
 
-    def _decisive(self, table: Node, batch: ColumnBatch, *, is_sole_writer: bool) -> ColumnBatch:
-        """Leave out the records that cannot change a table of minimums and maximums.
-
-        Late records and those of erased keys all stay, because the table drops some of them.
-        """
-        fold = table.group_fold
-        assert fold is not None, table.name
-        seen = batch.without_keys(self._pipeline.old_records.erased_keys(table))
-        columns = range(len(batch)), batch.times, *fold.columns(batch)
-        groups, rest = seen.groups(table.window, *columns)
-        # With one writer, the records before a late one are what makes it late.
-        if (rest and is_sole_writer) or len(groups) > len(batch) // 4:
-            return batch
-        kept = batch.only(sorted({*rest, *(at for one in groups for at in fold.decisive(one))}))
-        return kept if max(map(len, kept.values)) <= SAFE_BYTES else batch
+    def _blocks(
+        self, table: Node, batch: ColumnBatch, sent: SentTime
+    ) -> Mapping[int, Headers | None] | None:
+        """See `Combiner.combine`. The table may drop records of erased keys, and those of the future."""
+        pipeline, combiner = self._pipeline, table.combiner
+        if not (combiner and pipeline.may_use_blocks) or batch.clocks[-1] > pipeline.wall_clock():
+            return None
+        seen = batch.without_keys(pipeline.old_records.erased_keys(table))
+        return combiner.combine(seen, tells_lateness=sent.grace_ms != EVERYTHING)
 
 
 def _clock_in(headers: Headers, now_ms: int) -> int:
@@ -279,4 +277,8 @@ def _encoded(node: Node, keys: list[Any]) -> list[bytes]:
     assert node.key_serde is not None, node.name
     if not all(keys) and None in keys:
         raise ValueError("a key is missing")
-    return list(map(node.key_serde.encode, keys))
+    encode = node.key_serde.encode
+    # Other equal keys may have different bytes, as 1 and 1.0 do.
+    if set(map(type, keys)) in ({str}, {int}) and len(distinct := set(keys)) <= len(keys) // 2:
+        encode = dict(zip(distinct, map(encode, distinct), strict=True)).__getitem__
+    return list(map(encode, keys))

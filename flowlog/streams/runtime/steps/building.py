@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from flowlog.streams.on_error import STOP
+from flowlog.streams.operators.blocks import Block
 from flowlog.streams.operators.ordering.order_watch import OrderWatch
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.operators.steps.timers import source_message
@@ -112,8 +113,9 @@ class OperatorStages:
 
     def _late(self, node: OperatorNode, serde: Serde[Any] | None) -> Late:
         """Writes late rows to their topic; without one, warns that they are dropped."""
+        drop = self._late_records(node, DROPPED)
         if node.late_topic is None:
-            return self._late_records(node, DROPPED)
+            return drop
         writer = self._pipeline.writer
         append, failures = writer.append_to(node.late_topic), writer.failures
         if (
@@ -123,9 +125,13 @@ class OperatorStages:
             serde = serde if is_declared else replace(serde, encode=serde.to_json)
 
         def write(rows: Sequence[Row]) -> None:
-            for key, value, timestamp_ms, message, _ in rows:
+            for row in rows:
+                key, value, timestamp_ms, message, _ = row
                 try:
-                    if value is not None and serde is not None:
+                    if type(value) is Block:  # Code without `late=` has sent it.
+                        drop([row])
+                        drop.maybe_warn()
+                    elif value is not None and serde is not None:
                         encoded = serde.encode(whole_value(value))
                         append((key, encoded, timestamp_ms, None, message))
                     elif source_message(message) is not None:

@@ -9,6 +9,7 @@ from typing import Final
 
 from flowlog.streams.durations import to_text
 from flowlog.streams.losses import note_loss
+from flowlog.streams.operators.blocks import record_count
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.progress.waits import Lateness, Silence
 
@@ -35,7 +36,7 @@ class LateRecords:
 
     def __call__(self, rows: Sequence[Row]) -> None:
         note_loss("late")
-        self._count += len(rows)
+        self._count += record_count(rows)
         self._most_ms = max(self._most_ms, max(row[4] - row[2] for row in rows))
         self._last_ms = rows[-1][2], rows[-1][4]
 

@@ -126,6 +126,9 @@ class Pipeline:
         self.takes_frames = any(node.takes_frames for node in self._stages)
         self.has_wall_timers = any(node.time.has_wall_timers for node in self._stages)
         self.takes_columns = False
+        self.may_use_blocks = False
+        """Whether it may write blocks to repartition topics; see `BLOCK_FORMAT`."""
+        self.wall_clock = around.wall_clock
         self._in_order: list[TaskStage] = list(self._stages.values())
         async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
         self.calls = TaskCalls(topology, sub_topology, async_stages, runner, around.pulse)

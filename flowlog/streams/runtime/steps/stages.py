@@ -10,6 +10,7 @@ from math import inf
 from operator import itemgetter
 from typing import Any, Protocol
 
+from flowlog.streams.operators.blocks import record_count
 from flowlog.streams.operators.column_batch import ColumnBatch
 from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator
@@ -361,7 +362,7 @@ class OperatorStage:
         if self.on_late is not None:
             self.on_late()
         if late:
-            self._counts["late"] += len(late)
+            self._counts["late"] += record_count(late)
             self._late[side](late)
             late.clear()
         if partly_late:

@@ -37,7 +37,7 @@ class BatchStep:
 
     selector: see `Node.selector`.
     written: the repartition topic that takes its records.
-    sole_reader: the table behind that topic, if it needs only the records with extreme values.
+    sole_reader: the table behind that topic, if it has a `combiner`.
     """
 
     node: Node
@@ -50,10 +50,15 @@ class BatchStep:
         """All that it and its children compute from columns."""
         if self.selector is not None:
             yield self.selector
-        if fold := (self.sole_reader or self.node).group_fold:
+        combiner = self.sole_reader and self.sole_reader.combiner
+        if fold := combiner.fold if combiner else self.node.group_fold:
             yield from (one.function for one in fold.inputs)
         for child in self.children:
             yield from child.functions()
+
+    @property
+    def makes_blocks(self) -> bool:
+        return self.sole_reader is not None or any(one.makes_blocks for one in self.children)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,8 +73,13 @@ class BatchPlan:
 
     @property
     def folds_input(self) -> bool:
-        """Whether a table takes an external topic directly. Only then do large polls pay off."""
-        return not self.source.is_repartition and any(step.node.folding for step in self.steps)
+        """Whether it folds an external topic, into a table or into blocks. Only then do large polls pay off."""
+        is_folded = any(step.node.folding for step in self.steps) or self.makes_blocks
+        return is_folded and not self.source.is_repartition
+
+    @property
+    def makes_blocks(self) -> bool:
+        return any(step.makes_blocks for step in self.steps)
 
 
 class _NeedsRecordsError(Exception):
@@ -135,13 +145,9 @@ class _Planner:
         return BatchStep(node, selector, written=written, sole_reader=self._sole_reader(written))
 
     def _sole_reader(self, written: Repartition) -> Node | None:
-        """The topic of a `by=` belongs to its table, so later code adds no other reader to it."""
         table, *others = written.node.children
-        fold, name = table.group_fold, written.topic.name
-        if others or not written.node.is_by or not (fold and fold.keeps_extremes):
-            return None
-        is_alone = len(self._topology.sub_topology_of(name).sources) == 1
-        return table if is_alone and table.late_topic is None else None
+        is_alone = len(self._topology.sub_topology_of(written.topic.name).sources) == 1
+        return table if table.combiner and is_alone and not others else None
 
     def _function(self, function: Any) -> ColumnFunction:
         if (found := column_function(function, self._serde.type)) is None:

@@ -19,6 +19,7 @@ from typing import Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.signatures import Form
+from flowlog.streams.operators.blocks import is_block
 from flowlog.streams.operators.event_sourcing.command_records import is_replayed
 from flowlog.streams.progress.marks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
@@ -162,6 +163,8 @@ class Fuser(TimeWriter):
             self._versions(source, cursor)
         else:
             has_deletes = is_repartition and sends_deletes(source)
+            if is_repartition and len(source.children) == 1:
+                self._block(source, cursor, moved, has_times=has_times)
             if has_deletes:
                 self._constants["is_delete"] = is_delete
             self._open("if raw is None" + " and not is_delete(message)" * has_deletes + ":")
@@ -270,6 +273,23 @@ class Fuser(TimeWriter):
         self._end_of_record(self._fail)
         self._end_of_run()
         return self._finish()
+
+    def _block(
+        self, source: SourceNode, cursor: Cursor, clock: str | None, *, has_times: bool
+    ) -> None:
+        """A block goes straight to its table. Its writer has made sure that it is not too far ahead."""
+        [table] = source.children
+        if (read := table.block_reader) is None:
+            return
+        self._open(f"if not raw and {self._constant('is_block', is_block)}(message):")
+        self._line("time = message.timestamp()[1]")
+        if clock:
+            self._line(f"if leads: {clock} = max({clock}, time)")
+        late_at = "time_in(message.headers(), stream_time)[0]" if has_times else "stream_time"
+        block = f"{self._constant('read_block', read)}(message)"
+        self._line(f"{self._stage(table)}((key, {block}, time, message, {late_at}))")
+        self._line("continue")
+        self._close()
 
     def _rewrite(self, cursor: Cursor) -> Cursor:
         """Give a message's key, and a value that may stand for a delete, their plain form."""

@@ -20,10 +20,12 @@ import flowlog as fl
 from flowlog.records.native import codec
 from flowlog.streams.column_functions import column_function
 from flowlog.streams.frames.columns import ValueColumns
+from flowlog.streams.operators.blocks import BLOCK_HEADER, read_block
 from flowlog.streams.runtime.steps import batch_ways, pipeline
 from flowlog.streams.runtime.tasks.pace import OneByOne
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.stored.changelog import INPUTS_KEY
+from flowlog.streams.topology.graph.nodes import folds
 from tests.streams.sandbox import Sandbox
 from tests.streams.simulation import runs
 from tests.streams.simulation.aggregating import AggregatingApp
@@ -53,15 +55,20 @@ def mistyped(sale: Sale) -> int:
     return "many" if sale.count == 1000 else sale.count
 
 
-EXTREMES = [fl.min("count"), fl.max("count"), fl.max("weight"), fl.min("price"), fl.max(per_item)]
-COLUMNS = [
-    *EXTREMES,
-    *(fl.count(), fl.count("weight"), fl.sum("count"), fl.sum("weight"), fl.sum("price")),
-    *(fl.mean("weight"), fl.mean(per_item), fl.first("weight"), fl.last(mistyped), fl.max("at")),
-    *(fl.collect("count"), fl.distinct("shop"), fl.quantile("weight", 0.5), fl.top(2, by=per_item)),
-    fl.quantile("price", 0.9),
+EXACT = [
+    *(fl.min("count"), fl.max("count"), fl.max("weight"), fl.min("price"), fl.max(per_item)),
+    *(fl.count(), fl.count("weight"), fl.sum("count"), fl.mean(per_item), fl.distinct("shop")),
+    *(fl.quantile("weight", 0.5), fl.quantile("price", 0.9), fl.top(2, by=per_item)),
 ]
-WINDOWS = None, fl.tumbling(200), fl.tumbling(100, grace=50), fl.hopping(300, every=200, grace=30)
+COLUMNS = [
+    *EXACT,
+    *(fl.sum("weight"), fl.sum("price"), fl.mean("weight"), fl.first("weight")),
+    *(fl.last(mistyped), fl.max("at"), fl.collect("count")),
+]
+WINDOWS = [
+    *(None, fl.tumbling(200), fl.tumbling(100, grace=50), fl.hopping(300, every=200, grace=30)),
+    *(fl.session(30, grace=25), fl.session(100, grace=600)),
+]
 ODDITIES = [
     *({"unused": 3}, {"count": "7"}, {"count": 0}, {"count": 1000}, {"count": 2**70}),
     *({"weight": nan}, {"weight": inf}, {"price": "NaN"}, {"price": "Infinity"}, {"shop": ""}),
@@ -69,7 +76,7 @@ ODDITIES = [
 ]
 
 
-def some_app(pick, *, only_extremes):
+def some_app(pick, *, in_blocks):
     app = fl.App("app", partitions=pick.choice((1, 2)), on_error=fl.dlq())
     ts = pick.choice((None, "at_ms", "at", lambda sale: sale.at_ms + 1))
     sales = app.topic("sales", key=str, value=Sale, ts=ts)
@@ -85,9 +92,9 @@ def some_app(pick, *, only_extremes):
         if pick.random() < 0.15:
             source.count(**options).to(f"{name}-out")
             continue
-        if only_extremes or pick.random() < 0.5:
+        if in_blocks or pick.random() < 0.5:
             options["by"] = pick.choice((lambda _: "x", lambda sale: sale.shop.lower() or None))
-        columns = pick.sample(EXTREMES if only_extremes else COLUMNS, pick.randint(1, 4))
+        columns = pick.sample(EXACT if in_blocks else COLUMNS, pick.randint(1, 4))
         agg = fl.agg(**{f"c{at}": column for at, column in enumerate(columns)})
         app.table(source, agg=agg, **options).to(f"{name}-out")
     return app
@@ -151,7 +158,10 @@ def outcome(app, seed):
 def comparable(message):
     if message.key() == INPUTS_KEY or (message.key() is None and "repartition" in message.topic()):
         return None  # They depend on the offsets in repartition topics.
-    return message.key(), message.value(), message.timestamp(), repr(message.headers())
+    value = message.value()
+    if value and b"bins " in value:  # Their order in a state says which values came first.
+        value = bytes(sorted(value))
+    return message.key(), value, message.timestamp(), repr(message.headers())
 
 
 def plain_outcome(app, seed):
@@ -161,7 +171,7 @@ def plain_outcome(app, seed):
 
 @pytest.fixture
 def taken(monkeypatch):
-    """Makes batches large, and counts the records that were taken as columns, by topic."""
+    """Makes batches large, and counts the records that were taken as columns, by topic, and the blocks."""
     counts, take = Counter(), batch_ways.ColumnWay._take
 
     def counting(way, messages, *columns):
@@ -169,28 +179,32 @@ def taken(monkeypatch):
         counts[messages[0].topic()] += len(messages) * is_taken
         return is_taken
 
+    def counting_blocks(*arguments):
+        counts["blocks"] += 1
+        return read_block(*arguments)
+
     monkeypatch.setattr(batch_ways.ColumnWay, "_take", counting)
+    monkeypatch.setattr(folds, "read_block", counting_blocks)
     monkeypatch.setattr(batch_ways, "COLUMN_ROWS_MIN", 2)
     monkeypatch.setattr(OneByOne, "limit", lambda *_, **__: 40)
     return counts
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("only_extremes", [False, True])
-def test_columns_give_what_single_records_give(taken, only_extremes):
+@pytest.mark.parametrize("in_blocks", [False, True])
+def test_columns_give_what_single_records_give(taken, in_blocks):
     saved_count = 0
     for seed in SEEDS:
-        app = some_app(Random(seed), only_extremes=only_extremes)
+        app = some_app(Random(seed), in_blocks=in_blocks)
         fast, plain = outcome(app, seed), plain_outcome(app, seed)
         for name, records in plain.items():
             if name.endswith("-repartition"):
-                assert not fast[name] - records, (seed, name)
+                assert all(BLOCK_HEADER in one[3] for one in fast[name] - records), (seed, name)
                 saved_count += records.total() - fast[name].total()
             else:
                 assert fast[name] == records, (seed, name)
     assert taken["sales"] > 100 * len(SEEDS)
-    assert taken["app-a-repartition"] > 20 * len(SEEDS)
-    assert saved_count > 20 * len(SEEDS) or not only_extremes
+    assert (saved_count if in_blocks else taken["app-a-repartition"]) > 20 * len(SEEDS)
 
 
 @pytest.mark.thorough
@@ -198,6 +212,7 @@ def test_columns_give_the_right_results_on_workers_with_faults(taken):
     for seed in range(7):
         assert not runs.run(seed, make_app=AggregatingApp).differences
     assert taken["in"] > 500
+    assert taken["blocks"] > 20
 
 
 @pytest.mark.thorough

@@ -18,6 +18,7 @@ from typing import Any, Final
 from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.on_error import OnError
+from flowlog.streams.operators.blocks import Block, Combiner
 from flowlog.streams.operators.group_fold import GroupFold
 from flowlog.streams.operators.operator import Operator, Results, Table
 from flowlog.streams.operators.schedule import Schedule
@@ -326,6 +327,16 @@ class Node:
     @property
     def group_fold(self) -> GroupFold | None:
         """How it folds all records of a key and pane at once; None if it needs them one by one."""
+        return None
+
+    @property
+    def combiner(self) -> Combiner | None:
+        """How the writers of its `by=` make blocks for it; None if it needs all their records."""
+        return None
+
+    @property
+    def block_reader(self) -> Callable[[Any], Block] | None:
+        """Reads a block from a message. Earlier code may have had a `combiner` where it has none."""
         return None
 
     @property

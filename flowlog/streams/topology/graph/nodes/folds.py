@@ -19,6 +19,7 @@ from flowlog.streams.column_functions import fields_read
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.context import Ctx
+from flowlog.streams.operators.blocks import Block, Combiner, read_block, taking_blocks
 from flowlog.streams.operators.fold import Bind, Fold, Result, count
 from flowlog.streams.operators.group_fold import COUNT_GROUPS, GroupFold
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, LateWarning
@@ -192,6 +193,26 @@ class FoldNode(UserStateNode):
             return None
         return COUNT_GROUPS if self.aggregation is None else self.aggregation.in_groups
 
+    @property
+    def combiner(self) -> Combiner | None:
+        """A table with `late=` needs each record, and so does one that emits each change."""
+        ready, window = self.aggregation, self.window
+        if ready is None or self.block_reader is None or self.late_topic is not None:
+            return None
+        is_session = isinstance(window, SessionWindow)
+        fold = ready.in_groups if is_session and not self.has_history else self.group_fold
+        if not (fold and fold.can_combine) or self.emit.when not in (When.COMMIT, When.CLOSE):
+            return None
+        earliest_ms = needs.earliest_ms if (needs := self.in_view and self.in_view.needs) else 0
+        return Combiner(fold, ready.init, ready.state_serde.encode, window, earliest_ms)
+
+    @property
+    def block_reader(self) -> Callable[[Any], Block] | None:
+        """The topic of a `by=` belongs to its table, so later code adds no other reader to it."""
+        if self.aggregation is None or self.folds_rows or not self.parents[0].is_by:
+            return None
+        return partial(read_block, self.aggregation.state_serde.decode)
+
     def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
         yield from super().wiring_facts(delay_ms)
         yield from key_origins(self)
@@ -242,7 +263,7 @@ class FoldNode(UserStateNode):
             update, note_time = _with_time(update) if ready.needs_time else (update, None)
             return Fold(
                 self.name,
-                update,
+                taking_blocks(update, ready.merge) if self.block_reader else update,
                 ready.init,
                 bind=note_time,
                 merge=ready.merge,

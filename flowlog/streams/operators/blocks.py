@@ -1,0 +1,114 @@
+"""A block: one record of a repartition topic that stands for several records of its key and pane.
+
+It has no value. Its first header has the state that the table's aggregation makes of those records:
+
+    their number, uint32 | the state, as the table stores it
+
+Its timestamp is that of the latest record, and it takes that record's place among the others.
+So it is late, erased and carried over a repartitioning as any record is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from operator import sub
+from typing import Any, Final
+
+from msgspec import Struct
+
+from flowlog.streams.records import Headers
+from flowlog.streams.windows.kinds import SessionWindow, TumblingWindow, WindowKind
+
+from .column_batch import ColumnBatch
+from .group_fold import GroupFold
+from .rows import Row
+
+BLOCK_HEADER: Final = "flowlog.block"
+STATE_BYTES_MAX: Final = 16_384
+"""The records of a larger state travel singly, because the topic might refuse their block."""
+
+_COUNT_BYTES: Final = 4
+
+
+class Block(Struct, gc=False):
+    """Stands for the value in a row."""
+
+    count: int
+    state: Any
+
+
+def is_block(message: Any) -> bool:
+    """Whether a message of a repartition topic, whose value is null or empty, is a block."""
+    headers = message.headers()
+    return bool(headers) and headers[0][0] == BLOCK_HEADER
+
+
+def read_block(decode_state: Callable[[bytes], Any], message: Any) -> Block:
+    data = message.headers()[0][1]
+    return Block(int.from_bytes(data[:_COUNT_BYTES]), decode_state(data[_COUNT_BYTES:]))
+
+
+def taking_blocks(
+    update: Callable[[Any, Any], Any], merge: Callable[[Any, Any], Any]
+) -> Callable[[Any, Any], Any]:
+    """A fold's function that also takes blocks."""
+    return lambda state, one: merge(state, one.state) if type(one) is Block else update(state, one)
+
+
+def record_count(rows: Iterable[Row]) -> int:
+    """How many records the rows stand for."""
+    return sum(row[1].count if type(row[1]) is Block else 1 for row in rows)
+
+
+@dataclass(frozen=True, slots=True)
+class Combiner:
+    """Makes the blocks for one table."""
+
+    fold: GroupFold
+    init: Callable[[], Any]
+    encode: Callable[[Any], bytes]
+    window: WindowKind | None
+    earliest_ms: int
+    """The table fails a record before this time, and its dead letter needs the value."""
+
+    def combine(
+        self, batch: ColumnBatch, *, tells_lateness: bool
+    ) -> dict[int, Headers | None] | None:
+        """By index, the records to send: a block's headers, or None for the record as it is.
+
+        Returns None if the whole batch must be sent, or if blocks would save little.
+        Raises whatever the aggregation raises.
+
+        Args:
+            batch: records without a key stay as they are.
+            tells_lateness: a late record says so in a header. Otherwise only the records before it
+                make it late, so none of those may be left out.
+        """
+        if len(set(batch.keys)) > len(batch) // 2 or min(batch.times) < self.earliest_ms:
+            return None
+        window, everyone = self.window, range(len(batch))
+        may_be_late = window is not None
+        if isinstance(window, SessionWindow):
+            # Records within one gap share a session, which the earliest begins and the block ends.
+            if max(map(sub, batch.clocks, batch.times)) > window.grace_ms:
+                return None
+            window, may_be_late = TumblingWindow(window.gap_ms, window.grace_ms), False
+            groups, _ = batch.groups(window, everyone, batch.times)
+            batch = batch.without(at[times.index(min(times))] for *_, at, times in groups)
+        groups, rest = batch.groups(window, everyone, batch.times, *self.fold.columns(batch))
+        if rest and may_be_late and not tells_lateness:
+            return None
+        if len(groups) + len(rest) > len(batch) // 2:
+            return None
+        sent: dict[int, Headers | None] = dict.fromkeys(rest)
+        for key, start_ms, latest_ms, count, places, times, *columns in groups:
+            if count > 1:
+                group = key, start_ms, latest_ms, count, *columns
+                state = self.encode(self.fold.update(self.init(), group))
+                if len(state) <= STATE_BYTES_MAX:
+                    header = BLOCK_HEADER, count.to_bytes(_COUNT_BYTES) + state
+                    sent[places[times.index(latest_ms)]] = [header]
+                    continue
+            sent.update(dict.fromkeys(places))
+        return sent

@@ -1,0 +1,107 @@
+"""Blocks that are in a repartition topic while the app or its time changes."""
+
+from dataclasses import dataclass
+
+import pytest
+
+import flowlog as fl
+from flowlog.records.native import codec
+from flowlog.streams.operators.blocks import is_block
+from flowlog.streams.runtime.format_gate import OLD_LAYOUTS
+from flowlog.streams.runtime.tasks.pace import OneByOne
+from tests.streams.sandbox import Sandbox
+
+pytestmark = pytest.mark.skipif(codec is None, reason="needs the native codec")
+
+START_MS = 1_600_000_000_000
+COUNT = 100
+
+
+@dataclass
+class Sale:
+    shop: str
+    cents: int
+
+
+def shops(*, late=None, **columns):
+    app = fl.App("app", partitions=1)
+    agg = fl.agg(sales=fl.count(), **columns)
+    options = {"window": fl.tumbling("1m"), "late": late}
+    sales = app.topic("sales", value=Sale)
+    app.table_of_shops = app.table(sales, name="shops", by="shop", agg=agg, **options)
+    return app
+
+
+@pytest.fixture(autouse=True)
+def _large_batches(monkeypatch):
+    monkeypatch.setattr(OneByOne, "limit", lambda *_, **__: COUNT)
+
+
+def write_only(driver):
+    """Let only the first task take some sales. Returns the records that it has sent on."""
+    worker = Sandbox.of(driver)
+    worker.start()
+    for number in range(COUNT):
+        worker.write("sales", (None, b'{"shop":"x","cents":2}', START_MS + number, None, None))
+    worker.process(min(worker.running().values(), key=lambda task: task.id), limit=COUNT)
+    worker.commit()
+    return [one for one in worker.topic("app-shops-repartition")[0] if one.key()]
+
+
+def rows(driver):
+    return [one.value for one in driver.table(driver._app.table_of_shops).windows("x")]
+
+
+def test_a_batch_of_one_key_travels_as_one_block():
+    with shops(cents=fl.sum("cents")).test() as driver:
+        assert list(map(is_block, write_only(driver))) == [True]
+        driver.restart()
+        assert rows(driver) == [{"sales": COUNT, "cents": 2 * COUNT}]
+
+
+def test_no_block_is_sent_while_an_earlier_release_may_read_the_topic(monkeypatch):
+    monkeypatch.setenv(OLD_LAYOUTS, "1")
+    with shops().test() as driver:
+        assert list(map(is_block, write_only(driver))) == [False] * COUNT
+
+
+def test_a_table_with_late_gets_each_record():
+    with shops(late="late").test() as driver:
+        assert len(write_only(driver)) == COUNT
+
+
+@pytest.mark.parametrize(
+    ("edit", "row"),
+    [
+        ({}, {"sales": COUNT}),
+        ({"late": "late"}, {"sales": COUNT}),
+        ({"last": fl.last("cents")}, {"sales": COUNT, "last": None}),
+        ({"last": fl.latest("cents")}, {"sales": COUNT, "last": None}),
+    ],
+)
+def test_code_that_makes_no_blocks_takes_those_of_the_code_before_it(edit, row):
+    with shops(cents=fl.sum("cents")).test() as driver:
+        write_only(driver)
+        driver.deploy(shops(**edit))
+        assert rows(driver) == [row]
+
+
+@pytest.mark.parametrize("late", [None, "late"])
+def test_a_late_block_counts_as_all_its_records(late, caplog):
+    with shops().test() as driver:
+        [block] = write_only(driver)
+        driver.deploy(shops(late=late))
+        driver.send("sales", Sale("x", 1), timestamp=START_MS + 600_000)
+        worker = Sandbox.of(driver)
+        worker.write(block.topic(), (b"x", b"", block.timestamp()[1], block.headers(), None))
+        driver.restart()
+        assert rows(driver) == [{"sales": COUNT}, {"sales": 1}]
+    assert f"late records dropped so far: {COUNT}." in caplog.text
+
+
+def test_an_erasure_takes_a_block_that_is_in_flight():
+    with shops().test() as driver:
+        write_only(driver)
+        driver.forget("x", tables=["shops"])
+        driver.send("sales", Sale("x", 1), timestamp=START_MS)
+        assert rows(driver) == [{"sales": 1}]
