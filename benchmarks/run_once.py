@@ -74,11 +74,13 @@ def write_files(folder: Path, flights: Sequence[Flight], *, files: int, copies: 
             (folder / "flights" / f"{names.pop():04}.csv").write_text(text)
 
 
-def run(folder: Path, *options: str, app: str = APP) -> dict[str, Any]:
+def run(
+    folder: Path, *options: str, app: str = APP, checkout: Path = Path(__file__).parents[1]
+) -> dict[str, Any]:
     """The run's summary, with its CPU time and its peak memory."""
     (folder / "app.py").write_text(app)
     command = [sys.executable, "-c", PEAK, "run", "app.py", "-o", "json", *options]
-    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[1])}
+    environment = os.environ | {"PYTHONPATH": str(checkout.resolve())}
     before = os.times()
     done = subprocess.run(command, cwd=folder, env=environment, stdout=subprocess.PIPE, check=True)
     cpu_s = sum(os.times()[2:4]) - sum(before[2:4])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import shlex
 from contextlib import closing, nullcontext
 from dataclasses import asdict
@@ -82,6 +83,7 @@ def command(
     With --data, an edit, a corrected file or a late file recomputes the results that it reaches.
     For an app without sinks, it also shows the first rows of each final table and stream.
     """
+    gc.set_threshold(100_000)  # Imports make many objects and little garbage.
     from flowlog.base.own_process import stop_event
     from flowlog.running.data_run import Consent
     from flowlog.running.once import Run

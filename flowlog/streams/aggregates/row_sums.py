@@ -35,6 +35,8 @@ def add_row(
 
     `rest`: the floats that the sum of the finite values lacks to be exact.
     """
+    if type(value) is int is type(total) and kept is None and not rest:
+        return total + sign * value, rest, None
     *counts, finite = kept or (0, 0, 0, total)
     if _is_finite(value):
         finite, rest = _add_exactly(finite, rest, value if sign > 0 else -value)

@@ -118,6 +118,10 @@ def carried_writer(writer: int) -> int:
     return CARRIED | writer % UNKNOWN_WRITER
 
 
+def is_signed(message: Any) -> bool:
+    return (message.value() or b"")[-6:-2] == _MAGIC
+
+
 def take_signature(message: Any) -> int:
     """Strip the signature from the message's value and return the writer's number."""
     value = message.value()

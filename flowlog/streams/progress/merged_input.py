@@ -18,7 +18,7 @@ from typing import Any, Final
 from flowlog.records.native import codec
 
 from .inputs import InputTopic
-from .marks import CARRIED, EVERYTHING, UNKNOWN_WRITER, signature, take_signature
+from .marks import CARRIED, EVERYTHING, UNKNOWN_WRITER, is_signed, signature, take_signature
 from .sorted_rows import Row, SortedRows
 from .writer_commits import WriterCommits
 from .writers import Writers
@@ -114,7 +114,8 @@ class MergedInput(InputTopic):
     def _append(self, messages: Sequence[Any]) -> None:
         rows, old_count = self._rows, len(self)
         last, done, first_offset = self._last, self._done, messages[0].offset()
-        is_native = codec and type(messages[0]) is codec.Message
+        is_native = codec and type(messages[0]) is codec.Message and not self.adjusts_times
+        is_unsigned = is_native and not any(map(is_signed, messages))  # It has a sole writer.
         if not self._rows or self._rows[0][0] > self._carried_ms:
             self._carried.clear()
         at, carried, adjusts_times = 0, self._carried, self.adjusts_times
@@ -139,8 +140,8 @@ class MergedInput(InputTopic):
                 time_ms = max(time_ms, carried.get(message.key(), -1))
             last[writer] = row = time_ms, offset, writer, message
             rows.add(*row)
-            if is_native and writer != UNKNOWN_WRITER and not (carried or adjusts_times):
-                at = rows.add_run(messages, at, signature(writer))
+            if is_native and (is_unsigned or writer != UNKNOWN_WRITER) and not carried:
+                at = rows.add_run(messages, at, b"" if is_unsigned else signature(writer))
                 last[writer] = rows[-1]
         self._end_offset = messages[-1].offset() + 1
         self._next_offset = None
