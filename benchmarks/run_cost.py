@@ -15,7 +15,7 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from statistics import median
@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 
 import duckdb
 
+from benchmarks import report
 from benchmarks.run_once import run, write_files
 from flowlog.demo.flight_data import flights_of_2013
 
@@ -108,7 +109,7 @@ def wrong_rows(folder: Path, job: Job) -> int:
     return (wanted - found).total() + (found - wanted).total()
 
 
-def measure(folder: Path, job: Job, checkouts: Sequence[Path], rounds: int) -> str:
+def measure(folder: Path, job: Job, checkouts: Sequence[Path], rounds: int) -> Iterator[str]:
     """Medians, each with its ratio to DuckDB's. Raises ValueError for wrong rows."""
     peer_s, runs = [], {one: [] for one in checkouts}
     for _ in range(rounds):
@@ -118,11 +119,10 @@ def measure(folder: Path, job: Job, checkouts: Sequence[Path], rounds: int) -> s
             done.append(run(folder, app=START + job.app, checkout=checkout))
             if count := wrong_rows(folder, job):
                 raise ValueError(f"{checkout} has {count} wrong rows")
-    parts = [f"DuckDB {median(peer_s):.2f} CPU s"]
-    for name, done in zip(("flowlog", "baseline"), runs.values(), strict=False):
+    yield f"{median(peer_s):.2f}"
+    for done in runs.values():
         cpu_s, peak_mb = (median(one[what] for one in done) for what in ("cpu_s", "peak_mb"))
-        parts.append(f"{name} {cpu_s:.1f} s ({cpu_s / median(peer_s):.1f} times), {peak_mb:.0f} MB")
-    return "; ".join(parts)
+        yield from (f"{cpu_s:.1f}", f"{cpu_s / median(peer_s):.0f}", f"{peak_mb:.0f}")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -130,16 +130,22 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("baseline", type=Path, metavar="FOLDER", nargs="?")
     parser.add_argument("--jobs", default=",".join(JOBS))
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--flights", type=int, help="only so many")
+    parser.add_argument("--quick", action="store_true", help="few flights, to see that it runs")
     options = parser.parse_args(arguments)
     checkouts = [Path(__file__).parents[1], *filter(None, [options.baseline])]
-    flights = flights_of_2013()[: options.flights]
+    flights = flights_of_2013()[: 2_000 if options.quick else None]
     with tempfile.TemporaryDirectory() as name:
         write_files(folder := Path(name), flights, files=12, copies=1)
         carriers = sorted({f"{one.carrier},Airline {one.carrier}\n" for one in flights})
         (folder / "carriers.csv").write_text("".join(["code,name\n", *carriers]))
-        for job in options.jobs.split(","):
-            print(f"{job}: {measure(folder, JOBS[job], checkouts, options.rounds)}", flush=True)
+        rows = [
+            [job, *measure(folder, JOBS[job], checkouts, options.rounds)]
+            for job in options.jobs.split(",")
+        ]
+    head = ["job", "DuckDB, CPU s"]
+    for name in ("flowlog", "baseline")[: len(checkouts)]:
+        head += [f"{name}, CPU s", f"{name}, times DuckDB's", f"{name}, MB"]
+    print(report.markdown(head, rows))
     return 0
 
 

@@ -156,6 +156,18 @@ def test_the_other_stream_jobs_get_the_right_answers_in_two_processes() -> None:
 
 @pytest.mark.e2e
 @pytest.mark.slow
+def test_the_view_with_two_joins_gets_the_right_answers() -> None:
+    assert "two joins" in _run("benchmarks.streams", "--frameworks", "flowlog", "--jobs", "revenue")
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
+def test_the_runs_on_files_get_the_right_answers() -> None:
+    assert "| join | " in _run("benchmarks.run_cost", "--rounds", "1")
+
+
+@pytest.mark.e2e
+@pytest.mark.slow
 def test_the_sql_benchmark_gets_the_right_answers_and_prints_its_table() -> None:
     assert "| DuckDB, from a file | " in _run("benchmarks.sql")
 

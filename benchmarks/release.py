@@ -1,0 +1,101 @@
+"""Measure the figures of the README and of docs/benchmarks.md, and write their tables.
+
+    python -m benchmarks.release --kafka-script PATH
+
+It replaces each table below a comment such as
+
+    <!-- measured: broker --kafka-script PATH; rows: restart|memory idle; columns: flowlog|Kafka -->
+
+with the tables that `python -m benchmarks.broker ...` prints. `rows` and `columns` are optional: patterns
+for the start of a row's line, and for whole headings. The line below `<!-- measured on -->` names the
+machine and the commit. Each command runs once for a commit, so a run goes on where it was stopped.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from benchmarks import report
+
+ROOT: Final = Path(__file__).parents[1]
+PAGES: Final = "README.md", "docs/benchmarks.md"
+_MEASURED: Final = re.compile(r"^(<!-- measured: (.+) -->\n\n?)(?:\|.*\n)*", re.MULTILINE)
+_MACHINE: Final = re.compile(r"^(<!-- measured on -->\n).*", re.MULTILINE)
+_TABLE: Final = re.compile(r"^(\|.*)\n\|---.*\n((?:\|.*\n)+)", re.MULTILINE)
+
+
+def rewritten(page: str, output_of: Callable[[str], str], machine: str) -> str:
+    """The page with new tables. Raises ValueError if a comment selects no row."""
+
+    def table(found: re.Match[str]) -> str:
+        command, *options = found[2].split("; ")
+        patterns = dict(one.split(": ", 1) for one in options)
+        rows = list(_rows(output_of(command), **patterns))
+        if not rows:
+            raise ValueError(f"no row of the output fits {found[2]}")
+        head = list(dict.fromkeys(name for row in rows for name in row))
+        return f"{found[1]}{report.markdown(head, [[x.get(n, '') for n in head] for x in rows])}\n"
+
+    return _MACHINE.sub(lambda found: found[1] + machine, _MEASURED.sub(table, page))
+
+
+def _rows(output: str, rows: str = "", columns: str = ".*") -> Iterator[dict[str, str]]:
+    """The chosen cells by their headings. A column without a heading is always chosen."""
+    for head, body in _TABLE.findall(output):
+        for line in body.splitlines():
+            if re.match(rows, line.removeprefix("| ")):
+                cells = zip(_cells(head), _cells(line), strict=True)
+                yield {name: x for name, x in cells if not name or re.fullmatch(columns, name)}
+
+
+def _cells(line: str) -> list[str]:
+    return [cell.strip() for cell in line.split("|")[1:-1]]
+
+
+def _output_of(command: str, *, folder: Path, kafka_script: str) -> str:
+    """Raises CalledProcessError if the benchmark fails, as it does for a wrong answer."""
+    path = folder / f"{sha256(command.encode()).hexdigest()[:16]}.md"
+    if not path.exists():
+        print(f"== {command}", flush=True)
+        module, *words = (kafka_script if one == "PATH" else one for one in shlex.split(command))
+        # The stream jobs would take this variable as a wish to run on Kafka.
+        environment = {k: v for k, v in os.environ.items() if k != "FLOWLOG_KAFKA_SCRIPT"}
+        with path.with_suffix(".part").open("w") as output:
+            arguments = [sys.executable, "-m", f"benchmarks.{module}", *words]
+            subprocess.run(arguments, cwd=ROOT, env=environment, stdout=output, check=True)
+        path.with_suffix(".part").rename(path)
+    return path.read_text()
+
+
+def _git(*arguments: str) -> str:
+    return subprocess.check_output(["git", *arguments], cwd=ROOT, text=True).strip()
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--kafka-script", required=True, help="see docs/benchmarks.md")
+    options = parser.parse_args(arguments)
+    code = "flowlog", "benchmarks", "pyproject.toml"
+    if _git("status", "--porcelain", "--", *code):
+        parser.error("commit the code first, because the page names its commit")
+    commit = _git("log", "-1", "--format=%h", "--", *code)
+    (folder := ROOT / "build" / "measured" / commit).mkdir(parents=True, exist_ok=True)
+    output_of = partial(_output_of, folder=folder, kafka_script=options.kafka_script)
+    machine = f"Measured with commit {commit} on {report.machine()}."
+    for path in (ROOT / name for name in PAGES):
+        path.write_text(rewritten(path.read_text(), output_of, machine))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
