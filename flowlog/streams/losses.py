@@ -10,11 +10,21 @@ from collections.abc import Mapping
 from typing import Final, Literal
 
 Kind = Literal[
-    "input", "deletes", "joined_rows", "keys", "late", "results", "source", "sums", "target"
+    "input",
+    "clock",
+    "deletes",
+    "joined_rows",
+    "keys",
+    "late",
+    "results",
+    "source",
+    "sums",
+    "target",
 ]
 
 MEANINGS: Final[Mapping[str, str]] = {
     "input": "input was deleted before the app read it",
+    "clock": "a view may lack rows that it has dropped while a clock was ahead",
     "deletes": "compaction may have removed deletes before a table read them",
     "joined_rows": "a join may have missed rows that were compacted or out of order",
     "keys": "equal keys have different bytes, so they have different rows and do not join",

@@ -15,7 +15,9 @@ import pytest
 
 import flowlog as fl
 from flowlog.base.clock import SystemClock
+from flowlog.streams.losses import noted_losses
 from flowlog.streams.operators.changing_rows.clock_rows import ClockRows
+from flowlog.streams.operators.changing_rows.sorted_rows import read_entry
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.jobs import scheduler
 from flowlog.streams.testing import START_MS
@@ -50,7 +52,19 @@ def made(sql, *, version=1, **options):
 def stored(t):
     tasks = t._worker.running().values()
     stores = (store for x in tasks for name, store in x.stores.items() if "clock" in name)
-    return [key for store in stores for key, _ in store.scan(b"r", b"s")]
+    return [read_entry(one) for store in stores for _, one in store.scan(b"r", b"s")]
+
+
+def stored_later(t):
+    """A row that has left is kept for up to two hours."""
+    t.advance("1h"), t.advance("1h")
+    return stored(t)
+
+
+def set_clock(t, after):
+    """It may go back."""
+    t._worker.advance(START_MS + after // timedelta(milliseconds=1) - t.now_ms)
+    t.commit()
 
 
 RECENT = "t > now() - interval 2 days"
@@ -117,7 +131,7 @@ def answer(sql, tables, now):
     return Counter(database().execute(f"with {', '.join(named)} from ({sql})").fetchall())
 
 
-def check(sql, seed):
+def check(sql, seed, *, is_clock_wrong=False):
     random, tables = Random(seed), {name: {} for name in re.findall(r"\b[abs]\b", sql)}
     app, view = made(sql, keep_streams="(from s) x" in sql)
     now, answers = START, []
@@ -141,7 +155,9 @@ def check(sql, seed):
                         tables[name][key] = *astuple(row), key
                 step = random.choice((timedelta(seconds=1), 5 * HOUR, 10 * HOUR, DAY))
                 now += step
-                t.advance(step)
+                if is_clock_wrong:
+                    set_clock(t, now - START + random.choice((2 * HOUR, 3 * DAY, 900 * DAY)))
+                set_clock(t, now - START) if is_clock_wrong else t.advance(step)
                 if random.random() < 0.5:
                     t.crash(at=random.choice(("now", "flushed", "committed")))
                     t.restart(wipe_state=random.random() < 0.5)
@@ -162,6 +178,58 @@ def test_a_view_equals_duckdb_for_more_queries_and_seeds(sql, seed):
     check(sql, seed)
 
 
+@pytest.mark.parametrize("number", [0, 3, 5, 12])
+def test_rows_come_back_once_a_clock_that_was_ahead_is_right_again(number):
+    losses = noted_losses()
+    check(QUERIES[number], seed=1, is_clock_wrong=True)
+    assert noted_losses() == losses
+
+
+@pytest.mark.parametrize("source", "as")
+def test_a_record_that_arrives_while_the_clock_is_ahead_comes_back_on_another_worker(source):
+    app, view = made(f"select n from {source} where {RECENT}")
+    with app.test() as t:
+        t.send(source, sale("x", 1, -HOUR), key="k")
+        set_clock(t, 400 * DAY)
+        t.advance("59m")
+        t.send(source, sale("x", 2, -HOUR), key="l")
+        assert rows(view) == []
+        t.crash()
+        t._worker.advance(START_MS - t.now_ms)
+        t.restart(wipe_state=True)
+        assert rows(view) == [(1,), (2,)]
+        t.advance("47h")
+        assert (rows(view), stored_later(t)) == ([], [])
+
+
+def test_a_small_step_back_brings_no_row_back():
+    app, view = made(f"select n from a where {RECENT}")
+    view.to("out")
+    with app.test() as t:
+        t.send("a", sale("x", 1, -DAY), key="k")
+        t.advance("1d")
+        assert [one.value for one in t.read("out")] == [{"n": 1}, None]
+        set_clock(t, DAY - timedelta(seconds=60))
+        t.restart(wipe_state=True)
+        t.send("a", sale("x", 2, -DAY), key="k")
+        assert t.read("out") == []
+
+
+@pytest.mark.parametrize(("ahead", "is_lost"), [(HOUR, False), (9 * DAY, True)])
+def test_rows_that_a_clock_has_dropped_by_being_ahead_for_hours_are_a_loss(ahead, is_lost, caplog):
+    app, view = made(SUMS)
+    losses = noted_losses()
+    with app.test() as t:
+        t.send("s", sale("x", 1, -45.5 * HOUR), key="k")
+        for hours in range(3):
+            set_clock(t, ahead + hours * HOUR)
+        assert (rows(view), noted_losses()) == ([], losses)
+        set_clock(t, 2 * HOUR)
+        assert rows(view) == ([] if is_lost else [("x", 1)])
+        assert noted_losses() - losses == ({"clock": 1} if is_lost else {})
+        assert ("v-clock-1 may lack rows" in caplog.text) == is_lost
+
+
 def test_a_tick_visits_only_the_rows_that_change_and_an_idle_app_writes_nothing(monkeypatch):
     app, view = made(SUMS)
     visits, judged = [], ClockRows._judged
@@ -170,7 +238,7 @@ def test_a_tick_visits_only_the_rows_that_change_and_an_idle_app_writes_nothing(
         with t.backlog():
             for hours in range(100):
                 t.send("s", sale("x", 1, -hours * HOUR), key=str(hours))
-        assert (rows(view), len(stored(t))) == ([("x", 48)], 48)
+        assert (rows(view), len(stored(t))) == ([("x", 48)], 48 + 1)  # One has just left.
         visits.clear()
         written = t._worker.cluster.change_count
         t.advance("3599s")
@@ -180,7 +248,7 @@ def test_a_tick_visits_only_the_rows_that_change_and_an_idle_app_writes_nothing(
         t.finish()
         assert rows(view) == [("x", 47)]
         t.advance("2d")
-        assert (rows(view), stored(t)) == ([], [])
+        assert (rows(view), stored_later(t)) == ([], [])
 
 
 def test_rows_that_leave_together_do_so_in_steps_and_once_through_kills(monkeypatch):
@@ -199,7 +267,7 @@ def test_rows_that_leave_together_do_so_in_steps_and_once_through_kills(monkeypa
             t._worker.start()
             t._worker.work(1)
             t._worker.commit()
-            assert len(stored(t)) == left
+            assert sum(one.note[1] is not None for one in stored(t)) == left
         t.restart(wipe_state=True)
         assert sorted((x.key, x.value) for x in t.read("out")) == [
             (str(n), None) for n in range(10)
@@ -223,7 +291,7 @@ def test_an_erasure_finds_the_records_of_a_stream(sql, key):
         t.deploy(app)
         assert ([row[1] for row in rows(view)], holders(t)) == ([2], set())
         t.advance("3d")
-        assert (rows(view), stored(t)) == ([], [])
+        assert (rows(view), stored_later(t)) == ([], [])
 
 
 @pytest.mark.parametrize("options", [{"version": 2}, {"backfill": True}], ids=str)

@@ -32,12 +32,16 @@ def _(plan: Clocked, builder: Builder) -> Rows:
     changes = RowChanges(plan.input.columns, all_of(plan.conditions), values)
     step = row_steps.clock_rows(
         _in_place(plan, rows, builder, name),
-        ClockRules(changes.shown, changes.next_ms),
+        ClockRules(changes.shown, changes.next_ms, changes.stays),
         serde_of(plan.columns),
         name=name,
     )
     builder.computes(step, plan.expressions)
-    bound = "each row that matches now or may match later" if plan.conditions else "each row"
+    bound = (
+        "each row that matches, may match later, or has just left"
+        if plan.conditions
+        else "each row"
+    )
     builder.keeps(step, bound, plan, plan.streams, remedy=_ADD_AN_END)
     return tuples(step, plan.columns)
 

@@ -62,12 +62,16 @@ class RowChanges:
         self._values = [self._ranged(one) for one in values if reads_clock(one)]
 
     def shown(self, row: Any, now_ms: int) -> Any:
-        return self._shown(row, EPOCH_UTC + self._tick * (now_ms // self._tick_ms))
+        return self._shown(row, self._moment(now_ms))
+
+    def stays(self, row: Any, from_ms: int, until_ms: int) -> bool:
+        operands = [_attempt(read, row) for read in self._readers]
+        return self._stays(operands, (self._moment(from_ms), self._moment(until_ms)))
 
     def next_ms(self, row: Any, now_ms: int) -> int | None:
         operands = [_attempt(read, row) for read in self._readers]
         number, tick = now_ms // self._tick_ms, self._tick
-        now = EPOCH_UTC + tick * number
+        now = self._moment(now_ms)
         # The row stays the same for `low` ticks, and perhaps not for `high`.
         low, high = 0, (_LAST_MOMENT - now) // tick
         if self._stays(operands, (now, _LAST_MOMENT)):
@@ -82,6 +86,9 @@ class RowChanges:
                 high, count = count, count - step
             step *= 2
         return (number + high) * self._tick_ms
+
+    def _moment(self, now_ms: int) -> datetime:
+        return EPOCH_UTC + self._tick * (now_ms // self._tick_ms)
 
     def _stays(self, operands: Operands, span: Range) -> bool:
         holds = self._condition(operands, span)

@@ -54,6 +54,7 @@ class ClockJob(Job[ClockShare]):
             end.clock_ms = self._tools.around.wall_clock()
         for operator in (x for one in own for x in one.operators):
             operator.stopped_ms = end.clock_ms
+            operator.maybe_report_loss()
         if self._links.guard.drain_request:  # Both versions must come to rest for the switch.
             return ()
         due = [one for one in own if one.next_due()]

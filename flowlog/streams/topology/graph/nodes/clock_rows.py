@@ -44,6 +44,7 @@ class ClockRowsNode(PrivateRowsNode):
         [parent] = self.parents
         assert isinstance(parent, ChangesNode), parent.name
         return ClockRows(
+            self.name,
             context.stores[self.name],
             self.rules,
             decode=parent.row_serde.decode,
