@@ -20,6 +20,7 @@ from flowlog.streams.operators.changing_rows.clock_rows import ClockRows
 from flowlog.streams.operators.changing_rows.sorted_rows import read_entry
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime.jobs import scheduler
+from flowlog.streams.runtime.memory.lockstep import LockstepWorker
 from flowlog.streams.testing import START_MS
 from flowlog.views.expressions import UnsupportedSqlError
 
@@ -307,6 +308,44 @@ def test_a_view_is_added_by_a_rebuild_or_a_backfill(options):
         assert rows(view) == [(1,), (2,)]
         t.advance("1d")
         assert rows(view) == [(2,), (3,)]
+
+
+@pytest.mark.parametrize("ahead_ms", [0, -50_000, 50_000])
+def test_a_step_gets_each_change_once_through_the_switch_of_a_rebuild(ahead_ms, monkeypatch):
+    """`ahead_ms`: by how much the clock of the new version differs."""
+
+    def with_step(version):
+        app = made("", version=version)[0]
+        view = app.view("v", "select n from a where now() between t and t + interval 90 seconds")
+
+        @app.stream(view, to="out")
+        def changes(row: dict | None) -> str:
+            return "leaves" if row is None else "enters"
+
+        return app
+
+    def run_later(worker):
+        own_ms = ahead_ms if worker.code.app != "shop" else 0
+        worker._clock.wall_ms += 2_000 + own_ms
+        try:
+            run(worker)
+        finally:
+            worker._clock.wall_ms -= own_ms
+
+    run = LockstepWorker.run_beside_command
+    monkeypatch.setattr(LockstepWorker, "run_beside_command", run_later)
+    monkeypatch.setattr(Operator, "step_rows", 1)
+    monkeypatch.setattr(scheduler, "WORK_S", 0)
+    with with_step(1).test(partitions=2) as t:
+        with t.backlog():
+            for n in range(40):
+                t.send("a", sale("x", n, timedelta(seconds=3 * n - 60)), key=str(n))
+        t.deploy(with_step(2))
+        assert 10_000 < t.now_ms - START_MS < 40_000, "rows change before and after the switch"
+        for _ in range(5):
+            t.advance("30s")
+        found = sorted(((int(x.key), x.value) for x in t.read("out")), key=lambda one: one[0])
+        assert found == [(n, change) for n in range(40) for change in ("enters", "leaves")]
 
 
 def test_a_backfill_reads_the_records_of_a_stream_that_are_still_recent():

@@ -178,6 +178,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     finished: the version log entry that asked the task to finish its in-flight work, once it has;
         see `versions`.
     stopped: the same, once it has processed all that it may read of the app's input.
+    clock_ms: where the clock of its views stands still; 0 while it runs. See `jobs.clock`.
     is_idle: its input is silent, so downstream tasks do not wait for it.
     silent: those of its inputs that are silent, unless it is idle.
     reads_joint_marks: the task has repartition topics, and its worker understands a joint mark.
@@ -224,6 +225,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     topic_id: str = msgspec.field(default="", name="i")
     finished: int = msgspec.field(default=0, name="e")
     stopped: int = msgspec.field(default=0, name="st")
+    clock_ms: int = msgspec.field(default=0, name="cl")
     is_idle: bool = msgspec.field(default=False, name="z")
     silent: tuple[str, ...] = msgspec.field(default=(), name="sl")
     reads_joint_marks: bool = msgspec.field(default=False, name="jm")

@@ -96,6 +96,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     cut: where `rebuild --hold` has compared the versions.
     lagging: in a handover, a topic whose readers in the next version take the live version's stream
         times. It holds for this entry only.
+    clock_ms: in a handover, the time that the views of both versions show; 0 if the live one has none.
     replaced: the previous version, until the command has done its work after the switch; then 0.
     leftover: that version's topics. Earlier releases have no `previous`, and delete these.
     last_ticks: by the name of a cron's clock, the last tick that the replaced version ran.
@@ -121,6 +122,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
     erasure: int = 0
     lagging: str = ""
     finished_upgrade_ms: int = 0
+    clock_ms: int = 0
 
     @property
     def is_rollback(self) -> bool:
@@ -138,7 +140,10 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
             return self
         if entry.rebuild and entry.rebuild == self.rebuild:
             # A worker of an earlier release that resumes drops the fields that it does not know.
-            return self.then(step=entry.step, cut=entry.cut or self.cut, lagging=entry.lagging)
+            cut = entry.cut or self.cut
+            return self.then(
+                step=entry.step, cut=cut, lagging=entry.lagging, clock_ms=entry.clock_ms
+            )
         return entry
 
     def then(self, *, lagging: str = "", **changes: Any) -> Versions:
@@ -156,6 +161,7 @@ class Versions(msgspec.Struct, frozen=True, omit_defaults=True):
             deferred=(),
             missed=(),
             cut=None,
+            clock_ms=0,
             **changes,
         )
 
@@ -168,13 +174,14 @@ class VersionRole:
     followed: topics that it reads only as far as the live version has.
     drain_request: the number of the entry that asks it to stop reading and to report when its in-flight
         work is done; 0 if none.
-    last_ticks: see `Versions`.
+    last_ticks, clock_ms: see `Versions`.
     """
 
     is_live: bool = True
     followed: frozenset[str] = frozenset()
     drain_request: int = 0
     last_ticks: Mapping[str, int] = field(default_factory=dict)
+    clock_ms: int = 0
 
 
 def role_of(app: str, version: int, versions: Versions) -> VersionRole:
@@ -183,14 +190,20 @@ def role_of(app: str, version: int, versions: Versions) -> VersionRole:
     Raises:
         StateError: APP_REPLACED or APP_NOT_REBUILT: the version may not run.
     """
+    clock_ms = versions.clock_ms if versions.step == "handover" else 0
     if version == versions.live:
         must_drain = versions.step in ("stopping", "handover")
         drain_request = versions.number if must_drain else 0
-        return VersionRole(drain_request=drain_request, last_ticks=versions.last_ticks)
+        return VersionRole(
+            drain_request=drain_request, last_ticks=versions.last_ticks, clock_ms=clock_ms
+        )
     if version == versions.next:
         drain_request = versions.number if versions.step == "handover" else 0
         return VersionRole(
-            is_live=False, followed=frozenset(versions.followed), drain_request=drain_request
+            is_live=False,
+            followed=frozenset(versions.followed),
+            drain_request=drain_request,
+            clock_ms=clock_ms,
         )
     if version < versions.live or (versions.previous and versions.previous.version == version):
         raise StateError(

@@ -1,12 +1,16 @@
 """Brings the rows that go by the wall clock up to date, in bounded steps; see `ClockRows`.
 
 Unlike a timer, such a row need not wait for unread input, and a version that is not live may change it: the
-result is the same in any order. The stores say what is left to do, so the job adds nothing to a commit.
+result is the same in any order. The stores say what is left to do.
+
+At a rebuild's switch, both versions must show the same moment, or later steps would miss or repeat changes.
+So each task of the live version stops its clock and commits that time, and then all go to the latest of these.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from flowlog.streams.operators.changing_rows.clock_rows import ClockRows
 from flowlog.streams.runtime.steps.stages import OperatorStage
@@ -18,7 +22,7 @@ from .job import IsOver, Job, Need
 
 
 class ClockShare(Share):
-    """It holds nothing back."""
+    """It holds back only a handover."""
 
     def __init__(self, task: Task) -> None:
         super().__init__(task)
@@ -38,6 +42,19 @@ class ClockShare(Share):
         operators = () if self.task.shares.holds_input else self.operators
         return next((one for one in operators if one.is_due), None)
 
+    def set_clock(self, stopped_ms: int | None, *, is_draining: bool) -> None:
+        """Without a time, the clock runs, or in a drain stays where it is."""
+        for one in self.operators:
+            one.stopped_ms = stopped_ms or (one.now_ms() if is_draining else None)
+            one.maybe_report_loss()
+        holds = is_draining and any(one.is_due for one in self.operators)
+        if holds != self.holds_handover:
+            self.holds_handover = holds
+            self.task.shares.refresh()
+
+    def position_fields(self) -> Mapping[str, Any]:
+        return {"clock_ms": max((one.stopped_ms or 0 for one in self.operators), default=0)}
+
     def written(self) -> None:
         self.owes_commit = False
 
@@ -52,11 +69,9 @@ class ClockJob(Job[ClockShare]):
         end, own = self._tools.input_end, [one for one in shares if one.stages]
         if end.stops_clock and end.clock_ms is None:
             end.clock_ms = self._tools.around.wall_clock()
-        for operator in (x for one in own for x in one.operators):
-            operator.stopped_ms = end.clock_ms
-            operator.maybe_report_loss()
-        if self._links.guard.drain_request:  # Both versions must come to rest for the switch.
-            return ()
+        role = self._links.guard.role
+        for share in own:
+            share.set_clock(role.clock_ms or end.clock_ms, is_draining=bool(role.drain_request))
         due = [one for one in own if one.next_due()]
         if end.clock_ms is not None:
             is_owed = any(one.owes_commit or one.task.shares.holds_input for one in own)

@@ -26,6 +26,7 @@ class VersionProgress:
     ends: the end offsets, fetched after the committed offsets.
     own: the topics that its workers write for themselves: repartition topics, events, outcomes.
     commands: the topics that a version being built does not read.
+    clock_ms: the latest `TaskPosition.clock_ms`.
     """
 
     offsets: Mapping[Partition, int] = field(default_factory=dict)
@@ -34,6 +35,7 @@ class VersionProgress:
     ends: Mapping[Partition, int] = field(default_factory=dict)
     own: frozenset[str] = frozenset()
     commands: frozenset[str] = frozenset()
+    clock_ms: int = 0
 
     def has_read(self, goal: Mapping[Partition, int]) -> bool:
         """Whether these offsets are reached."""
@@ -202,6 +204,7 @@ def progress_of(
     offsets = {part: 0 for member in found.members for part in member.partitions}
     finished: dict[Partition, int] = {}
     times: dict[Partition, int] = {}
+    clock_ms = 0
     own = {topic for one in aggregates for topic in (one.events, one.outcomes)}
     for entry in admin.commits(group):
         part = Partition(entry.topic, entry.partition)
@@ -213,6 +216,7 @@ def progress_of(
             finished[part] = 0 if position.unreported else position.finished
             times[part] = position.stream_time_ms
             own.update(position.sent)
+            clock_ms = max(clock_ms, position.clock_ms)
     return VersionProgress(
         offsets,
         finished,
@@ -220,4 +224,5 @@ def progress_of(
         admin.end_offsets(offsets),
         frozenset(own),
         frozenset(one.commands for one in aggregates),
+        clock_ms,
     )

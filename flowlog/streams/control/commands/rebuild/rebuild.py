@@ -392,7 +392,7 @@ class Rebuild:
                 switch.prepare()
                 self._log.propose(versions.then(step=step))
         elif step is not None:
-            self._log.propose(versions.then(step=step))
+            self._log.propose(versions.then(step=step, clock_ms=now.live.clock_ms))
         elif versions.step != "building":
             is_level = now.is_level(versions.number, versions.followed)
             lagging = self._lagging_topic(versions, now, timed, switch) if is_level else ""
