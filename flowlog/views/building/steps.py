@@ -24,6 +24,7 @@ from flowlog.views.expressions import (
     compile_value,
 )
 from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, Scan, Shared, Top, Union
+from flowlog.views.rewrites.total_filters import TotalFilter
 from flowlog.views.sources import KEY, has_exact_values
 from flowlog.views.terms import all_of
 
@@ -114,6 +115,8 @@ def _(plan: Join, builder: Builder) -> Rows:
     condition = all_of(plan.conditions)
     matches = None if condition is None else compile_filter(condition, inputs)
     join = row_steps.join_rows(left, right, name=name, how=plan.how, condition=matches)
+    if isinstance(plan, TotalFilter):
+        join.compared = tuple(map(compile_value, plan.compared, inputs))
     for at, side in enumerate((left, right)):
         builder.computes(side, [x[at] for x in plan.equal])
     builder.computes(join, plan.conditions)

@@ -14,6 +14,7 @@ from .filters import with_filters_pushed
 from .pruning import pruned
 from .table_over import with_table_overs
 from .timed import with_running_numbers, with_times
+from .total_filters import with_total_filters
 from .totals import with_lasting_totals
 from .values import without_values
 
@@ -27,4 +28,4 @@ def rewritten(query: Query, namer: Namer, timing: Timing) -> Query:
     plan = with_table_overs(with_times(plan, timing, query.columns))
     if not reads_clock:  # No stored plan with the clock has this form.
         plan = with_lasting_totals(plan, namer)
-    return pruned(replace(query, plan=plan))
+    return with_total_filters(pruned(replace(query, plan=plan)))

@@ -1,6 +1,7 @@
 """Joins without an equality, where one side has only a few rows, as a total has.
 
-All rows then meet under one key, in one task. A change of the small side visits each row of the other.
+All rows then meet under one key, in one task. A change of the small side visits each row of the other,
+unless the join becomes one of `total_filters`.
 """
 
 from __future__ import annotations

@@ -16,14 +16,15 @@ from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from itertools import product
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 import msgspec
 
 from flowlog.streams.operators.rows import LEFT, OnFailure, OnRetraction, Row
 from flowlog.streams.state.entry import Flushed, Update, leading_key
+from flowlog.streams.state.index_values import NONE, encode_value
 from flowlog.streams.state.layout import Expiry, RowKind, StoreLayout
-from flowlog.streams.state.store import Store
+from flowlog.streams.state.store import Store, prefix_end
 
 from .row_changes import NO_KEY, NO_ROW, Copies, NetChanges, pack, report_unknown_row
 from .sorted_rows import SPARE_ENTRIES, Counted, Named, SortedRows, list_of, read_entry
@@ -34,6 +35,9 @@ WAITING: Final = b"\xff" * 4
 """No key has this length."""
 PAGE_ROWS: Final = 1_000
 _SIDES: Final = b"l", b"r"
+_BY_VALUE: Final = b"v"
+_FAILS: Final = b"!"
+"""In that list, it stands for a value that cannot be computed, and comes before all others."""
 _WORK_BYTES: Final = 500
 
 ROW_JOIN_LAYOUT: Final = StoreLayout(
@@ -73,12 +77,14 @@ class JoinRules:
 
     record_sides: those whose rows are the records of streams. Only an erasure retracts them.
     only_grows: later steps take no retractions, so an erasure emits none.
+    compared: for a `RangeJoin`, the value of an encoded row of each side.
     """
 
     how: RowHow
     condition: Callable[[bytes, bytes], object] | None = None
     record_sides: tuple[int, ...] = ()
     only_grows: bool = False
+    compared: tuple[Callable[[bytes], Any], ...] = ()
 
     @property
     def has_pairs(self) -> bool:
@@ -320,6 +326,61 @@ class RowJoin(SortedRows):
         """Emit the change of the result that has these two identities."""
         if old != new and not (self._rules.only_grows and new[1] < old[1]):
             self._results.note(work.key, _identity(work, own, other), old, new, time_ms)
+
+
+class RangeJoin(RowJoin):
+    """A semi join whose condition is <, <=, > or >= between a value of each side.
+
+    A third list has the left rows by their values. So a right row that is replaced, as a total is, meets
+    only those between its old and its new value.
+
+        "v" | value | identity  ->  the note is the length of the value
+    """
+
+    def _apply(self, work: _Work, limit: int) -> tuple[int, bool]:
+        own = list_of(work.key, _SIDES[work.side])
+        before = self.get(own, work.identity)
+        if work.side != LEFT:
+            return self._apply_in_range(work, before, limit) or super()._apply(work, limit)
+        progress = super()._apply(work, limit)
+        old, new = (x and self._value(LEFT, x.row) for x in (before, self.get(own, work.identity)))
+        for value, weight in ((old, -1), (new, 1)) if old != new else ():
+            if value:
+                place = list_of(work.key, _BY_VALUE), value + work.identity
+                self.add(*place, weight, work.time_ms, note=len(value))
+        return progress
+
+    def _apply_in_range(
+        self, work: _Work, before: Counted | None, limit: int
+    ) -> tuple[int, bool] | None:
+        """Like `_apply`; None if the change may concern any row."""
+        if before is None or work.row is None or work.weight:
+            return None
+        low, high = sorted(self._value(work.side, one) for one in (before.row, work.row))
+        by_value, left = (list_of(work.key, one) for one in (_BY_VALUE, _SIDES[LEFT]))
+        # A failure is reported with the right row, and may be excused for some of its values.
+        has_failures = any(name.startswith(_FAILS) for name, _ in self.first(by_value, 1))
+        if has_failures or low == _FAILS or high == NONE:
+            return None
+        size, end = min(limit, PAGE_ROWS if work.next_name else SPARE_ENTRIES), prefix_end(high)
+        assert end is not None, "a value begins with a letter"
+        page = [one for one in self.page(by_value, work.next_name or low, size) if one[0] < end]
+        identities = (name[entry.note :] for name, entry in page)
+        rows = [(one, entry) for one in identities if (entry := self.get(left, one))]
+        old, new = (before.row, before.count), (work.row, before.count)
+        self._meet(work, old, new, left, rows, is_only=False)
+        if len(page) == size:
+            work.next_name = page[-1][0] + b"\0"
+            return size, False
+        after = Counted(before.count, work.row, None, work.time_ms)
+        self.put(list_of(work.key, _SIDES[work.side]), work.identity, after, is_new=False)
+        return len(page), True
+
+    def _value(self, side: int, row: bytes) -> bytes:
+        try:
+            return encode_value(self._rules.compared[side](row))
+        except Exception:  # The condition fails too, and is reported.
+            return _FAILS
 
 
 def _identity(work: _Work, own: bytes | None, other: bytes | None) -> bytes:

@@ -19,6 +19,7 @@ from flowlog.streams.operators.changing_rows.row_copies import RowCopies
 from flowlog.streams.operators.changing_rows.row_join import (
     ROW_JOIN_LAYOUT,
     JoinRules,
+    RangeJoin,
     RowHow,
     RowJoin,
 )
@@ -260,10 +261,14 @@ class RowCopiesNode(PrivateRowsNode):
 
 @dataclass(eq=False, kw_only=True)
 class RowJoinNode(PrivateRowsNode):
-    """Joins the rows that have the same key, and for which the `condition` is true."""
+    """Joins the rows that have the same key, and for which the `condition` is true.
+
+    compared: for a `RangeJoin`, the value of each side that the condition compares. A view's plan says them.
+    """
 
     how: RowHow
     condition: Callable[[Any, Any], object] | None = None
+    compared: tuple[Callable[[Any], Any], ...] = ()
 
     kind = "join"
 
@@ -299,16 +304,28 @@ class RowJoinNode(PrivateRowsNode):
         return ROW_JOIN_LAYOUT
 
     def build(self, context: StepContext) -> RowJoin:
-        return RowJoin(
+        return (RangeJoin if self.compared else RowJoin)(
             self.name,
             context.stores[self.name],
             JoinRules(
-                self.how, self._encoded_condition(context), self.growing_sides, self.only_grows
+                self.how,
+                self._encoded_condition(context),
+                self.growing_sides,
+                self.only_grows,
+                self._encoded_values(),
             ),
             on_failure=context.on_failure,
             on_retraction=context.on_retraction,
             cache_entries=context.cache_entries,
         )
+
+    def _encoded_values(self) -> tuple[Callable[[bytes], Any], ...]:
+        def reader(value_of: Callable[[Any], Any], parent: Node) -> Callable[[bytes], Any]:
+            assert isinstance(parent, ChangesNode), parent.name
+            read, decode = self.repeatable(value_of), parent.row_serde.decode
+            return lambda row: read(decode(row))
+
+        return tuple(map(reader, self.compared, self.parents))
 
     def _encoded_condition(self, context: StepContext) -> Callable[[bytes, bytes], object] | None:
         if self.condition is None:

@@ -1,0 +1,65 @@
+"""Makes a filter of a join that only compares rows with a total, as in `x > (select avg(x) from t)`.
+
+Its results do not have the total, so a change of that concerns only the rows between its old and new value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from dataclasses import dataclass, field, replace
+
+from flowlog.views.expressions import Expr
+from flowlog.views.failing import can_fail
+from flowlog.views.plan import ONE_KEY, Filter, Join, Plan, Query, Shared, Show
+from flowlog.views.terms import Ref, is_call, refs
+
+
+@dataclass(frozen=True, eq=False)
+class TotalFilter(Join):
+    """A semi join with one row. Its condition compares a value of each side, which are `compared`."""
+
+    compared: tuple[Expr, Expr] = field(kw_only=True)
+
+    def line(self, show: Show) -> str:
+        return f"{super().line(show)}, sorted by {show(self.compared[0])}"
+
+
+def with_total_filters(query: Query) -> Query:
+    """Run it once the plan is pruned."""
+    needed = refs(query.columns) | {*(query.plan.key or ())}
+    return replace(query, plan=_rewritten(query.plan, needed, is_guarded=False))
+
+
+def _rewritten(plan: Plan, needed: Set[Ref], *, is_guarded: bool) -> Plan:
+    """`is_guarded`: a node above may leave out a row. Then `late_failures` needs the total there."""
+    if isinstance(plan, Shared):  # All its uses must have the same input.
+        return plan.map_inputs(lambda one: _rewritten(one, one.refs, is_guarded=False))
+    if isinstance(plan, Join) and not (is_guarded and any(map(can_fail, plan.conditions))):
+        plan = _as_filter(plan, needed) or plan
+    read, is_guarded = (
+        needed | refs(plan.expressions),
+        is_guarded or isinstance(plan, Filter | Join),
+    )
+    return plan.map_inputs(lambda one: _rewritten(one, read & one.refs, is_guarded=is_guarded))
+
+
+def _as_filter(join: Join, needed: Set[Ref]) -> TotalFilter | None:
+    if (join.how, join.equal, len(join.conditions)) != ("inner", ONE_KEY, 1):
+        return None
+    [condition], (total, rows) = join.conditions, sorted(join.inputs, key=lambda x: x.most_rows)
+    if not (total.most_rows == 1 < rows.most_rows and total.refs.isdisjoint(needed)):
+        return None
+    if not is_call(condition, "<", "<=", ">", ">="):
+        return None
+    for value, bound in condition.args, condition.args[::-1]:
+        if refs([value]) <= rows.refs and refs([bound]) <= total.refs:
+            return TotalFilter(
+                rows,
+                total,
+                "semi",
+                (condition,),
+                ONE_KEY,
+                compared=(value, bound),
+                origin=join.origin,
+            )
+    return None
