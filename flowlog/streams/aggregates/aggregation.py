@@ -119,6 +119,8 @@ class SummaryColumn(Column):
     """For views: bytes that are computed from all distinct values, which are bytes too. Its kind is "summary"."""
 
     summarize: Summarize
+    split_at: Callable[[int], int] | None = None
+    """For a quantile; see `SortedColumn`."""
 
 
 GROUP_KEY: Final = Column("key")
@@ -593,7 +595,9 @@ class _Generator:
             return f"of_{field}.result(s.{field})"
         if isinstance(column, SummaryColumn):
             field = self._part(name := f"summary {known}", "", Part(bytes | None, None))
-            self._sorted[name] = summary_column(name, field, read, column.summarize)
+            self._sorted[name] = summary_column(
+                name, field, read, column.summarize, column.split_at
+            )
         elif column.kind in ("min", "max"):
             name = f"{column.kind} {known}"
             field = self._part(name, "", Part(kind if kind is Any else kind | None, None))

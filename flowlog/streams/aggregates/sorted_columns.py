@@ -73,8 +73,10 @@ def top_column(
     return SortedColumn(name, field, entry_of, value_of, size)
 
 
-def summary_column(name: str, field: str, read: Read, summarize: Summarize) -> SortedColumn:
-    """A function of all values. Each batch that changes a group reads that group's whole list."""
+def summary_column(
+    name: str, field: str, read: Read, summarize: Summarize, split_at: Callable[[int], int] | None
+) -> SortedColumn:
+    """A function of all values. Without `split_at`, each batch that changes a group reads its whole list."""
 
     def entry_of(row: Any, _identity: bytes) -> tuple[bytes, bytes] | None:
         return None if (value := read(row)) is None else (value, value)
@@ -82,7 +84,7 @@ def summary_column(name: str, field: str, read: Read, summarize: Summarize) -> S
     def value_of(entries: list[Counted]) -> bytes | None:
         return summarize([(one.row, one.count) for one in entries])
 
-    return SortedColumn(name, field, entry_of, value_of, _ALL_ENTRIES)
+    return SortedColumn(name, field, entry_of, value_of, _ALL_ENTRIES, split_at)
 
 
 def _codec(kind: Any) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:

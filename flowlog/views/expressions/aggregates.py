@@ -361,7 +361,10 @@ class _Planner:
             called.name, pack, BLOB, key_of(value), order_of(summary.order(called.args))
         )
         kept = self._keep(
-            "summary", entry, BLOB.or_null(), partial(fl.SummaryColumn, summarize=summarize)
+            "summary",
+            entry,
+            BLOB.or_null(),
+            partial(fl.SummaryColumn, summarize=summarize, split_at=summary.split_at),
         )
         found = _computed("value", lambda data: serde.decode(data)[0], kind, kept)
         return _computed("decimal", _fitter(kind), kind, found) if kind.kind == "decimal" else found

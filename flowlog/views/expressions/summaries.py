@@ -1,6 +1,7 @@
 """The aggregates that need all values of a group: quantiles, `string_agg`, and sums of distinct values.
 
 A fold keeps each distinct value with its count, and computes the result from all of them when one changes.
+A quantile of changing rows reads only the values beside it.
 """
 
 from __future__ import annotations
@@ -35,10 +36,12 @@ class Summary:
 
     compute: from the sorted values, of which there is at least one, and their counts. It must not fail.
     ways: for each argument after the first, whether it sorts `descending`, and `nulls_first`.
+    split_at: if `compute` reads only one value and the next, the place of the first among so many, from 1 on.
     """
 
     compute: Compute
     ways: tuple[tuple[bool, bool], ...] = ()
+    split_at: Callable[[int], int] | None = None
 
     def order(self, args: Sequence[Expr]) -> list[SortKey]:
         keys = [SortKey(one, *way) for one, way in zip(args[1:], self.ways, strict=True)]
@@ -74,21 +77,25 @@ def quantile(name: str, value: Expr, level: Expr | None, nulls: Any) -> Call:
             f"views have no {name} for ({kind.text()})",
             hint="use quantile_disc(), or take epoch() of a time or an interval, which gives seconds",
         )
-    compute: Compute = partial(_one_of, share if type(share) is float else Fraction(share))
+    exact = share if type(share) is float else Fraction(share)
+    summary = Summary(partial(_one_of, exact), split_at=partial(_place_of, exact))
     if is_between:
         kind = DOUBLE if kind.is_integer else kind
-        compute = partial(_between, float(share), kind)
+        part = float(share)
+        summary = Summary(partial(_between, part, kind), (), lambda n: floor((n - 1) * part) + 1)
     text = "" if level is None else constant(share).text()
     spelling = f"{name}({{0}}, {text})" if text else ""
-    function = Function(
-        f"{name} {text}".strip(), "", spelling, Summary(compute), nulls, is_aggregate=True
-    )
+    function = Function(f"{name} {text}".strip(), "", spelling, summary, nulls, is_aggregate=True)
     return function.of([value], kind)
+
+
+def _place_of(share: float | Fraction, count: int) -> int:
+    return max(1, count - floor(count - count * share))
 
 
 def _one_of(share: float | Fraction, values: Sequence[Any], counts: Sequence[int]) -> Any:
     ends = list(accumulate(counts))
-    return values[bisect_right(ends, max(1, ends[-1] - floor(ends[-1] - ends[-1] * share)) - 1)]
+    return values[bisect_right(ends, _place_of(share, ends[-1]) - 1)]
 
 
 def _between(share: float, kind: SqlType, values: Sequence[Any], counts: Sequence[int]) -> Any:

@@ -4,7 +4,7 @@ A second store has these lists in `sorted_rows` for a group:
 
     "#"                     one entry, whose count is the group's number of rows
     "!"                     the identities of the rows that could not be added, and so are not subtracted
-    "=" | column … | 0      the values of a `SortedColumn`
+    "=" | column … | 0      the values of a `SortedColumn`, unless it has a `SplitList`
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from flowlog.streams.state.store import Store
 
 from .row_changes import report_unknown_row
 from .sorted_rows import Counted, SortedRows, list_of
+from .split_list import SplitList
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +32,8 @@ class SortedColumn:
 
     entry_of: from a row and its identity to the name and the bytes of its entry; None if it has none.
     value_of: makes the field from the first `size` entries. Without it, the field counts the entries.
+    split_at: from the number of values to the size of the lower part of a `SplitList`. `value_of` then gets
+        the entries beside that split.
     """
 
     name: str
@@ -38,6 +41,7 @@ class SortedColumn:
     entry_of: Callable[[Any, bytes], tuple[bytes, bytes] | None]
     value_of: Callable[[list[Counted]], Any] | None = None
     size: int = 1
+    split_at: Callable[[int], int] | None = None
 
 
 @dataclass(slots=True)
@@ -101,7 +105,7 @@ class GroupTable(KeyedStates):
             if group.size != group.stored_size:
                 lists.add(list_of(key, b"#"), b"", group.size - group.stored_size, group.time_ms)
             if self._columns:
-                self._read_columns(key)
+                self._read_columns(key, group.time_ms)
 
     def _open(self, key: bytes) -> _Group:
         counted = self._lists.get(list_of(key, b"#"), b"") if self._drops_empty else None
@@ -154,17 +158,26 @@ class GroupTable(KeyedStates):
         for (column, name), entry in zip(self._columns, found, strict=True):
             if entry is None:
                 continue
+            if column.split_at is not None:
+                if not SplitList(self._lists, group.key, name).add(entry[0], weight, time_ms):
+                    report_unknown_row(self._fold.name)
+                continue
             count = self._lists.add(list_of(group.key, name), entry[0], weight, time_ms, entry[1])
             if count + weight < 0:
                 report_unknown_row(self._fold.name)
             elif column.value_of is None and 0 in (count, count + weight):
                 setattr(group.value, column.field, getattr(group.value, column.field) + weight)
 
-    def _read_columns(self, key: bytes) -> None:
+    def _read_columns(self, key: bytes, time_ms: int) -> None:
         group = self._young.get(key)
         if group is None or group.value is UNSET or not group.is_dirty:
             return
         for column, name in self._columns:
-            if column.value_of is not None:
-                first = self._lists.first(list_of(key, name), column.size)
-                setattr(group.value, column.field, column.value_of([one for _, one in first]))
+            if column.value_of is None:
+                continue
+            if column.split_at is None:
+                entries = [one for _, one in self._lists.first(list_of(key, name), column.size)]
+            else:
+                values = SplitList(self._lists, key, name)
+                entries = values.split(values.size and column.split_at(values.size), time_ms)
+            setattr(group.value, column.field, column.value_of(entries))

@@ -31,12 +31,11 @@ from flowlog.streams.state.store import Store
 
 from .row_changes import NO_ROW, Copies, NetChanges, pack, report_unknown_row
 from .row_join import PAGE_ROWS, WAITING
-from .sorted_rows import Counted, SortedRows, list_of
+from .sorted_rows import Counted, SortedRows, inverted, list_of
 
 FORWARD: Final = 0
 BACKWARD: Final = 1
 _LISTS: Final = b"f", b"b"
-_INVERTED: Final = bytes(range(255, -1, -1))
 _ROWS_PER_CHANGE: Final = 4
 """So many more rows may a commit visit for each change, so that appended rows leave nothing due."""
 
@@ -239,7 +238,7 @@ class OverRows(SortedRows):
 
     def _change(self, key: bytes, name: bytes, entry: Counted) -> None:
         """Add an entry, or delete it."""
-        names, is_new = (name, name.translate(_INVERTED)), entry.count > 0
+        names, is_new = (name, inverted(name)), entry.count > 0
         self.put(list_of(key, _LISTS[FORWARD]), name, entry, is_new=is_new)
         way_back = Counted(int(is_new), time_ms=entry.time_ms)
         self.put(list_of(key, _LISTS[BACKWARD]), names[BACKWARD], way_back, is_new=is_new)
@@ -278,13 +277,13 @@ class OverRows(SortedRows):
         [(begin, mark)] = self.first(marks, 1)
         size = min(max(self._page_rows, mark.count), PAGE_ROWS, max(1, limit // self._cost))
         behind, beyond = (self._reach[way], self._reach[1 - way]) if is_last else (0, 0)
-        rows = self._read_rows(key, 1 - way, begin.translate(_INVERTED) + b"\0", max(1, behind))
+        rows = self._read_rows(key, 1 - way, inverted(begin) + b"\0", max(1, behind))
         rows.reverse()
         start = end = len(rows)
         rows += self._read_rows(key, way, begin, size + 1 + beyond)
         self._page_rows = left_count = time_ms = 0
         for row in rows[start:]:
-            name = row.name.translate(_INVERTED) if way == BACKWARD else row.name
+            name = inverted(row.name) if way == BACKWARD else row.name
             count, marked_ms = self._take_marks(marks, name)
             is_stale = way == BACKWARD and _Note(*row.entry.note).is_stale
             left_count, time_ms = max(left_count, count, is_stale), max(time_ms, marked_ms)
@@ -307,14 +306,14 @@ class OverRows(SortedRows):
         for at in visited:
             self._store_row(key, rows, at, time_ms, is_last=is_last)
         if visited and not is_last:
-            self._mark(key, BACKWARD, rows[end - 1].name.translate(_INVERTED), 1, time_ms)
+            self._mark(key, BACKWARD, inverted(rows[end - 1].name), 1, time_ms)
         return 1 + behind + len(visited) * self._cost
 
     def _read_rows(self, key: bytes, way: int, begin: bytes, limit: int) -> list[Placed]:
         rows, prefix = [], list_of(key, _LISTS[FORWARD])
         for name, entry in self.page(list_of(key, _LISTS[way]), begin, limit):
             if way == BACKWARD:
-                found = self.get(prefix, name := name.translate(_INVERTED))
+                found = self.get(prefix, name := inverted(name))
                 assert found is not None, "both lists have the same names"
                 entry = found
             note = _Note(*entry.note)

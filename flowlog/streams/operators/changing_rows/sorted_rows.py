@@ -43,6 +43,7 @@ class Counted(msgspec.Struct, array_like=True, gc=False):
 
 Named = tuple[bytes, Counted]
 
+_INVERTED: Final = bytes(range(255, -1, -1))
 _name_of: Final = itemgetter(0)
 _decode: Final = msgspec.msgpack.Decoder(Counted).decode
 
@@ -50,6 +51,11 @@ _decode: Final = msgspec.msgpack.Decoder(Counted).decode
 def list_of(key: bytes, name: bytes = b"") -> bytes:
     """The prefix of a list. No name of a list may be the beginning of another's."""
     return len(key).to_bytes(4) + key + name
+
+
+def inverted(name: bytes) -> bytes:
+    """For a list in the opposite order. No name may then be the beginning of another."""
+    return name.translate(_INVERTED)
 
 
 def read_entry(stored: bytes) -> Counted:
