@@ -5,6 +5,7 @@ from contextlib import ExitStack
 import pytest
 
 import flowlog as fl
+from benchmarks.streams import view_growth
 from benchmarks.streams.programs.flowlog_views import VIEWS, build
 from benchmarks.streams.view_growth import Run
 
@@ -20,3 +21,9 @@ def test_the_growing_view_keeps_its_orders() -> None:
         run = Run(stack, 50)
         run.measure()
         assert run.order_count == 50
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", view_growth.VIEWS)
+def test_each_growing_view_runs(name: str) -> None:
+    assert all(view_growth.compare(name, (10, 20), 1))
