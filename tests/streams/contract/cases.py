@@ -461,6 +461,17 @@ def views_with_over(kit):
 
 
 @case
+def views_with_totals(kit):
+    kit.table(), kit.table("more")
+    yield kit.app.view("above", "select n from rows where n > (select avg(n) from more)")
+    sums = "select n % 2 as a, n % 3 as b, median(n) as middle from rows group by rollup (1, 2)"
+    yield kit.app.view("levels", sums)
+    yield kit.app.view(
+        "alone", "select n % 2 as a, n % 7 as b from rows except select n % 2, n % 5 from more"
+    )
+
+
+@case
 def views_of_streams(kit):
     kit.events, kit.table()
     joined = "select e._key as name, sum(e.n) as total, max(r.n) as latest from events e left join rows r using (_key)"

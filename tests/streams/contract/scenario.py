@@ -1,6 +1,7 @@
 """One case's input on simulated workers, with a disturbance in its middle."""
 
 import random
+import re
 from contextlib import ExitStack
 from functools import partial
 from itertools import count
@@ -46,7 +47,7 @@ KEYS = [key_in(partition, "key") for partition in range(PARTITIONS)]
 BEATS = [key_in(partition, "beat") for partition in range(PARTITIONS)]
 """Their records move the time of all tasks, and are no part of the results."""
 ERASED = "gone"
-GROUPS = "0", "1", "2", "3"
+GROUPS = "0", "1", "2", "3", "all", "true"
 MADE_KEYS = b"[", b"=", NO_KEY
 """These begin a pair of keys, the group of a ranking, and the place of a row without a key."""
 OTHER = dict(zip(KEYS, KEYS[1:] + KEYS[:1], strict=True))
@@ -305,7 +306,8 @@ class Scenario(ExitStack):
                 )
                 for owner in set(owners) - {PARTITION}:
                     is_known = owner.decode("latin-1") in (*KEYS, *BEATS, ERASED, *GROUPS)
-                    assert is_known or owner.startswith(MADE_KEYS), (where, at)
+                    is_opaque = re.fullmatch(b"[0-9a-f]{32}", owner)  # A view's row without a key.
+                    assert is_known or is_opaque or owner.startswith(MADE_KEYS), (where, at)
                     assert partition_of(owner, len(logs)) == task.partition, (where, at)
                     if is_over and owner.decode("latin-1") in (*KEYS, ERASED):
                         assert kind.expiry is Expiry.NEVER, f"{where}: {at} has not expired"

@@ -218,7 +218,8 @@ class Life:
             rows["forward"] = [(key, row["received"]) for key, row in accounts]
         for sink in program.having(SINKS):
             rows[sink] = [(key, _marks(value)) for key, value in self.outside.targets[sink].rows]
-        return Seen(rows, [place for _, place in self.letters()], self.outside.calls)
+        letters = [place for _, place in self.letters()]
+        return Seen(rows, letters, self.outside.calls, self.cluster.clock.now_ms())
 
     def _query(self, table):
         for row in self.simulation.tables.scan(Query(table), ReadOptions()):

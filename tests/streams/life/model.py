@@ -53,6 +53,7 @@ class Seen:
     rows: dict
     letters: list
     calls: list
+    now_ms: int
 
 
 class ShopModel:
@@ -272,7 +273,8 @@ class ShopModel:
         for table in self.program.having(DERIVED):
             _compare(2, "a derived table", table, dict(seen.rows[table]), derived[table])
         for view in self.program.having(VIEWS):
-            _compare(2, "a view", view, Counter(seen.rows[view]), batch_answer(view, spent))
+            answer = batch_answer(view, spent, seen.now_ms)
+            _compare(2, "a view", view, Counter(seen.rows[view]), answer)
         for sink in self.program.having(TABLE_SINKS):
             table = dict(seen.rows[TABLE_SINKS[sink]])
             _compare(3, "a table's sink", sink, dict(seen.rows[sink]), table)

@@ -28,6 +28,7 @@ RARE_STORIES = {
     "backfilled twice": ("", "", "backfill_table bring_table_back"),
     "migrated, and removed for a while": ("counted", "", "migrate bring_table_back"),
     "changing rows lose commits": ("matches extremes podium places queued", "", "lose_commits"),
+    "the clock and totals": ("recent above levels", "", "freeze_for_days rebuild rollback forget"),
     "changing rows freeze": ("loners matches podium queued", "", "freeze_for_days"),
 }
 """Few random lives have these."""

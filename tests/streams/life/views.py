@@ -1,6 +1,7 @@
 """The shop's views and its steps over changing rows. Each reads `spent`, and is compared with DuckDB."""
 
 from collections import Counter
+from datetime import UTC, datetime
 from typing import NamedTuple
 
 import duckdb
@@ -27,6 +28,11 @@ VIEWS = {
     "places": View("""select _key as who, rank() over w as place, sum(weight) over w as total,
         lead(weight) over (order by weight, _key) as next from {rows}
         window w as (partition by kind order by weight)"""),
+    "above": View("select _key as who from {rows} where weight > (select avg(weight) from {rows})"),
+    "levels": View("""select kind, median(weight) as middle from {rows} group by rollup (kind)
+        except select kind, weight from {rows}"""),
+    "recent": View("""select _key as who, current_date - date '2026-01-01' as age from {rows}
+        where current_date <= date '2026-01-01' + 2 * weight::int"""),
     "loners": View("""select min(a.weight) as least, count(distinct a.kind) as kinds from {rows} a
         anti join {rows} b on a.weight = b.weight + 1 group by a.weight % 2"""),
     "matches": View(
@@ -71,11 +77,13 @@ def row_of(name, key, value):
     return (key, *value.values()) if VIEWS[name].has_keys else tuple(value.values())
 
 
-def batch_answer(name, spent):
+def batch_answer(name, spent, now_ms):
     """`spent`: the marks by user."""
     with duckdb.connect() as database:
         database.execute("create table sizes (_key text, kind bigint, weight bigint)")
         for user, marks in spent.items():
             size = records.size_of(records.Marks0(marks))
             database.execute("insert into sizes values (?, ?, ?)", [user, size.kind, size.weight])
-        return Counter(database.execute(VIEWS[name].sql.format(rows="sizes")).fetchall())
+        today = f"date '{datetime.fromtimestamp(now_ms / 1000, UTC).date()}'"
+        sql = VIEWS[name].sql.format(rows="sizes").replace("current_date", today)
+        return Counter(database.execute(sql).fetchall())
