@@ -3,7 +3,9 @@
 import gc
 import logging
 import sys
+from collections import OrderedDict, deque
 from contextlib import closing
+from dataclasses import dataclass
 from functools import partial
 
 import pytest
@@ -11,6 +13,8 @@ import pytest
 import flowlog as fl
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.runtime import intake, pacing, task_loop
+from flowlog.streams.runtime.committer import Committer
+from flowlog.streams.runtime.jobs import scheduler
 from flowlog.streams.runtime.memory import lockstep, worker
 from flowlog.streams.state import budget
 from flowlog.streams.state.budget import MemoryUse, StateMemory
@@ -45,7 +49,7 @@ def size_of(objects):
         is_own = type(one).__module__.startswith(
             ("flowlog.streams.operators", "flowlog.streams.state.e")
         )
-        is_data = type(one) in (dict, list, set, tuple, bytes, bytearray, int)
+        is_data = type(one) in (dict, list, set, tuple, bytes, bytearray, int, OrderedDict, deque)
         if id(one) not in seen and (is_own or is_data):
             seen.add(id(one))
             size_bytes += sys.getsizeof(one)
@@ -100,6 +104,48 @@ def test_the_objects_of_tables_windows_timers_and_joins_stay_within_the_budget(m
         assert [one.value for one in t.read_raw("pairs")] == [b"7"]
         t.send("left", 0, key="last", timestamp=7_200_000)
         assert fired == [f"k{number}" for number in range(3_000)]
+
+
+@dataclass
+class Number:
+    n: int
+
+
+GROWING_VIEWS = {
+    "one partition": "select n, rank() over w, lead(n) over w from t window w as (order by n)",
+    "a total": "select n from t where n + 2000 > (select -3 * min(n) from t)",
+    "a median": "select n % 2, median(n) from t group by rollup (1)",
+    "the clock": "select n from t where now() < timestamptz '2026-01-03' + interval (n) seconds",
+}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("sql", GROWING_VIEWS.values(), ids=GROWING_VIEWS)
+def test_a_view_stays_within_the_budget_while_all_its_rows_change(sql, memory, monkeypatch):
+    def measured(committer, *arguments, **options):
+        commit(committer, *arguments, **options)
+        stages = (x for task in t._worker.running().values() for x in task.pipeline.operator_stages)
+        sizes.append(size_of([one.operator for one in stages]))
+
+    monkeypatch.setattr(Operator, "step_rows", 100)
+    monkeypatch.setattr(scheduler, "WORK_S", 0)
+    app, commit, sizes = fl.App("app", partitions=1), Committer.commit, []
+    app.table("t", key=str, value=Number)
+    view = app.view("v", sql)
+    with app.test() as t:
+        for first in range(0, 2_000, 100):
+            with t.backlog():
+                for n in range(first, first + 100):
+                    t.send("t", Number(n), key=str(n))
+        stores = [one for name, one in t._worker._stores.items() if name[0].startswith("v")]
+        assert size_of([list(one.scan(b"", None)) for one in stores]) > 3 * OBJECTS_BYTES
+        before = list(t.table(view).items())
+        monkeypatch.setattr(Committer, "commit", measured)
+        t.send("t", Number(-2_000), key="first")
+        t.advance("3d")
+        assert list(t.table(view).items()) != before
+        assert max(sizes) < OBJECTS_BYTES
+        assert memory.used_bytes <= OBJECTS_BYTES
 
 
 def test_input_that_waits_is_paused_at_its_share(memory, monkeypatch):
