@@ -22,6 +22,8 @@ OF_STREAMS = {
     "exists": "select _key as name from customers c where _key in (select customer from orders)",
     "top": BEST,
     "over": "select customer, sum(total) over (partition by customer order by total) from orders",
+    "ranks": "select customer, rank() over (partition by customer order by total) from orders",
+    "median": "select customer, median(total) as middle from orders group by all",
     "two streams": f"select customer, count(*) as n from ({SELF_JOIN}) group by all",
     "top of two streams": f"select customer, other from ({SELF_JOIN}) qualify"
     " row_number() over (partition by customer order by other) = 1",
@@ -88,6 +90,57 @@ def test_a_view_of_tables_follows_them_and_is_one_line_of_the_plan():
         assert (rows(view), holders(t, b"o1")) == ([("uk", 17)], set())
 
 
+OF_ROWS = [
+    "select _key, country, count(*) as n from customers group by cube (_key, country)",
+    "select _key, (select max(_key) from customers d where d.country = c.country) from customers c",
+    "select _key, (select min(_key) from customers) as least from customers",
+    "select _key from customers where _key > (select min(_key) from customers)",
+    "select _key from customers except select country from customers",
+    "select _key from customers intersect select lower(_key) from customers",
+    "select _key, lag(_key) over w, rank() over w from customers window w as (order by _key)",
+    "select _key, min(_key) over (partition by country) from customers",
+    "select quantile_disc(_key, 0.1) from customers",
+]
+
+
+@pytest.mark.parametrize("sql", OF_ROWS, ids=range(len(OF_ROWS)))
+def test_an_erased_row_of_a_table_leaves_no_trace_in_other_rows(sql):
+    def result(erases):
+        app, view = made(sql)
+        with app.test(partitions=2) as t:
+            for name in ("ada", "bob", "cy")[not erases :]:
+                t.send("customers", Customer("uk"), key=name)
+            if erases:
+                assert holders(t) > {"customers"}
+                t.forget("ada")
+            return rows(view), holders(t)
+
+    assert result(erases=True) == (result(erases=False)[0], set())
+
+
+OF_RECORDS = {
+    "select _key, (select sum(total) from orders where customer = c._key) from customers c": "",
+    "select customer from orders intersect select customer from orders where total > 1": "",
+    "select customer from orders union select code from orders": "",
+    "select customer, sum(total) over (partition by customer) from orders": "",
+    "select customer, sum(total) from orders group by rollup (customer)": "report-group-1",
+    "select customer, code, sum(total) from orders group by grouping sets (1, 2)": "report",
+    "select customer from orders where total > (select count(*) from customers)": "report-join-1",
+    "select customer, rank() over (order by total) from orders": "report-over-1",
+}
+"""With the first store that has the records under other keys than the customer's."""
+
+
+@pytest.mark.parametrize(("sql", "keeper"), OF_RECORDS.items(), ids=range(len(OF_RECORDS)))
+def test_the_records_of_a_stream_are_erased_or_the_plan_says_that_they_stay(sql, keeper):
+    app, _ = made(sql)
+    with app.test(partitions=2) as t:
+        fill(t)
+        kept = [one.name for one in t.forget("ada") if one.action == "keep"]
+        assert kept[:1] == ([keeper] if keeper else [])
+        assert keeper in holders(t) if keeper else not holders(t)
+
+
 def test_a_key_of_another_type_is_told_the_type_of_a_group_that_may_be_null():
     app = fl.App("shop")
     app.topic("orders", value=Order)
@@ -128,6 +181,12 @@ def test_a_total_over_a_join_follows_it():
         fill(t)
         t.forget("ada")
         assert (rows(view), holders(t)) == ([(6,)], set())
+
+
+def test_a_stream_except_a_table_is_refused():
+    app, _ = made("select customer from orders except select country from customers")
+    with app.test() as t, pytest.raises(FlowlogError, match="report has the records of orders"):
+        t.forget("ada")
 
 
 def test_records_that_are_merged_with_the_rows_of_a_table_are_refused():
