@@ -185,6 +185,34 @@ def test_a_failure_that_waits_follows_a_repartitioning_and_an_erasure(monkeypatc
         assert [one.key for one in t.dead_letters()] == [b"f", b"f"]
 
 
+def test_an_edit_that_joins_two_tasks_of_a_view_loses_no_failure(monkeypatch):
+    def edited(*, joins):
+        app = shop(on_error=fl.dlq())
+        totals = app.view("totals", TOTALS)
+        sql = "select customer, sum(total::tinyint) as n from totals where total::smallint > 0 group by 1"
+        report = app.view("report", sql)
+        if joins:
+
+            @app.join(totals, report, backfill=True)
+            def both(total: dict, row: dict) -> int:
+                return row["n"]
+
+        assert len(stores_of(app)) == 2 - joins
+        return app
+
+    with edited(joins=False).test() as t:
+        with monkeypatch.context() as patch:
+            patch.setattr(failure_reports.ReportJob, "poll", lambda *_: ())
+            patch.setattr(t._worker, "run", lambda commit=True: t._worker.run_beside_command())
+            send(t, {"o1": 200}), send(t, {"o2": 100_000}, "bob")
+            with pytest.raises(StateError, match="failed rows of view report") as refusal:
+                t.deploy(edited(joins=True))
+        assert "earlier code" in refusal.value.hint
+        t.restart()
+        t.deploy(edited(joins=True))
+        assert len(t.dead_letters()) == 2
+
+
 def test_a_run_ends_after_its_reports(tmp_path, monkeypatch):
     delay_reports(monkeypatch, lambda job: job._tools.input_end.is_requested)
     lines = "customer,total\nada,5\nada,95\nbob,100\nbob,-91\n"

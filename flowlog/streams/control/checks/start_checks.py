@@ -50,6 +50,7 @@ from flowlog.streams.topology.topology import (
     Source,
     SubTopology,
     Topology,
+    all_steps,
     internal_partition_counts,
 )
 from flowlog.streams.topology.upkeep.backfill import is_backfilled, targets_of
@@ -294,7 +295,9 @@ def _refusals(topology: Topology, inventory: Inventory) -> Iterator[ChangeFindin
     yield from _not_backfilled(topology, inventory)
     yield from map(ChangeFinding.of, _backfills_without_end(topology, inventory))
     yield from map(ChangeFinding.of, late_histories(topology, inventory))
-    yield from _changed(topology, inventory)
+    yield from (changed := list(_changed(topology, inventory)))
+    if not any(one.code for one in changed):  # A view that is recomputed finds its failures again.
+        yield from _unreported(topology, inventory)
     counts = inventory.partition_counts
     if all(topic.name in counts for topic in topology.external_topics):
         read = {topic for topic, _ in inventory.positions}
@@ -441,6 +444,17 @@ def _half_deleted(topology: Topology, inventory: Inventory) -> Iterator[ChangeFi
             if other.name in ran and topology.changelog_of(other) in topics:
                 message = f"{gone[0]} is gone, but {other.name} has rows of an earlier run"
                 yield needs_recompute(other.name, message, code="TABLE_ADDED", cheaper=_NEW_NAME)
+
+
+def _unreported(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
+    """If two tasks of a view become one, that has only one of their stores of failed rows."""
+    waiting = {name for x in inventory.positions.values() if x.unreported for name in x.stores}
+    gone = waiting.difference(node.name for _, node in topology.stores())
+    steps = (x for x in all_steps(topology) for end in UNREPORTED_SUFFIXES if x.name + end in gone)
+    for view in sorted({one.public_name for one in steps if one.in_view}):
+        message = f"failed rows of view {view} wait for their report, which this code would lose"
+        cheaper = "run the earlier code until it has caught up"
+        yield needs_recompute(view, message, code="STEP_CHANGED", cheaper=cheaper)
 
 
 def _absent_from_erasure(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
