@@ -203,6 +203,18 @@ def test_a_record_that_arrives_while_the_clock_is_ahead_comes_back_on_another_wo
         assert (rows(view), stored_later(t)) == ([], [])
 
 
+def test_a_wrong_reading_is_not_trusted_at_the_next_jump():
+    app, view = made(SUMS)
+    with app.test() as t:
+        set_clock(t, DAY)
+        t.send("s", sale("x", 1, -23 * HOUR), key="k")
+        set_clock(t, 0 * DAY)
+        set_clock(t, 9 * DAY)
+        t.send("s", sale("x", 2, -30 * HOUR), key="k")
+        set_clock(t, 0 * DAY)
+        assert rows(view) == [("x", 3)]
+
+
 def test_a_small_step_back_brings_no_row_back():
     app, view = made(f"select n from a where {RECENT}")
     view.to("out")

@@ -171,12 +171,13 @@ class ClockRows(SortedRows):
 
     @property
     def is_due(self) -> bool:
-        """Whether the clock may have changed a row."""
-        return bool(self._due_names(self.now_ms(), 1))
+        """Whether the clock may have changed a row, or has gone back behind its last reading."""
+        now_ms, readings = self.now_ms(), self._readings
+        return bool(self._due_names(now_ms, 1) or (readings and now_ms < readings.candidate_ms))
 
     def tick(self) -> None:
         """Visit the first of the rows that are due."""
-        now_ms = self.now_ms()
+        self._read_clock(now_ms := self.now_ms())
         for name in self._due_names(now_ms, min(self.step_rows, HEAD_ENTRIES)):
             before = self.get(_ROWS, name)
             assert before is not None, "all entries of a row are written together"
