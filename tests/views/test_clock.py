@@ -173,7 +173,7 @@ def test_a_view_equals_duckdb_as_time_passes_under_changes_and_crashes(sql):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2, 4))
+@pytest.mark.parametrize("seed", [2, 4])
 @pytest.mark.parametrize("sql", QUERIES, ids=range(len(QUERIES)))
 def test_a_view_equals_duckdb_for_more_queries_and_seeds(sql, seed):
     check(sql, seed)
