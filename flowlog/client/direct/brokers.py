@@ -130,7 +130,11 @@ class Brokers:
         self._watched: set[str] = set()
         self._is_stale = False
         """Whether `refresh` was called after the running lookup began."""
-        self._refreshed_s = -inf
+        self._has_new_topics = False
+        """Whether `watch` has added some after it began."""
+        self._asks_for_all = False
+        """Whether it is for all watched topics, and not only for the new ones."""
+        self._refreshed_s = self._expires_s = -inf
         self._refreshing = _Lookup(
             METADATA, METADATA_VERSIONS, self._metadata_request, self._take_metadata, due_s=inf
         )
@@ -254,11 +258,11 @@ class Brokers:
     # Metadata
 
     def watch(self, topics: Iterable[str]) -> None:
-        """Keep the metadata of these topics too."""
+        """Keep the metadata of these topics too. That of the others is not asked for again."""
         if new := set(topics) - self._watched:
             self._watched |= new
-            self._refreshed_s = -inf
-            self.refresh()
+            self._has_new_topics, self._refreshed_s = True, -inf
+            self._ask_soon()
 
     def unwatch(self, topics: Iterable[str]) -> None:
         """Forget these topics."""
@@ -269,6 +273,9 @@ class Brokers:
     def refresh(self) -> None:
         """Ask for new metadata soon, as after NOT_LEADER_OR_FOLLOWER. Calling it often is cheap."""
         self._is_stale = True
+        self._ask_soon()
+
+    def _ask_soon(self) -> None:
         if not (lookup := self._refreshing).asked:
             lookup.due_s = min(lookup.due_s, self._refreshed_s + RETRY_S)
 
@@ -313,6 +320,7 @@ class Brokers:
         """
         lookup, count = self._refreshing, self.metadata_count
         self.watch(names)
+        self.refresh()
         self.failures.clear()
         lookup.asked.clear()
         lookup.due_s, deadline_s = -inf, time.monotonic() + timeout_s
@@ -328,8 +336,14 @@ class Brokers:
 
     def _metadata_request(self) -> Any:
         if not self._refreshing.asked:
-            self._is_stale = False
-        return _metadata_request(self._watched, creates=self._creates_topics)
+            is_old = self._is_stale or time.monotonic() >= self._expires_s
+            self._asks_for_all |= is_old or not self._has_new_topics
+            self._is_stale = self._has_new_topics = False
+        names = self._watched if self._asks_for_all else self._unknown_topics()
+        return _metadata_request(names, creates=self._creates_topics)
+
+    def _unknown_topics(self) -> set[str]:
+        return self._watched - self._metadata.topics.keys()
 
     def _take_metadata(self, response: Any) -> float:
         now_s = self._refreshed_s = self._responded_s
@@ -337,9 +351,11 @@ class Brokers:
         if not self._metadata.update(response, now_s):
             self._passed_over_s[self._responder] = now_s  # It may be cut off from the others.
         self.metadata_count += 1
-        if not self._is_stale:
-            return self._metadata_age_s
-        return 0.0 if self._watched - self._metadata.topics.keys() else RETRY_S
+        if self._asks_for_all:
+            self._asks_for_all, self._expires_s = False, now_s + self._metadata_age_s
+        if (self._is_stale or self._has_new_topics) and self._unknown_topics():
+            return 0.0
+        return RETRY_S if self._is_stale else self._expires_s - now_s
 
     def _take_addresses(self, nodes: Iterable[Any]) -> tuple[Address, ...]:
         """Note where these nodes are, and close the links to where they were."""

@@ -11,6 +11,7 @@ import time
 import weakref
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from math import inf
 from uuid import uuid4
 
@@ -291,3 +292,33 @@ def test_the_pooled_connections_do_not_keep_their_client_alive(server):
     del owner
     gc.collect()
     assert wire() is None
+
+
+def test_a_new_topic_is_asked_for_alone_and_a_refresh_asks_for_all(connect, server):
+    brokers, asked, answer = known(connect, server), [], server.handlers[METADATA]
+
+    def noted(request):
+        asked.append("".join(sorted(row.name for row in request.topics)))
+        server.topics = [topic_row(name, ID, (1, 0)) for name in asked[-1]]
+        return answer(request)
+
+    server.handlers[METADATA] = noted
+    for name in "abc":
+        pump_until(brokers, partial(brokers.topic, name))
+    brokers.refresh()
+    pump_until(brokers, lambda: brokers.topic("d"))
+    brokers.wait_for_topics(["e"], 60)
+    assert asked == ["a", "b", "c", "abcd", "abcde"]
+
+
+def test_a_new_topic_does_not_put_off_the_refresh_of_the_others(connect, server, monkeypatch):
+    server.topics = [topic_row(name, ID, (1, 0)) for name in "ab"]
+    brokers, monotonic = known(connect, server), time.monotonic
+    pump_until(brokers, lambda: brokers.topic("a"))
+    answer, counts = server.handlers[METADATA], []
+    server.handlers[METADATA] = lambda request: (
+        counts.append(len(request.topics)) or answer(request)
+    )
+    monkeypatch.setattr(time, "monotonic", lambda: monotonic() + 61)
+    pump_until(brokers, lambda: brokers.topic("b"))
+    assert counts == [2]
