@@ -214,6 +214,22 @@ class InternalTopic:
     partitions: int | None = None
 
 
+class _Index:
+    """Sub-topologies and their stores by name. Each task asks for some, and an app may have thousands."""
+
+    def __init__(self, sub_topologies: Sequence[SubTopology]) -> None:
+        self.readers: dict[str, SubTopology] = {}
+        self.writers: dict[str, list[SubTopology]] = {}
+        self.stores = [(sub, node) for sub in sub_topologies for node in sub.stores]
+        self.tables = {one[1].name: one for one in reversed(self.stores) if one[1].is_table}
+        self.aggregates = [cast(DeciderNode, node) for _, node in self.stores if node.events]
+        for sub in sub_topologies:
+            for source in sub.sources:
+                self.readers.setdefault(source.topic.name, sub)
+            for name in {written.topic.name for written in sub.writes}:
+                self.writers.setdefault(name, []).append(sub)
+
+
 @dataclass(frozen=True, slots=True)
 class Topology:
     """The whole app, compiled.
@@ -250,6 +266,10 @@ class Topology:
     off: frozenset[Node] = frozenset()
     accepted_missing: frozenset[str] = frozenset()
     accepted_grown: frozenset[str] = frozenset()
+    _index: _Index = field(init=False, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "_index", _Index(self.sub_topologies))
 
     def for_tests(self, fakes: Fakes | None = None) -> Topology:
         """The topology as `app.test()` runs it. Raises as `with_fakes`."""
@@ -295,7 +315,7 @@ class Topology:
 
     def aggregates(self) -> dict[str, DeciderNode]:
         """The aggregates of event sourcing, by name."""
-        return {node.name: cast(DeciderNode, node) for _, node in self.stores() if node.events}
+        return {node.name: node for node in self._index.aggregates}
 
     def aggregate_topics(self) -> list[AggregateTopics]:
         """The topics of each of its aggregates."""
@@ -345,9 +365,7 @@ class Topology:
 
     def stores(self) -> Iterator[tuple[SubTopology, StoreNode]]:
         """All tables, with the sub-topology whose tasks keep them."""
-        for sub_topology in self.sub_topologies:
-            for node in sub_topology.stores:
-                yield sub_topology, node
+        return iter(self._index.stores)
 
     def tables(self) -> Iterator[tuple[SubTopology, StoreNode]]:
         """The stores that can be queried."""
@@ -355,15 +373,11 @@ class Topology:
 
     def store(self, name: str) -> tuple[SubTopology, StoreNode] | None:
         """The table of that name."""
-        return next((found for found in self.tables() if found[1].name == name), None)
+        return self._index.tables.get(name)
 
     def writers_of(self, repartition_topic: str) -> list[SubTopology]:
         """The sub-topologies whose tasks write a repartition topic."""
-        return [
-            sub_topology
-            for sub_topology in self.sub_topologies
-            if any(written.topic.name == repartition_topic for written in sub_topology.writes)
-        ]
+        return list(self._index.writers.get(repartition_topic, ()))
 
     def topics_before(self, sub_topology: SubTopology) -> set[str]:
         """Its repartition topics, and the topics that their writers read, except by a pattern."""
@@ -463,10 +477,9 @@ class Topology:
 
     def sub_topology_of(self, topic: str) -> SubTopology:
         """The sub-topology that reads a topic."""
-        for sub_topology in self.sub_topologies:
-            if any(source.topic.name == topic for source in sub_topology.sources):
-                return sub_topology
-        raise TopologyError(f"no step of {self.app} reads {topic}")
+        if (reader := self._index.readers.get(topic)) is None:
+            raise TopologyError(f"no step of {self.app} reads {topic}")
+        return reader
 
     def partitioner_of(self, sub_topology: SubTopology) -> KeyPartitioner:
         """How the app assigns keys to these tasks, where their producers do not."""

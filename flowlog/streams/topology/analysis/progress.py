@@ -207,7 +207,7 @@ def _idle_close(topology: Topology, sub_topology: SubTopology) -> IdleClose:
         waits_ms={node.name: wait_ms for node, wait_ms in waits.items()},
         lookups=frozenset(sub_topology.topics_only_looked_up(waits)),
         holders=holding,
-        total_ms=sum(sum(_idle_waits_ms(one).values()) for one in topology.sub_topologies),
+        total_ms=sum(node.idle_close_ms or 0 for _, node in topology.stores()),
         own_clocks=frozenset(
             first.name
             for written in sub_topology.writes
