@@ -46,6 +46,8 @@ def _is_spare(session: Session) -> bool:
     links, topology = session.links, session.topology
     if not links.input.is_incremental:
         return False  # the classic protocol delivers empty assignments
+    if session.tasks.is_starting:
+        return False  # Reading all commits again and again would slow that down.
     try:
         positions = links.quick_admin.positions(links.app)
     except ClientError:

@@ -117,6 +117,11 @@ class TaskSet:
         return [part for task in self.running.values() for part in task.parts]
 
     @property
+    def is_starting(self) -> bool:
+        """Whether it is opening the stores of assigned tasks. Any thread may ask."""
+        return self._starting is not None
+
+    @property
     def has_incomplete(self) -> bool:
         """Whether any task has only some of its partitions assigned."""
         return bool(self._incomplete)
