@@ -165,6 +165,10 @@ class Table(Operator):
         """The latest value and its timestamp, committed or not; see `Lookup`."""
         raise NotImplementedError
 
+    def shared_value_of(self, key: bytes) -> tuple[Any, int]:
+        """Like `value_of`, for readers that never change a value, and so may all get the same one."""
+        return self.value_of(key)
+
     def row_of(self, key: bytes | None) -> tuple[Any, int]:
         """Like `value_of`, for a record's key."""
         return (None, -1) if key is None else self.value_of(key)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from functools import lru_cache
 from typing import Any
 
 from flowlog.streams.operators.operator import Table
@@ -52,6 +53,8 @@ class SourceTable(Table):
         self._looked_up: dict[bytes, tuple[bytes | None, int]] = {}
         # Decoded lookups, cached only for immutable values.
         self._decoded: dict[bytes, tuple[Any, int]] = {}
+        # For `shared_value_of`, until the commit.
+        self._shared_decode = lru_cache(cache_entries)(serde.decode)
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> list[Update] | None:
         """Remember the last value of each key; a null value deletes."""
@@ -84,6 +87,10 @@ class SourceTable(Table):
                     self._decoded.clear()
                 self._decoded[key] = found
         return found
+
+    def shared_value_of(self, key: bytes) -> tuple[Any, int]:
+        encoded, time_ms = self._latest.get(key) or self._looked_up.get(key) or self._look_up(key)
+        return None if encoded is None else self._shared_decode(encoded), time_ms
 
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
         rows = [(key, None, max(time_ms, self._look_up(key)[1]), None, time_ms) for key in row_keys]
@@ -118,6 +125,7 @@ class SourceTable(Table):
 
     def written(self, stream_time_ms: int) -> None:
         self._flushed = {}
+        self._shared_decode.cache_clear()
         if self.cached_count() > self.cache_entries:
             self._decoded.clear()
             self._looked_up.clear()

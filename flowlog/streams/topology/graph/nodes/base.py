@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from dataclasses import dataclass, field, is_dataclass, replace
-from functools import cached_property
+from functools import cached_property, lru_cache
 from hashlib import sha256
 from typing import Any, Final
 
@@ -95,6 +95,8 @@ class ViewPart:
     causes, empty_row: see `Source` in `flowlog.views`.
     has_grace: the view goes by event time.
     may_fail: the step takes changing rows, and its expressions can fail for some.
+    only_reads: the user's code gets nothing of its input that it could change: the view calls no
+        function, and shows no list, struct or JSON.
     """
 
     view: str
@@ -108,6 +110,7 @@ class ViewPart:
     empty_row: tuple[tuple[str, Any], ...] = ()
     has_grace: bool = False
     may_fail: bool = False
+    only_reads: bool = False
 
     @property
     def fact(self) -> wiring.ViewSql:
@@ -338,6 +341,11 @@ class Node:
         is_generated = self.in_view is not None and not self.in_view.functions
         return function if is_generated else repeatable(self.name, function)
 
+    @property
+    def only_reads(self) -> bool:
+        """Whether nobody changes a value that it gets, so that it may share one with other such steps."""
+        return self.in_view is not None and self.in_view.only_reads
+
     # Dead letters and backfills
 
     @property
@@ -566,6 +574,11 @@ class StoreNode(OperatorNode, ABC):
     def result_serde(self) -> Serde[Any]:
         """The serde of the values that readers see, which may be derived from the state."""
         return self.state_serde
+
+    @cached_property
+    def shared_decode(self) -> Callable[[bytes], Any]:
+        """For the steps that `only_reads`. They get a change in turn, so it keeps one old and one new row."""
+        return lru_cache(2)(self.result_serde.decode)
 
     @property
     def can_migrate(self) -> bool:

@@ -57,6 +57,10 @@ class ChangesNode(Node):
     def given_serde(self) -> Serde[Any]:
         return self.row_serde
 
+    def decoder(self) -> Callable[[bytes], Any]:
+        """For its own rows."""
+        return self.row_serde.decode
+
     @property
     def public_name(self) -> str:
         is_part = self.in_view is None and len(self.children) == 1
@@ -150,7 +154,7 @@ class RowKeyNode(ChangeStepNode):
             spell = _respeller(self.key_serde) if self.has_sql_nulls else lambda key: key
             return lambda key, one: () if one[0] is one[1] is None else ((spell(key), one),)
         key_of, encode = self.repeatable(self.key_of), self.key_serde.encode
-        decode, keyless = self.row_serde.decode, NO_KEY if self.keeps_keyless else None
+        decode, keyless = self.decoder(), NO_KEY if self.keeps_keyless else None
         has_sql_nulls = self.has_sql_nulls
 
         def group_of(row: bytes) -> bytes | None:
@@ -224,6 +228,10 @@ class TableRowsNode(RowKeyNode):
     carries_rows = True
     reads_values = takes_changes = only_grows = False
 
+    def decoder(self) -> Callable[[bytes], Any]:
+        table = self.parents[0].store
+        return table.shared_decode if table and self.only_reads else super().decoder()
+
     def changer(self) -> Changer:
         rekey, size = super().changer(), self.window_bytes_in_key
         if not size:
@@ -272,7 +280,7 @@ class RowMapNode(ChangeStepNode):
         if self.function is None:
             tag = pack(self.tag)
             return lambda key, change: ((key, (*change[:2], tag + change[2], change[3])),)
-        reads_old, decode = self.reads_old_rows, parent.row_serde.decode
+        reads_old, decode = self.reads_old_rows, parent.decoder()
         function = self.repeatable(self.function) if reads_old else self.function
         encode = with_round_trips(self.row_serde, "value", self.name).encode
 

@@ -205,13 +205,14 @@ class TableJoinNode(StoreNode):
         return rows_layout(self.window_of_rows)
 
     def build(self, context: StepContext) -> Table:
-        left, right = self.tables
+        tables = (context.operator_of(one, Table) for one in self.tables)
+        left, right = (one.shared_value_of if self.only_reads else one.value_of for one in tables)
         join = TableJoin(
             context.stores[self.name],
             self.checked_serde(context, self.state_serde),
             context.pulse.before(self.function),
-            context.operator_of(left, Table).value_of,
-            context.operator_of(right, Table).value_of,
+            left,
+            right,
             how=self.how,
             on_failure=context.on_failure,
             cache_entries=context.cache_entries,
