@@ -777,6 +777,9 @@ class Fuser(TimeWriter):
         cursor = replace(self._value_only(cursor), is_shared=False)
         if not is_shared or (cursor.serde is not None and cursor.serde.is_immutable):
             return cursor
+        if self._step is not None and self._step.only_reads:
+            self._buffered.add(cursor.value)  # A later step must not change what this one keeps.
+            return cursor
         if cursor.raw is not None:
             return self._decode(replace(cursor, value=None))
         name = self._name_for("value")
