@@ -2,16 +2,22 @@
 
 python -m tests.views.against_duckdb --seeds 5000
 python -m tests.views.against_duckdb --first 17 --seeds 1 --show      # one seed, with its plan
+
+Every fourth seed has a view that goes by event time, whose records come in disorder.
+A seed draws again, at most twice, while DuckDB's last answer is empty. It counts as empty if that stays so.
 """
 
 from __future__ import annotations
 
 import argparse
+import re
 import sys
 import time
 from collections import Counter
-from dataclasses import astuple
-from functools import cache
+from dataclasses import astuple, dataclass
+from datetime import datetime, timedelta
+from functools import cache, cached_property
+from itertools import count
 from random import Random
 
 import duckdb
@@ -19,123 +25,220 @@ import duckdb
 import flowlog as fl
 from flowlog.streams.api.table import Table
 from flowlog.views.expressions import UnsupportedSqlError
+from tests.streams.arrivals import WAYS
 
-from .random_queries import STREAMS, TABLES, Queries, Row, random_row
+from .in_time import GRACE_MS, LAGS, batch_answer, lagged_answer, rows_of, streamed_answer
+from .random_queries import FIELDS, STREAMS, TABLES, Queries
+from .random_values import COLUMNS, REAL, START, Row, random_row
+from .test_time import Event, events
+from .timed_queries import TimedQueries
 
 KEYS = ("a", "b", "k1", "k2", "k3", "k4")
-NO_EQUALITY = "has no equality"
-"""The only refusal that a generated query may meet: a value such as `1` does not read its side."""
+DRAWS = 3
+REFUSALS = ("has no equality",)
+"""All that a generated query may meet. The first: a value such as `1` does not read its side."""
 
 
 @cache
 def database() -> duckdb.DuckDBPyConnection:
-    return duckdb.connect(config={"threads": 1})
+    connection = duckdb.connect(config={"threads": 1})
+    connection.execute("set timezone = 'UTC'")
+    return connection
+
+
+@dataclass
+class Round:
+    """Records, each as a topic, a key and a row; and then the time to which the clock moves."""
+
+    records: list[tuple[str, str, Row | None]]
+    now: datetime
 
 
 class Run:
-    """One seed: a view, and for some seeds a second one that may read it."""
+    """A view, and for some seeds a second one that may read it."""
 
-    def __init__(self, seed: int, given: str = "") -> None:
-        """`given` replaces the first query. It must give each source an alias that begins with x."""
+    def __init__(self, seed: object, given: str = "") -> None:
+        """`given` replaces the generated queries. It must give each source an alias that begins with x."""
         self.random = random = Random(seed)
-        self.app, queries = fl.App("app"), Queries(random)
-        for name in TABLES:
-            self.app.table(name, value=Row)
-        for name in STREAMS:
-            self.app.topic(name, value=Row)
-        self.queries, self.views, self.added = {}, {}, {}
-        for name in ("v1", "v2")[: 1 if given else random.choice((1, 1, 1, 2))]:
-            sql, columns = queries.query(
-                depth=random.choice((0, 1, 1, 1, 2)) if name == "v1" else 1
-            )
-            sql = self.queries[name] = given or sql
-            view = self.views[name] = self.app.view(name, sql, keep_streams=True)
+        self.queries, self._floats = {"v1": given}, {}
+        if not given:
+            self._draw_queries()
+        texts = " ".join(self.queries.values())
+        self.read = [name for name in (*TABLES, *STREAMS) if f"{name} x" in texts]
+        now, has_clock = START, "now()" in texts or "current_date" in texts
+        self.rounds = [Round([], now), Round([self._record(name) for name in self.read], now)]
+        for _ in range(3):
+            names = random.choices(self.read, k=random.choice((1, 4, 12, 20)))
+            now += timedelta(hours=random.choice((0, 7, 12, 24)) * has_clock)
+            self.rounds.append(Round([self._record(name, deletes=0.3) for name in names], now))
+        self._answers, self.row_count = {}, 0
+
+    def _draw_queries(self) -> None:
+        random = self.random
+        queries = Queries(random, has_clock=random.random() < 0.3)
+        for name in ("v1", "v2")[: random.choice((1, 1, 1, 2))]:
+            depth = random.choice((0, 1, 1, 1, 2)) if name == "v1" else 1
+            self.queries[name], columns = queries.query(depth)
+            self._floats[name] = [one.sql for one in columns if one.kind == REAL]
+            queries.names = {name: columns, "t1": FIELDS} | queries.names
+
+    def _record(self, name: str, deletes: float = 0) -> tuple[str, str, Row | None]:
+        is_delete = name in TABLES and self.random.random() < deletes
+        return name, self.random.choice(KEYS), None if is_delete else random_row(self.random)
+
+    def is_empty(self) -> bool:
+        return not all(self._answer(name, len(self.rounds)) for name in self.queries)
+
+    def declare(self) -> fl.App:
+        app, self.views, self.added = fl.App("app"), {}, {}
+        for name in self.read:
+            (app.table if name in TABLES else app.topic)(name, value=Row)
+        for name, sql in self.queries.items():
+            view = self.views[name] = app.view(name, sql, keep_streams=True)
             if not isinstance(view, Table):
                 view.to(f"{name}-out")
                 self.added[name] = []
-            queries.names = {name: columns, "t1": queries.names["t1"]} | queries.names
-        self.rows = {name: {} for name in (*TABLES, *STREAMS)}
-        self.row_count = 0
+        return app
 
-    def run(self) -> None:
-        random = self.random
-        with self.app.test(partitions=random.choice((1, 4))) as t:
-            self._check(t)
-            with t.backlog():
-                for name in self.rows:
-                    self._send(t, name, random_row(random))
-            self._check(t)
-            for _ in range(3):
-                self._change(t)
-                self._check(t)
+    def run(self, app: fl.App | None = None) -> None:
+        with (app or self.declare()).test(partitions=self.random.choice((1, 4))) as t:
+            for round_count, one in enumerate(self.rounds, 1):
+                if one.records:
+                    self._play(t, one)
+                self._check(t, round_count)
 
-    def _change(self, t) -> None:
+    def _play(self, t, one: Round) -> None:
+        """The timestamps are in any order, on which these views must not depend."""
         random, way = self.random, self.random.choice(("backlog", "backlog", "commit", "crash"))
         with t.backlog() if way == "backlog" else t.one_commit():
-            for _ in range(random.choice((1, 4, 12, 20))):
-                name = random.choice(self.read)
-                is_delete = name in TABLES and random.random() < 0.3
-                self._send(t, name, None if is_delete else random_row(random))
+            for name, key, row in one.records:
+                t.send(name, row, key=key, timestamp=t.now_ms - random.choice((0, 0, 5, 90_000)))
+            if way != "backlog":
+                self._advance(t, one.now)
             if way == "crash":
                 t.crash(at=random.choice(("now", "flushed", "committed")))
                 t.restart(wipe_state=random.random() < 0.5, records=random.choice((None, 1, 3)))
+        self._advance(t, one.now)
 
-    @property
-    def read(self) -> list[str]:
-        return [x for x in self.rows if any(f"{x} x" in sql for sql in self.queries.values())]
+    def _advance(self, t, now: datetime) -> None:
+        if ahead_ms := int(now.timestamp() * 1000) - t.now_ms:
+            t.advance(ahead_ms)
 
-    def _send(self, t, name: str, row: Row | None) -> None:
-        key, rows = self.random.choice(KEYS), self.rows[name]
-        t.send(name, row, key=key)
-        if row is None:
-            rows.pop(key, None)
-        else:
-            rows[key if name in TABLES else len(rows)] = (*astuple(row), key)
-
-    def _check(self, t) -> None:
-        named = [f"{name} as ({_as_sql(self.rows[name].values())})" for name in self.read]
+    def _check(self, t, count: int) -> None:
         for name, view in self.views.items():
-            named.append(f"{name} as ({self.queries[name]})")
-            expected = database().execute(f"with {', '.join(named)} from {name}").fetchall()
             if isinstance(view, Table):
                 rows = [row for _, row in t.table(view).items()]
             else:
-                rows = self.added[name] = self.added[name] + [
-                    x.value for x in t.read(f"{name}-out")
-                ]
-            found, wanted = Counter(tuple(row.values()) for row in rows), Counter(expected)
+                self.added[name] += [one.value for one in t.read(f"{name}-out")]
+                rows = self.added[name]
+            found, wanted = Counter(tuple(row.values()) for row in rows), self._answer(name, count)
             assert found == wanted, f"{name} lacks {wanted - found}, and has {found - wanted} too"
             self.row_count += len(rows)
+
+    def _answer(self, view: str, count: int) -> Counter:
+        """DuckDB's, after so many rounds."""
+        if (view, count) not in self._answers:
+            rows = {name: {} for name in self.read}
+            for name, key, row in (x for one in self.rounds[:count] for x in one.records):
+                if row is None:
+                    rows[name].pop(key, None)
+                else:
+                    rows[name][key if name in TABLES else len(rows[name])] = *astuple(row), key
+            named = [f"{name} as ({_as_sql(held.values())})" for name, held in rows.items()]
+            for name, sql in self.queries.items():
+                named.append(f"{name} as ({_with_doubles(sql, self._floats.get(name))})")
+                if name == view:
+                    break
+            sql = _for_duckdb(f"with {', '.join(named)} from {view}", self.rounds[count - 1].now)
+            self._answers[view, count] = Counter(rows_of(database().sql(sql)))
+        return self._answers[view, count]
+
+
+def _with_doubles(sql: str, floats: list[str] | None) -> str:
+    """A float is a double for whatever reads a view."""
+    casts = ", ".join(f"{name}::double as {name}" for name in floats or ())
+    return f"select * replace ({casts}) from ({sql})" if casts else sql
+
+
+def _for_duckdb(sql: str, now: datetime) -> str:
+    """A view's `any_value` is the least."""
+    sql = sql.replace("now()", f"timestamptz '{now}'").replace("any_value(", "min(")
+    return sql.replace("current_date", f"date '{now.date()}'")
 
 
 def _as_sql(rows) -> str:
     def literal(value: object) -> str:
-        return "null" if value is None else f"'{value}'" if isinstance(value, str) else str(value)
+        return "null" if value is None else f"'{value}'"
 
-    types = (
-        "null::bigint id, null::bigint n, null::bigint m, null::varchar word, null::varchar _key"
-    )
-    values = ", ".join(f"({', '.join(map(literal, row))})" for row in rows)
-    return f"select {types} where false" + f" union all from (values {values})" * bool(values)
+    columns = re.findall(r"(\w+) (\w+(?:\(.*\))?)", COLUMNS)
+    items = ", ".join(f"col{at}::{kind} as {name}" for at, (name, kind) in enumerate(columns))
+    values = ", ".join(f"({', '.join(map(literal, x))})" for x in rows or [[None] * len(columns)])
+    return f"select {items} from (values {values})" + " where false" * (not rows)
 
 
-def run_seed(seed: int, *, show: bool = False) -> str:
-    """ "rows" if the views had some, "empty" or "refused". Raises if a view is wrong."""
-    try:
-        run = Run(seed)
-    except UnsupportedSqlError as error:
-        if NO_EQUALITY not in str(error):
+class TimedRun:
+    """A view that goes by event time. It is compared once its input has ended."""
+
+    def __init__(self, seed: object) -> None:
+        random = Random(seed)
+        self.queries = {"v": TimedQueries(random).timed_query()}
+        self._seed, self._way = random.randrange(2**32), random.choice((*WAYS[1:], *LAGS))
+        names = re.findall(r"from ([abcd]) x", self.queries["v"])
+        self._records = [
+            one._replace(key=random.choice(KEYS))
+            for one in events(self._seed, has_micros=False)
+            if one.topic in names
+        ]
+
+    @cached_property
+    def _answer(self) -> Counter:
+        return batch_answer(_for_duckdb(self.queries["v"], START), self._records)
+
+    def is_empty(self) -> bool:
+        return not self._answer
+
+    def declare(self) -> fl.App:
+        app = fl.App("app", wait="1h")
+        for name in sorted({one.topic for one in self._records}):
+            app.topic(name, value=Event, ts="t" if name in "ab" else "ms")
+        self._view = app.view("v", self.queries["v"], grace=GRACE_MS, keep_streams=True)
+        return app
+
+    def run(self, app: fl.App) -> None:
+        answer = lagged_answer if self._way in LAGS else streamed_answer
+        found = answer(app, self._view, self._records, self._way, self._seed)
+        wanted = self._answer
+        assert found == wanted, (
+            f"{self._way}: it lacks {wanted - found}, and has {found - wanted} too"
+        )
+
+
+def run_seed(seed: int, *, show: bool = False, redrawn: Counter[str] | None = None) -> str:
+    """ "rows" if each view ends with some, else "empty". Raises if a view is wrong.
+
+    `redrawn` counts why draws were not run.
+    """
+    redrawn, empty_count = Counter() if redrawn is None else redrawn, 0
+    for draw in count():
+        run = (TimedRun if seed % 4 == 3 else Run)(f"{seed}/{draw}")
+        try:
+            if (is_empty := run.is_empty()) and (empty_count := empty_count + 1) < DRAWS:
+                redrawn["empty"] += 1
+                continue
+            try:
+                app = run.declare()
+            except UnsupportedSqlError as error:
+                if not any(one in str(error) for one in REFUSALS):
+                    raise
+                redrawn["refused"] += 1
+                continue
+            for view in app.topology().describe()["views"] if show else ():
+                print(run.queries[view["name"]], view["plan"], sep="\n")
+            run.run(app)
+        except Exception as error:
+            error.add_note(f"seed {seed}: {run.queries}")
             raise
-        return "refused"
-    if show:
-        for view in run.app.topology().describe()["views"]:
-            print(run.queries[view["name"]], view["plan"], sep="\n")
-    try:
-        run.run()
-    except Exception as error:
-        error.add_note(f"seed {seed}: {run.queries}")
-        raise
-    return "rows" if run.row_count else "empty"
+        return "empty" if is_empty else "rows"
 
 
 def main() -> int:
@@ -145,16 +248,17 @@ def main() -> int:
     parser.add_argument(
         "--show", action="store_true", help="print the plans, and stop at a failure"
     )
-    options, outcomes = parser.parse_args(), Counter[str]()
+    options, outcomes, redrawn = parser.parse_args(), Counter[str](), Counter[str]()
     for seed in range(options.first, options.first + options.seeds):
         try:
-            outcomes[run_seed(seed, show=options.show)] += 1
+            outcomes[run_seed(seed, show=options.show, redrawn=redrawn)] += 1
         except Exception as error:
             if options.show:
                 raise
             outcomes["failed"] += 1
             print(f"seed {seed}: {error!r:.300}", flush=True)
     print(f"{dict(outcomes)} in {time.process_time():.0f} CPU s")
+    print(f"{outcomes['empty'] / options.seeds:.1%} are empty; drawn again: {dict(redrawn)}")
     return 1 if outcomes["failed"] else 0
 
 

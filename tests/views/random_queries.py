@@ -1,47 +1,30 @@
 """Generates queries over three tables and two streams. Any of them has one right answer.
 
-Values come from small sets, so that rows match, tie and repeat. A ranking sorts by all its columns, so
-only equal rows tie.
+A ranking sorts by all its columns, so only equal rows tie.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from itertools import count
+import re
 from random import Random
 
+from .random_values import DECIMAL, MOMENT, NUMBER, TEXT, TEXTS, Value, Values
+
 TABLES, STREAMS = ("t1", "t2", "t3"), ("s1", "s2")
-TEXTS = ("a", "b", "", "\\N", "k1")
+FIELDS = [
+    *map(Value, ("id", "n", "m")),
+    *(Value(name, TEXT) for name in ("word", "_key")),
+    Value("price", DECIMAL),
+    Value("seen", MOMENT),
+]
 
 
-@dataclass
-class Row:
-    id: int
-    n: int | None
-    m: int | None
-    word: str | None
-
-
-@dataclass(frozen=True)
-class Value:
-    sql: str
-    is_text: bool = False
-    may_be_null: bool = True
-
-
-def random_row(random: Random) -> Row:
-    numbers = [None, 0, 1, 1, 2, 3]
-    words = [None, *TEXTS]
-    return Row(random.randrange(3), *random.choices(numbers, k=2), random.choice(words))
-
-
-class Queries:
+class Queries(Values):
     """`names` are what FROM may use, each with its columns."""
 
-    def __init__(self, random: Random) -> None:
-        self.random, self._numbers = random, count(1)
-        fields = [Value("id", may_be_null=False), Value("n"), Value("m"), Value("word", True)]
-        self.names = {name: [*fields, Value("_key", True, False)] for name in (*TABLES, *STREAMS)}
+    def __init__(self, random: Random, *, has_clock: bool = False) -> None:
+        super().__init__(random, has_clock=has_clock)
+        self.names = dict.fromkeys((*TABLES, *STREAMS), FIELDS)
 
     def query(self, depth: int) -> tuple[str, list[Value]]:
         """The text, and its columns."""
@@ -53,15 +36,14 @@ class Queries:
             del self.names[name]
             return f"with {name} as ({sql}) {first[0]}", first[1]
         if depth and self._chance(0.15):
-            kinds = [self._chance(0.3) for _ in range(self.random.randint(1, 3))]
+            kinds = [self._kind() for _ in range(self.random.randint(1, 3))]
             (one, columns), (other, _) = (self._select(depth - 1, kinds=kinds) for _ in range(2))
-            columns = [Value(x.sql, x.is_text) for x in columns]
             way = self._of("union all", "union all", "union", "except", "intersect")
             return f"({one}) {way} ({other})", columns
         return self._select(depth)
 
     def _select(
-        self, depth: int, kinds: list[bool] | None = None, named: str = ""
+        self, depth: int, kinds: list[str] | None = None, named: str = ""
     ) -> tuple[str, list[Value]]:
         source, scope, tests = self._from(depth, named)
         tests += [self._filter(scope, depth) for _ in range(self._of(0, 0, 1, 1, 2))]
@@ -75,7 +57,7 @@ class Queries:
             scope, window = self._with_partitions(scope)
             tail += window
         values = [self._value(scope, kind) for kind in kinds] if kinds else self._values(scope)
-        columns = [Value(f"c{at}", x.is_text, x.may_be_null) for at, x in enumerate(values)]
+        columns = [Value(f"c{at}", x.kind) for at, x in enumerate(values)]
         items = ", ".join(f"{x.sql} as {y.sql}" for x, y in zip(values, columns, strict=True))
         sql = f"select {self._of('', '', '', '', 'distinct ')}{items} from {source}{tail}"
         if self._chance(0.2):
@@ -85,36 +67,49 @@ class Queries:
         )
 
     def _values(self, scope: list[Value]) -> list[Value]:
-        return [self._value(scope, self._chance(0.3)) for _ in range(self.random.randint(1, 3))]
+        return [self._value(scope, self._kind()) for _ in range(self.random.randint(1, 3))]
 
     def _grouped(self, scope: list[Value]) -> tuple[list[Value], str]:
-        groups = [self._value(scope, self._chance(0.4), 1) for _ in range(self._of(0, 1, 1, 1, 2))]
-        groups = [one for one in groups if "." in one.sql]
-        number, text = self._value(scope, False).sql, self._value(scope, True).sql
+        groups = [self._value(scope, self._kind(), 1) for _ in range(self._of(0, 1, 1, 1, 2))]
+        groups = [one for one in groups if re.search(r"x\d+\.", one.sql)]
+        number, text = self._value(scope, NUMBER).sql, self._value(scope, TEXT).sql
+        other = self._value(scope, self._kind())
         aggregates = [
-            Value("count(*)", may_be_null=False),
-            Value(f"count({self._of('', 'distinct ')}{self._of(number, text)})", may_be_null=False),
+            Value("count(*)"),
+            Value(f"count({self._of('', 'distinct ')}{self._of(number, text)})"),
             Value(f"{self._of('sum', 'min', 'max')}({number})"),
             Value(f"sum({number}) filter (where {self._condition(scope)})"),
-            Value(f"{self._of('min', 'max')}({text})", True),
+            Value(f"{self._of('min', 'max')}({text})", TEXT),
             self._of(
                 Value(f"sum(distinct {number})"),
                 Value(f"(2 * median({number}))::bigint"),
                 Value(f"quantile_disc({number}, 0.7)"),
-                Value(f"string_agg({text}, '-' order by {number} + 0 desc, {text} || '')", True),
+                Value(f"string_agg({text}, '-' order by {number} + 0 desc, {text} || '')", TEXT),
+            ),
+            self._of(
+                Value(f"{self._of('min', 'max', 'any_value')}({other.sql})", other.kind),
+                Value(f"quantile_disc({other.sql}, 0.5)", other.kind),
+                Value(f"count(distinct {other.sql})"),
+                Value(f"sum({self._column(scope, DECIMAL)})", DECIMAL),
+            ),
+            self._of(
+                Value(f"round(997 * avg({self._of('', 'distinct ')}{number}) + 1e-6)::bigint"),
+                Value(f"round(4 * quantile_cont({number}, 0.25))::bigint"),
+                Value(f"count_if({self._condition(scope)})"),
+                Value(f"{self._of('bool_and', 'bool_or')}({self._condition(scope)})::bigint"),
+                Value(f"{self._of('arg_min', 'arg_max')}({number}, -({number}))"),
             ),
         ]
         keys = ", ".join(x.sql for x in groups)
         if groups and self._chance(0.3):
             first, last = groups[0].sql, groups[-1].sql
-            aggregates += [Value(f"grouping({self._of(keys, last)})", may_be_null=False)] * 2
+            aggregates += [Value(f"grouping({self._of(keys, last)})")] * 2
             keys = self._of(
                 f"rollup ({keys})",
                 f"cube ({keys})",
                 f"{first}, rollup ({last})",
                 f"grouping sets (({first}), ({last}){self._of('', ', ()', f', ({keys})')})",
             )
-            groups = [Value(x.sql, x.is_text) for x in groups]
         scope = [*groups, *groups, *aggregates]
         tail = f" group by {keys or '()'}"
         return scope, tail + (f" having {self._condition(scope)}" if self._chance(0.3) else "")
@@ -126,12 +121,13 @@ class Queries:
             terms = [self._of(*scope).sql for _ in range(self._of(0, 1, 1, 2))]
             return f"(partition by {', '.join(terms)})" if terms else "()"
 
-        number, text = self._column(scope, False), self._column(scope, True)
+        number, text = self._column(scope, NUMBER), self._column(scope, TEXT)
         name = self._name("p")
         values = [
             Value(f"{self._of('sum', 'min', 'count')}({number}) over {partition()}"),
-            Value(f"count(*) over {name}", may_be_null=False),
-            Value(f"max({text}) over {self._of(name, partition())}", True),
+            Value(f"count(*) over {name}"),
+            Value(f"round(997 * {number} / nullif(sum({number}) over {name}, 0) + 1e-6)::bigint"),
+            Value(f"max({text}) over {self._of(name, partition())}", TEXT),
         ]
         return [*scope, *values, *values], f" window {name} as {partition()}"
 
@@ -145,7 +141,7 @@ class Queries:
             self._by_peers(columns, part) if self._chance(0.4) else self._by_place(columns, name)
             for _ in range(self.random.randint(1, 3))
         ]
-        added = [Value(self._name("o"), x.is_text) for x in values if may_add]
+        added = [Value(self._name("o"), x.kind) for x in values if may_add]
         items = "".join(f", {x.sql} as {y.sql}" for x, y in zip(values, added, strict=False))
         sql = f"select *{items} from ({sql}) window {name} as ({whole})"
         if not may_add or self._chance(0.3):
@@ -169,8 +165,8 @@ class Queries:
         )
 
     def _by_place(self, columns: list[Value], window: str) -> Value:
-        is_text = self._chance(0.3)
-        value, nulls = self._column(columns, is_text), self._of("", "", " ignore nulls")
+        kind = self._kind()
+        value, nulls = self._column(columns, kind), self._of("", "", " ignore nulls")
         ends = ["2 preceding", "1 preceding", "current row", "1 following", "3 following"]
         ends = ["unbounded preceding"] * 2 + ends + ["unbounded following"]
         start = self.random.randrange(len(ends) - 1)
@@ -180,13 +176,13 @@ class Queries:
         picks = f"first_value({value}{nulls})", f"last_value({value}{nulls})", nth
         return self._of(
             Value(f"{self._of('row_number()', 'ntile(3)')} over {window}"),
-            Value(f"{self._of('lag', 'lead')}({value}{more}) over {window}", is_text),
-            Value(f"{self._of(*picks)} over {self._of(frame, frame, window)}", is_text),
+            Value(f"{self._of('lag', 'lead')}({value}{more}) over {window}", kind),
+            Value(f"{self._of(*picks)} over {self._of(frame, frame, window)}", kind),
             Value(f"{self._aggregate(columns)} over {frame}"),
         )
 
     def _aggregate(self, columns: list[Value]) -> str:
-        number = self._column(columns, False)
+        number = self._column(columns, NUMBER)
         return self._of(
             "count(*)",
             f"{self._of('sum', 'sum', 'min', 'max', 'count')}({number})",
@@ -196,7 +192,7 @@ class Queries:
     def _subquery_value(self, scope: list[Value], depth: int) -> Value:
         source, inner = self._relation(depth - 1)
         where = f"from {source} where {self._of('true', self._equality(scope, inner))}"
-        outer, value = self._column(scope, False), self._column(inner, False)
+        outer, value = self._column(scope, NUMBER), self._column(inner, NUMBER)
         forms = (
             f"(select {self._of('sum', 'max', 'count')}({value}) {where})",
             f"(select {value} {where} order by 1{self._of('', ' desc')} limit 1)",
@@ -215,7 +211,7 @@ class Queries:
         if may_add and self._chance(0.4):
             test = self._of(f"r <= {size}", f"r = {size}", f"{size + 1} > r", "r between 2 and 3")
             sql = f"select * from (select *, {rank} as r from ({sql})) where {test}"
-            return sql, [*columns, Value("r", may_be_null=False)]
+            return sql, [*columns, Value("r")]
         return self._of(
             f"{sql} order by {order} limit {size}{self._of('', '', ' offset 1')}",
             f"select * from ({sql}) qualify {rank} <= {size}",
@@ -240,13 +236,11 @@ class Queries:
                 return f"{sql}, {other}", [*scope, *columns], [on]
             sql += f" {how} join {other} on {on}"
             scope = scope if how in ("semi", "anti") else [*scope, *columns]
-            if how in ("left", "right", "full"):
-                scope = [Value(one.sql, one.is_text) for one in scope]
         return sql, scope, []
 
     def _few_rows(self, source: str, columns: list[Value], how: str) -> tuple[str, list[Value]]:
         """A relation that needs no equality to be joined."""
-        number, text = self._column(columns, False), self._column(columns, True)
+        number, text = self._column(columns, NUMBER), self._column(columns, TEXT)
         forms = [
             f"select max({number}), min({text}) from {source}{self._of('', ' limit 5')}",
             f"select {number}, {text} from {source} order by 1, 2 limit 2",
@@ -259,19 +253,20 @@ class Queries:
             forms += [f"values {', '.join(rows)}"] * 2
         alias = self._name("x")
         sql = f"({self._of(*forms)}) {alias}(n, word)"
-        return sql, [Value(f"{alias}.n"), Value(f"{alias}.word", True)]
+        return sql, [Value(f"{alias}.n"), Value(f"{alias}.word", TEXT)]
 
     def _relation(self, depth: int, named: str = "") -> tuple[str, list[Value]]:
         if not named and depth and self._chance(0.3):
             sql, columns = self.query(depth - 1)
             sql = f"({sql})"
         else:
-            sql = named or self._of(*self.names, *TABLES)
+            sql = named or self._of(*self.names, *(one for one in TABLES if one in self.names))
             columns = self.names[sql]
         alias = self._name("x")
-        return f"{sql} {alias}", [
-            Value(f"{alias}.{x.sql}", x.is_text, x.may_be_null) for x in columns
-        ]
+        scope = [Value(f"{alias}.{x.sql}", x.kind) for x in columns]
+        if columns is FIELDS:
+            scope.append(Value(f"({alias}.doc ->> '{self._of('a', '$.a')}')", TEXT))
+        return f"{sql} {alias}", scope
 
     def _filter(self, scope: list[Value], depth: int) -> str:
         if not depth or self._chance(0.6):
@@ -280,7 +275,7 @@ class Queries:
         link, negated = self._equality(scope, inner), self._of("", "not ")
         own = f" and {self._condition(inner)}" * self._chance(0.4)
         both = f" and {self._condition([*scope, *inner])}" * self._chance(0.3)
-        outer, value = self._column(scope, False), self._column(inner, False)
+        outer, value = self._column(scope, NUMBER), self._column(inner, NUMBER)
         aggregate = self._of("count(*)", f"sum({value})", f"max({value}) + 1", f"count({value})")
         return self._of(
             f"{negated}exists (select 1 from {source} where {link}{own}{both})",
@@ -291,53 +286,3 @@ class Queries:
             f"{outer} {self._of('<', '=', '>=')} (select {aggregate} from {source} where true{own})",
             f"({self._condition(scope)} or {negated}exists (from {source} where {link}{own}))",
         )
-
-    def _equality(self, left: list[Value], right: list[Value]) -> str:
-        is_text = self._chance(0.3)
-        return f"{self._column(left, is_text)} = {self._column(right, is_text)}"
-
-    def _column(self, scope: list[Value], is_text: bool) -> str:
-        """One that reads a column, whatever types the scope has."""
-        if fitting := [one for one in scope if one.is_text == is_text]:
-            return self._of(*fitting).sql
-        return (
-            f"cast({self._of(*scope).sql} as varchar)"
-            if is_text
-            else f"length({self._of(*scope).sql})"
-        )
-
-    def _condition(self, scope: list[Value]) -> str:
-        is_text = self._chance(0.2)
-        one, other = self._column(scope, is_text), self._value(scope, is_text, 1).sql
-        test = self._of(
-            f"{one} {self._of('=', '<>', '<', '>=', '<=')} {other}",
-            f"{one} <= {other}",
-            f"{one} is {self._of('', 'not ', 'not ')}null",
-            f"{one} is distinct from {other}",
-        )
-        return f"({test} or {self._condition(scope)})" if self._chance(0.25) else f"({test})"
-
-    def _value(self, scope: list[Value], is_text: bool, depth: int = 2) -> Value:
-        fitting = [one for one in scope if one.is_text == is_text]
-        literal = f"'{self._of(*TEXTS)}'" if is_text else str(self.random.randrange(3))
-        if fitting and self._chance(0.65):
-            return self._of(*fitting)
-        if not depth or self._chance(0.2):
-            return Value(literal, is_text, False)
-        one, other = self._column(scope, is_text), self._value(scope, is_text, depth - 1).sql
-        operator = "||" if is_text else self._of("+", "-", "*")
-        forms = (
-            f"({one} {operator} {other})",
-            f"coalesce({one}, {literal})",
-            f"nullif({one}, {other})",
-        )
-        return Value(self._of(*forms), is_text)
-
-    def _name(self, letter: str) -> str:
-        return f"{letter}{next(self._numbers)}"
-
-    def _chance(self, share: float) -> bool:
-        return self.random.random() < share
-
-    def _of(self, *choices):
-        return self.random.choice(choices)
