@@ -10,6 +10,8 @@ A seed draws again, at most twice, while DuckDB's last answer is empty. It count
 from __future__ import annotations
 
 import argparse
+import gc
+import logging
 import re
 import sys
 import time
@@ -35,8 +37,8 @@ from .timed_queries import TimedQueries
 
 KEYS = ("a", "b", "k1", "k2", "k3", "k4")
 DRAWS = 3
-REFUSALS = ("has no equality",)
-"""All that a generated query may meet. The first: a value such as `1` does not read its side."""
+REFUSALS = "has no equality", "cannot read the clock in this part"
+"""All that a generated query may meet: for a value such as `1` in ON, and for the clock in a running total."""
 
 
 @cache
@@ -249,6 +251,9 @@ def main() -> int:
         "--show", action="store_true", help="print the plans, and stop at a failure"
     )
     options, outcomes, redrawn = parser.parse_args(), Counter[str](), Counter[str]()
+    logging.disable(logging.NOTSET if options.show else logging.WARNING)
+    gc.freeze()
+    gc.set_threshold(50_000)
     for seed in range(options.first, options.first + options.seeds):
         try:
             outcomes[run_seed(seed, show=options.show, redrawn=redrawn)] += 1
