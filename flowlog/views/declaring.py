@@ -85,16 +85,15 @@ def add_view(
             except UnsupportedSqlError as error:
                 raise error.at(parse(sql)) from None
             steps = added()
-            called = _called(query, by_name)
             part = ViewPart(
                 name,
                 plan_text(query),
-                called,
+                _called(query, by_name),
                 value_type=value,
                 causes=causes_of(query.plan),
                 empty_row=empty_row_of(query),
                 has_grace=has_grace,
-                only_reads=not called and all(one.type.is_ordered for one in query.columns),
+                only_reads=all(one.type.is_ordered for one in query.columns),
             )
             for step in steps:
                 step.on_error = policy

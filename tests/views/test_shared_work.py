@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import asdict, dataclass
+from typing import Any
 
 import pytest
 
@@ -19,7 +20,7 @@ FORMS = [
 class Order:
     who: str
     n: int
-    tags: list[str]
+    extra: dict[str, Any]
 
 
 def decodes_of_an_update(kind, forms):
@@ -36,9 +37,9 @@ def decodes_of_an_update(kind, forms):
     for number, form in enumerate(forms):
         app.view(f"v{number}", form.format("orders", 10 + number)).to(f"out{number}")
     with app.test() as t:
-        t.send("orders", Order("ada", 1, []), key="k")
+        t.send("orders", Order("ada", 1, {}), key="k")
         decoded.clear()
-        t.send("orders", Order("ada", 2, []), key="k")
+        t.send("orders", Order("ada", 2, {}), key="k")
     return len(decoded)
 
 
@@ -47,9 +48,9 @@ def test_more_views_decode_no_more_rows(kind):
     assert decodes_of_an_update(kind, FORMS * 3) == decodes_of_an_update(kind, FORMS) <= 5
 
 
-def tagged(tags: list[str]) -> int:
-    tags.append("x")
-    return len(tags)
+def tagged(extra: dict[str, Any]) -> int:
+    extra[str(len(extra))] = 0
+    return len(extra)
 
 
 @pytest.mark.parametrize("kind", ["table", "topic"])
@@ -57,17 +58,18 @@ def test_code_that_changes_its_input_changes_no_other_view(kind):
     app = fl.App("app")
     orders = getattr(app, kind)("orders", value=Order)
     for name in "ab":
-        app.view(f"{name}1", "select tagged(tags) k from orders", functions=[tagged]).to(name)
-        listed = app.view(f"{name}2", "select tags from orders")
+        app.view(f"{name}1", "select tagged(extra) k from orders", functions=[tagged]).to(name)
+        twice = "select extra from orders union all select extra from orders"
+        listed = app.view(f"{name}2", f"with w as ({twice}) from w union all from w")
 
         @app.stream(listed, name=f"{name}3", to=name)
         def spoil(row: dict) -> dict:
-            return {"k": tagged(row["tags"])}
+            return {"k": tagged(row["extra"])}
 
     app.view("first", "select who from orders").to("who")
     with app.test() as t:
-        t.send(orders, Order("ada", 1, []), key="k")
-        assert [one.value["k"] for name in "ab" for one in t.read(name)] == [1] * 4
+        t.send(orders, Order("ada", 1, {}), key="k")
+        assert [one.value["k"] for name in "ab" for one in t.read(name)] == [1] * 10
 
 
 def test_each_view_reports_its_own_failure_of_a_shared_row():
@@ -77,6 +79,6 @@ def test_each_view_reports_its_own_failure_of_a_shared_row():
     for name in "ab":
         app.view(name, "select who::int i from orders")
     with app.test() as t:
-        t.send("orders", Order("ada", 1, []), key="k")
+        t.send("orders", Order("ada", 1, {}), key="k")
         assert sorted(one.step for one in t.dead_letters()) == ["a", "b"]
         assert t.table(good)["k"]["m"] == 2

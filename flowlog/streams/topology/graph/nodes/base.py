@@ -95,8 +95,8 @@ class ViewPart:
     causes, empty_row: see `Source` in `flowlog.views`.
     has_grace: the view goes by event time.
     may_fail: the step takes changing rows, and its expressions can fail for some.
-    only_reads: the user's code gets nothing of its input that it could change: the view calls no
-        function, and shows no list, struct or JSON.
+    only_reads: the view shows no list, struct or JSON, which a later step could change. Its
+        functions get copies.
     """
 
     view: str
