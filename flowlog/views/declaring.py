@@ -93,6 +93,7 @@ def add_view(
                 causes=causes_of(query.plan),
                 empty_row=empty_row_of(query),
                 has_grace=has_grace,
+                only_reads=all(one.type.is_ordered for one in query.columns),
             )
             for step in steps:
                 step.on_error = policy
