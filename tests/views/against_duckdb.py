@@ -37,8 +37,8 @@ from .timed_queries import TimedQueries
 
 KEYS = ("a", "b", "k1", "k2", "k3", "k4")
 DRAWS = 3
-REFUSALS = "has no equality", "cannot read the clock in this part"
-"""All that a generated query may meet: for a value such as `1` in ON, and for the clock in a running total."""
+REFUSAL = "has no equality"
+"""The only one that a generated query may meet: for a value such as `1` in ON."""
 
 
 @cache
@@ -230,7 +230,7 @@ def run_seed(seed: int, *, show: bool = False, redrawn: Counter[str] | None = No
             try:
                 app = run.declare()
             except UnsupportedSqlError as error:
-                if not any(one in str(error) for one in REFUSALS):
+                if REFUSAL not in str(error):
                     raise
                 redrawn["refused"] += 1
                 continue

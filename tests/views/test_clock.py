@@ -107,6 +107,8 @@ QUERIES = [
     f"select who, rank() over (order by sum(n) desc) as place from s where {RECENT} group by who",
     f"select n, sum(n) over (order by n) as so_far from a where {RECENT}",
     f"select n, rank() over (order by n) as place from a qualify {RECENT}",
+    f"select _key, sum(n) filter (where {RECENT}) over (order by _key) as total from a",
+    "select _key, lag(current_date - day) over (order by t < now(), _key) as age from a",
 ]
 
 
@@ -167,7 +169,7 @@ def check(sql, seed, *, is_clock_wrong=False):
     assert any(one != answers[0] for one in answers)
 
 
-@pytest.mark.parametrize("sql", QUERIES[:7], ids=range(7))
+@pytest.mark.parametrize("sql", [*QUERIES[:7], *QUERIES[-2:]], ids=range(9))
 def test_a_view_equals_duckdb_as_time_passes_under_changes_and_crashes(sql):
     check(sql, seed=1)
 

@@ -9,6 +9,7 @@ from flowlog.views.clock.trends import final_truth
 from flowlog.views.expressions import Call, Column, Expr, UnsupportedSqlError
 from flowlog.views.expressions.clock import clock_node, reads_clock
 from flowlog.views.failing import can_fail
+from flowlog.views.over_plan import TableOver
 from flowlog.views.plan import (
     Aggregate,
     Filter,
@@ -24,8 +25,10 @@ from flowlog.views.plan import (
 )
 from flowlog.views.sources import has_exact_values
 from flowlog.views.terms import Namer, Output, Ref, by_ref, inlined, ref, refs
+from flowlog.views.time_plan import Over
 
 from .pruning import SharedNeeds, prune, prune_stored
+from .table_over import as_table_over
 
 
 @dataclass(frozen=True, eq=False)
@@ -89,6 +92,8 @@ def with_clocks(plan: Plan, namer: Namer, keys: Sequence[Expr] = ()) -> Plan:
         pairs = zip(plan.branches, plan.picks, strict=True)
         branches = tuple(projected(one, map(namer.output, row)) for one, row in pairs)
         plan = replace(plan, branches=branches, picks=tuple(one.columns for one in branches))
+    if isinstance(plan, Over) and any(map(reads_clock, plan.expressions)):
+        plan = as_table_over(plan)  # Its results change, so it cannot go by event time.
     own_keys = _keys_of_inputs(plan, keys)
     sides = [with_clocks(x, namer, by) for x, by in zip(plan.inputs, own_keys, strict=True)]
     plan = plan.with_inputs(*sides)
@@ -141,14 +146,21 @@ def _restated(plan: Plan, new: Callable[[Expr], Expr]) -> Plan | None:
     def each(outputs: Iterable[Output]) -> tuple[Output, ...]:
         return tuple((column, new(expr)) for column, expr in outputs)
 
+    def with_arguments(call: Call) -> Call:
+        return call.function.of(list(map(new, call.args)), call.type)
+
     match plan:
         case Project():
             return replace(plan, outputs=each(plan.outputs))
         case Aggregate():
             return replace(plan, groups=each(plan.groups), aggregates=each(plan.aggregates))
-        case Top():
+        case Top() | TableOver():
             order = tuple(replace(one, expr=new(one.expr)) for one in plan.order)
-            return replace(plan, partition=tuple(map(new, plan.partition)), order=order)
+            plan = replace(plan, partition=tuple(map(new, plan.partition)), order=order)
+            if isinstance(plan, TableOver):
+                calls = (replace(x, call=with_arguments(x.call)) for x in plan.calls)
+                return replace(plan, calls=tuple(calls))
+            return plan
         case Join():
             equal = tuple((new(one), new(other)) for one, other in plan.equal)
             return replace(plan, equal=equal, conditions=tuple(map(new, plan.conditions)))
@@ -166,7 +178,7 @@ def _keys_of_inputs(plan: Plan, keys: Sequence[Expr]) -> list[Sequence[Expr]]:
             return [[inlined(one, picks) for one in keys] for picks in values]
         case Aggregate():
             return [[expr for _, expr in plan.groups]]
-        case Top():
+        case Top() | TableOver():
             return [plan.partition]
         case Join():
             return [[pair[side] for pair in plan.equal] for side in (0, 1)]
