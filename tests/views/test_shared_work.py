@@ -1,6 +1,7 @@
 """Views of one input decode each of its rows once, and none can disturb another."""
 
 import json
+from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -82,3 +83,27 @@ def test_each_view_reports_its_own_failure_of_a_shared_row():
         t.send("orders", Order("ada", 1, {}), key="k")
         assert sorted(one.step for one in t.dead_letters()) == ["a", "b"]
         assert t.table(good)["k"]["m"] == 2
+
+
+@dataclass
+class Part:
+    n: int
+    time: int
+
+
+def test_a_view_keeps_its_own_copy_of_a_value_that_a_generator_changes_again():
+    app = fl.App("app", partitions=1)
+    wholes, _ = (app.topic(name, key=str, value=Part, ts="time") for name in ("wholes", "others"))
+
+    @app.stream(wholes)
+    def parts(one: Part) -> Iterator[Part]:
+        for one.n in range(3):  # noqa: B020
+            yield one
+
+    near = "o.time between p.time - 10 and p.time + 10"
+    sql = f"select p.n from parts p join others o on p._key = o._key and {near}"
+    app.view("v", sql, grace="1s").to("out")
+    with app.test() as t:
+        for topic in "others", "wholes":
+            t.send(topic, Part(9, 1_600_000_000_000), key="k")
+        assert [one.value["n"] for one in t.read("out")] == [0, 1, 2]

@@ -2,7 +2,7 @@
 
 It has no value. Its first header has the state that the table's aggregation makes of those records:
 
-    their number, uint32 | the state, as the table stores it
+    their number, uint32 | the earliest one's time in ms, int64 | the state, as the table stores it
 
 Its timestamp is that of the latest record, and it takes that record's place among the others.
 So it is late, erased and carried over a repartitioning as any record is.
@@ -10,6 +10,7 @@ So it is late, erased and carried over a repartitioning as any record is.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from operator import sub
@@ -28,7 +29,7 @@ BLOCK_HEADER: Final = "flowlog.block"
 STATE_BYTES_MAX: Final = 16_384
 """The records of a larger state travel singly, because the topic might refuse their block."""
 
-_COUNT_BYTES: Final = 4
+_START: Final = struct.Struct(">Iq")
 
 
 class Block(Struct, gc=False):
@@ -44,9 +45,17 @@ def is_block(message: Any) -> bool:
     return bool(headers) and headers[0][0] == BLOCK_HEADER
 
 
-def read_block(decode_state: Callable[[bytes], Any], message: Any) -> Block:
+def read_block(
+    decode_state: Callable[[bytes], Any], empty_state: Any, message: Any
+) -> list[tuple[Block, int]]:
+    """The values and times of its rows. Pass an `empty_state` for sessions, and else None.
+
+    A session must reach back to the block's earliest record, even if the one before that was late.
+    """
     data = message.headers()[0][1]
-    return Block(int.from_bytes(data[:_COUNT_BYTES]), decode_state(data[_COUNT_BYTES:]))
+    count, earliest_ms = _START.unpack_from(data)
+    rows = [(Block(count, decode_state(data[_START.size :])), message.timestamp()[1])]
+    return rows if empty_state is None else [*rows, (Block(0, empty_state), earliest_ms)]
 
 
 def taking_blocks(
@@ -71,6 +80,11 @@ class Combiner:
     window: WindowKind | None
     earliest_ms: int
     """The table fails a record before this time, and its dead letter needs the value."""
+
+    @property
+    def rows_per_block(self) -> int:
+        """See `read_block`."""
+        return 2 if isinstance(self.window, SessionWindow) else 1
 
     def combine(
         self, batch: ColumnBatch, *, tells_lateness: bool
@@ -107,7 +121,7 @@ class Combiner:
                 group = key, start_ms, latest_ms, count, *columns
                 state = self.encode(self.fold.update(self.init(), group))
                 if len(state) <= STATE_BYTES_MAX:
-                    header = BLOCK_HEADER, count.to_bytes(_COUNT_BYTES) + state
+                    header = BLOCK_HEADER, _START.pack(count, min(times)) + state
                     sent[places[times.index(latest_ms)]] = [header]
                     continue
             sent.update(dict.fromkeys(places))

@@ -105,3 +105,31 @@ def test_an_erasure_takes_a_block_that_is_in_flight():
         driver.forget("x", tables=["shops"])
         driver.send("sales", Sale("x", 1), timestamp=START_MS)
         assert rows(driver) == [{"sales": 1}]
+
+
+def test_a_step_that_begins_to_share_the_topic_leaves_the_blocks_to_their_table():
+    shared = fl.App("app", partitions=1)
+    keyed = shared.topic("sales", value=Sale).by("shop", name="shops")
+    options = {"name": "shops", "agg": fl.agg(sales=fl.count()), "window": fl.tumbling("1m")}
+    shared.table_of_shops = shared.table(keyed, **options)
+    keyed.count(name="others")
+    with shops().test() as driver:
+        write_only(driver)
+        driver.deploy(shared)
+        assert rows(driver) == [{"sales": COUNT}]
+
+
+def test_a_session_spans_the_records_of_a_block_whose_first_record_is_late():
+    app = fl.App("app", partitions=1)
+    options = {"by": "shop", "window": fl.session("1m", grace="1s"), "emit": "close"}
+    table = app.table(app.topic("sales", value=Sale), name="shops", agg=fl.count(), **options)
+    with app.test() as driver:
+        worker = Sandbox.of(driver)
+        other = b"y", b'{"shop":"y","cents":2}', START_MS + 61_000 + COUNT // 2, None, None
+        worker.write("app-shops-repartition", other)
+        driver.restart()
+        assert list(map(is_block, write_only(driver))) == [False, False, True]
+        driver.restart()
+        [session] = driver.table(table).windows("x")
+    assert (session.start, session.end) == (START_MS + 1, START_MS + COUNT - 1)
+    assert session.value == COUNT - 1

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.records.native import codec
 from flowlog.registry.errors import RegistryError
+from flowlog.streams.operators.blocks import Combiner
 from flowlog.streams.operators.column_batch import ColumnBatch
 from flowlog.streams.operators.steps.frame_step import FrameStep
 from flowlog.streams.progress.mark_writer import SentTime
@@ -225,14 +226,13 @@ class ColumnWay(BatchWay):
         clocks, earliest_ms = codec.running_max(batch.times, sent.time_ms)
         self._check_times(earliest_ms, clocks[-1], topic)
         batch = replace(batch, clocks=clocks)
-        if table and (blocks := self._blocks(table, batch, sent)):
+        saved_count, combiner = 0, table and table.combiner
+        if table and combiner and (blocks := self._blocks(table, combiner, batch, sent)):
             batch = batch.only(places := sorted(blocks))
-            headers = [
-                blocks[at] or one.headers() for at, one in zip(places, batch.messages, strict=True)
-            ]
-            values = [
-                b"" if blocks[at] else one for at, one in zip(places, batch.values, strict=True)
-            ]
+            own = list(map(blocks.get, places))
+            headers = [x or one.headers() for x, one in zip(own, batch.messages, strict=True)]
+            values = [b"" if x else one for x, one in zip(own, batch.values, strict=True)]
+            saved_count = len(clocks) - sum(combiner.rows_per_block if x else 1 for x in own)
         else:
             headers, values = [message.headers() for message in batch.messages], batch.values
         if step.written.delay_ms is None and clocks[-1] - earliest_ms > sent.grace_ms:
@@ -244,17 +244,17 @@ class ColumnWay(BatchWay):
             sent.time_ms = clocks[-1]
             rows = zip(batch.keys, values, batch.times, headers, batch.messages, strict=True)
             self._pipeline.outputs.extend_to(topic)(list(rows))
-            if table is not None and len(batch) < len(clocks):
-                self._count(table, len(clocks) - len(batch))
+            if table is not None and saved_count:
+                self._count(table, saved_count)
 
         return send
 
     def _blocks(
-        self, table: Node, batch: ColumnBatch, sent: SentTime
+        self, table: Node, combiner: Combiner, batch: ColumnBatch, sent: SentTime
     ) -> Mapping[int, Headers | None] | None:
         """See `Combiner.combine`. The table may drop records of erased keys, and those of the future."""
-        pipeline, combiner = self._pipeline, table.combiner
-        if not (combiner and pipeline.may_use_blocks) or batch.clocks[-1] > pipeline.wall_clock():
+        pipeline = self._pipeline
+        if not pipeline.may_use_blocks or batch.clocks[-1] > pipeline.wall_clock():
             return None
         seen = batch.without_keys(pipeline.old_records.erased_keys(table))
         return combiner.combine(seen, tells_lateness=sent.grace_ms != EVERYTHING)

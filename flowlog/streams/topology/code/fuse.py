@@ -163,7 +163,7 @@ class Fuser(TimeWriter):
             self._versions(source, cursor)
         else:
             has_deletes = is_repartition and sends_deletes(source)
-            if is_repartition and len(source.children) == 1:
+            if is_repartition:
                 self._block(source, cursor, moved, has_times=has_times)
             if has_deletes:
                 self._constants["is_delete"] = is_delete
@@ -277,17 +277,20 @@ class Fuser(TimeWriter):
     def _block(
         self, source: SourceNode, cursor: Cursor, clock: str | None, *, has_times: bool
     ) -> None:
-        """A block goes straight to its table. Its writer has made sure that it is not too far ahead."""
-        [table] = source.children
-        if (read := table.block_reader) is None:
+        """A block goes straight to its table. Its writer has made sure that it is not too far ahead.
+
+        Any other step that reads the topic is newer than the block, and needs only later records.
+        """
+        table = next((child for child in source.children if child.block_reader), None)
+        if table is None:
             return
         self._open(f"if not raw and {self._constant('is_block', is_block)}(message):")
-        self._line("time = message.timestamp()[1]")
         if clock:
-            self._line(f"if leads: {clock} = max({clock}, time)")
+            self._line(f"if leads: {clock} = max({clock}, message.timestamp()[1])")
         late_at = "time_in(message.headers(), stream_time)[0]" if has_times else "stream_time"
-        block = f"{self._constant('read_block', read)}(message)"
-        self._line(f"{self._stage(table)}((key, {block}, time, message, {late_at}))")
+        self._open(f"for block, time in {self._constant('rows', table.block_reader)}(message):")
+        self._line(f"{self._stage(table)}((key, block, time, message, {late_at}))")
+        self._close()
         self._line("continue")
         self._close()
 
@@ -797,7 +800,8 @@ class Fuser(TimeWriter):
         cursor = replace(self._value_only(cursor), is_shared=False)
         if not is_shared or (cursor.serde is not None and cursor.serde.is_immutable):
             return cursor
-        if self._step is not None and self._step.only_reads:
+        # A function's result has no bytes, and that function may change it again.
+        if self._step is not None and self._step.only_reads and cursor.raw is not None:
             self._buffered.add(cursor.value)  # A later step must not change what this one keeps.
             return cursor
         if cursor.raw is not None:

@@ -338,8 +338,8 @@ class Node:
         return None
 
     @property
-    def block_reader(self) -> Callable[[Any], Block] | None:
-        """Reads a block from a message. Earlier code may have had a `combiner` where it has none."""
+    def block_reader(self) -> Callable[[Any], list[tuple[Block, int]]] | None:
+        """See `read_block`. Earlier code may have had a `combiner` where it has none."""
         return None
 
     @property

@@ -207,11 +207,13 @@ class FoldNode(UserStateNode):
         return Combiner(fold, ready.init, ready.state_serde.encode, window, earliest_ms)
 
     @property
-    def block_reader(self) -> Callable[[Any], Block] | None:
-        """The topic of a `by=` belongs to its table, so later code adds no other reader to it."""
-        if self.aggregation is None or self.folds_rows or not self.parents[0].is_by:
+    def block_reader(self) -> Callable[[Any], list[tuple[Block, int]]] | None:
+        """Only the topic of its own `by=`, which has its name, gets blocks."""
+        ready, keys = self.aggregation, self.parents[0]
+        if ready is None or self.folds_rows or not (keys.is_by and keys.name == self.name):
             return None
-        return partial(read_block, self.aggregation.state_serde.decode)
+        empty = ready.init() if isinstance(self.window, SessionWindow) else None
+        return partial(read_block, ready.state_serde.decode, empty)
 
     def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
         yield from super().wiring_facts(delay_ms)
