@@ -40,8 +40,8 @@ def batch_answer(database, sql, tables):
 
 
 def comparable(rows):
-    """Only floats are rounded."""
-    rounded = ([float(f"{x:.11g}") if type(x) is float else x for x in row] for row in rows)
+    """Only floats are rounded. They become text, so that NaN equals itself."""
+    rounded = ([f"{x + 0:.11g}" if type(x) is float else x for x in row] for row in rows)
     return sorted(rounded, key=lambda row: [(x is None, x) for x in row])
 
 
