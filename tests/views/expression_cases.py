@@ -228,6 +228,7 @@ TEMPLATES = {
         $N <=|!=|«|«=|»|»=> $N; $@ <=|!=|«|«=|»|»=> $@; $f <=|!=|«|«=|»|»=> $f; $M <=|«> $M; $M » '2000-01-01'
         $b <and|or> $b; $b and $b or $b; not $b; $O is <null|not null>; $b is <true|not true|false>
         $@ is <distinct|not distinct> from $@; $f is <distinct|not distinct> from $f; $l = '2'
+        <$b|$w> <=|!=> <1|0>; <$b|$w> in (1, 2); $v » '1 hour'
         $N <between|not between> $N and $N; $N <in|not in> (1, 2.5, -7); $@ <in|not in> ($@, $@)
         $n <in|not in> (1, null); $s in ('a', 'abc'); <$f|$g> in (0, 'nan'); $g <=|«> <0.1|$g|$f|$l>; $s <like|not like|ilike> $s
         $s like <'a%'|'%c'|'%b%'|'a'|'%'|'a_c'|'%a%c%'|'_%'|''>; $s <like|not ilike> 'a!%%' escape '!'
@@ -241,10 +242,13 @@ TEMPLATES = {
         struct_extract($r, 'x'); array_length($a); list_extract($a, 1); extract(<PARTS> from $M)
         date_part('<hour|second|ms>', $c); <year|quarter|month|week|weekofyear|day|dayofmonth>($M)
         <dayofweek|isodow|dayofyear|hour|minute|second|epoch_ms|epoch_us>($M)
-        date_diff('<UNITS>', $M, $M); date_diff('day', '2020-01-01', $T)""",
+        date_diff('<UNITS>', $M, $M); date_diff('day', '2020-01-01', $M)
+        date_sub('<UNITS>', $M, $M); <yearweek|decade>($M); <ascii|strlen>($s); extract(day from $t - <$t|$d>); day($z - timestamptz '2020-01-01')
+        extract(<year|month> from age($M, $M)); date_part('years', age($t, $d)); month(age($z, $z))""",
     "f": """
         $f <+|-|*|/|//|%> $N; $N </|**> $N; $p // $N; - $f; <abs|floor|ceil|trunc|round>($f); floor($l)
         round($f, $n); <sqrt|exp|ln|log|log2|log10>($N); power($f, $f); <$N|$g|$w|$b>::double
+        <sin|cos|tan|asin|acos|atan|radians|degrees>(<$f|$n>); atan2($f, $n); pi() * $n
         epoch(<$M|$v>); extract(epoch from $T); <greatest|least>($f, $N, $f)""",
     "g": """
         $g <+|-|*|/|//|%> <$g|$l|$p>; $I / $g; - $g; <abs|floor|ceil|trunc|round>($g); round($g, $n)
@@ -261,15 +265,16 @@ TEMPLATES = {
         concat($s, $S, $s); concat_ws($s, $s, $S); string_split($s, <$s|','>)[$n]; $r.name; try_cast($p as decimal(2, 2))::varchar
         <$b|$l|$f|$g|$p|$q|$d|$t|$z|$c|$u>::varchar; <dayname|monthname>($M)
         $j -»» <'a'|'n'|'a b'|'a.b'|0|'$'|'$.a.b[1]'|'$.a[1].b'|'$[0][1]'|'$."a b"'>; $j -» 'a' -»» 'b'
+        repeat($s, $n); translate($s, $s, $s); array_to_string(string_split($s, ','), '-'); strftime('%U %W', $M)
         json_extract_string($j::json, '$.a.b[3]')
         regexp_extract($s, <'[a-c]+'|'(a)(X)?', 2|'(B)', 1, 'i'>)
         regexp_replace($s, <'a', '-'|'(a)(.)', '\\2\\1', 'g'|'b*', '-', 'g'|'$', '!', 'g'>)
         strftime($M, '<%Y-%m-%d %H:%M:%S.%f|%y {%j} %I%p %g%%|%a %A %b %B %G %V %u %w|%-d %-m %-H %-y %-j>')""",
     "d": """
-        $d <+|-> $n; $n + $d; <$M|$w>::date; date($T); last_day($M); make_date(2024, $n, 30)
+        $d <+|-> $n; $n + $d; date_add($d, $n); <$M|$w>::date; date($T); last_day($M); make_date(2024, $n, 30)
         time_bucket(interval <'3 days'|'2 months'|'5 hours'>, $d); time_bucket(interval 7 days, $d, date '2001-02-03')""",
     "t": """
-        <$d|$t> <+|-> <$v|interval 1 month|interval '2' year|interval ($n) month>; $v + $t; epoch_ms($l)
+        <$d|$t> <+|-> <$v|interval 1 month|interval '2' year|interval ($n) month>; $v + $t; $d + $c; date_add($t, <$v|interval 1 month>); epoch_ms($l)
         interval 1 quarter + $t; date_trunc('month', $t::date); $t + interval 1 month * $n; <$M|$w>::timestamp; date_trunc('<UNITS>', <$d|$t>)
         time_bucket(interval <10 seconds|7 hours|1 week|5 months>, $t); time_bucket(interval 1 hour, $t, timestamp '2020-01-01 00:10')
         <strptime|try_strptime>($k, '<%Y-%m-%d|%Y%m%d|%Y-%m-%d %H:%M:%S.%f|%Y-%m-%d %H:%M:%S.%g|%-d %b %y %I:%M %p|%B %d, %Y>')
@@ -279,7 +284,7 @@ TEMPLATES = {
         date_trunc('<UNITS>', $z); time_bucket(interval <10 seconds|2 days|1 year>, $z); coalesce($M, $z)
         <strptime|try_strptime>($k, '%Y %H%z')
         time_bucket(interval 1 day, $z, timestamptz '2020-01-01 00:00+05'); $t at time zone '<Europe/Berlin|America/New_York>'""",
-    "v": "$T - $T; $v <+|-> $v; $v * $n; $n * $v; - $v; interval ($n) minute",
+    "v": "$T - $T; $v <+|-> $v; $v * $n; $n * $v; - $v; interval ($n) minute; to_days($n)",
     "c": "<$t|$w>::time",
     "u": "$w::uuid",
     "@": """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from datetime import timedelta
 from decimal import Decimal
 from math import isclose
 from typing import Any
@@ -68,6 +69,24 @@ CALLS = [
         "string_agg(distinct s1, '' order by s1 desc) filter (where b2)",
         "string_agg(distinct n2, ',' order by n2)",
     ),
+    *(
+        f"{name}({x} order by b2 desc, n2 nulls first, {x}){only}"
+        for name in ("first", "last", "list")
+        for x, only in (("s2", ""), ("p1", ""), ("z2", " filter (where b2)"))
+    ),
+    *(
+        f"{name}({pair})"
+        for name in ("corr", "covar_pop", "covar_samp", "regr_slope")
+        for pair in ("n1, n2", "p2 % 10, n1 / 4")
+    ),
+    *(
+        "array_agg(distinct n2 order by n2 desc)",
+        "count(distinct (n2, f2))",
+        "count(distinct (b2, s2)) filter (where b2)",
+        "mode(case when b2 then 7 end)",
+        "avg(t1 - t2)",
+        "avg(z1 - z2)",
+    ),
 ]
 
 
@@ -95,7 +114,7 @@ def assert_same(ours: tuple[Any, ...], theirs: list[Any], calls: list[Any]) -> N
                 call.text()
             )
         elif call.type.kind == "interval" and their is not None:
-            assert one.total_seconds() == their.days * 86400 + their.nanoseconds / 1e9
+            assert one == timedelta(their.days, microseconds=their.nanoseconds // 1000), call.text()
         else:
             assert one == their or str(one) == their, call.text()
 

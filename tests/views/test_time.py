@@ -284,8 +284,8 @@ BY_WHO = "over (partition by who order by ms)"
         (f"select id, lag(n ignore nulls) {BY_WHO} from d", 0, "lag() of that",
          f"select id, lag(x) {BY_WHO} from (select *, arg_max(n, ms) {BY_WHO} as x from d)", GRACE_MS, True),
         ("select n, first(n) from c group by n", None, "min", "select n, min(n) from c group by n", None, True),
-        ("select count(distinct (who, n)) from c", None, "SELECT DISTINCT", "select count(*) from (select distinct who, n from c)", None, True),
-        ("select avg(t - to_timestamp(1760000000)) from a", None, "epoch()", "select avg(epoch(t - to_timestamp(1760000000))) from a", None, False),
+        ("select stddev(distinct n) from c", None, "SELECT DISTINCT", "select stddev(n) from (select distinct n from c)", None, True),
+        ("select median(t - to_timestamp(1760000000)) from a", None, "epoch()", "select median(epoch(t - to_timestamp(1760000000))) from a", None, False),
     ],
 )  # fmt: skip
 def test_following_a_hint_gives_the_answer(sql, grace, hint, followed, new_grace, is_equal):

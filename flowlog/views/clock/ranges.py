@@ -25,14 +25,14 @@ Rule = Callable[[Callable[..., Any], Sequence[Range]], Range | None]
 ORDERINGS: Final = ("<", "<=", ">", ">=")
 RISING: Final = (
     *("date_trunc", "time_bucket", "year", "isoyear", "last_day", "epoch", "epoch_ms", "epoch_us"),
-    *("to_timestamp", "floor", "ceil", "trunc", "round"),
+    *("to_timestamp", "floor", "ceil", "trunc", "round", "whole days"),
 )
 """They never fall as their value rises, and have no limit."""
 _MONOTONIC: Final = (*ORDERINGS, "+", "-", "*", "negate", "date_diff", "greatest", "least", "not")
 _EQUALITIES: Final = ("=", "<>", "in", "is distinct from", "is not distinct from", "is null")
 _PERIODS: Final = {
-    **dict.fromkeys(("quarter", "month", "monthname"), 2),
-    **dict.fromkeys(("week", "day", "dayofweek", "isodow", "dayofyear", "dayname"), 3),
+    **dict.fromkeys(("decade", "quarter", "month", "monthname"), 2),
+    **dict.fromkeys(("week", "day", "dayofweek", "isodow", "dayofyear", "dayname", "yearweek"), 3),
     "hour": 4,
     "minute": 5,
 }

@@ -50,7 +50,11 @@ def _is_restless(expr: Expr) -> bool:
         return "second" in value_of(expr.args[0])
     if expr.name == "time_bucket":
         return isinstance(width := value_of(expr.args[0]), timedelta) and width < _MINUTE
-    is_coarse = expr.type.kind in ("boolean", "date") or expr.name in ("year", "isoyear")
+    is_coarse = expr.type.kind in ("boolean", "date") or expr.name in (
+        "year",
+        "isoyear",
+        "whole days",
+    )
     return not (is_coarse or period_fields(expr))
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from decimal import Decimal
 from functools import partial
 from math import isfinite, nan, sqrt
@@ -20,14 +21,14 @@ from flowlog.streams.aggregates import aggregation as fl
 from flowlog.streams.state.index_values import encode_value
 from flowlog.streams.topology.graph.nodes.changes import one_spelling
 
-from . import numbers, summaries
+from . import numbers, summaries, times
 from .casts import implicit
 from .code import ClassInput, Input, compile_value
 from .declared import columns_of, python_type
 from .errors import SqlValueError, UnsupportedSqlError
 from .functions import call
 from .operators import fixed
-from .rows import SortKey, key_of, order_of, row_serde
+from .rows import OR_NULL, SortKey, key_of, order_of, row_serde
 from .sql_types import BIGINT, BLOB, BOOLEAN, DECIMAL, DOUBLE, HUGEINT, VARCHAR, SqlType
 from .syntax import Functions, Node, Resolve, bind, bind_condition, parts_of
 from .tree import Call, Column, Constant, Expr, Function, constant
@@ -54,17 +55,29 @@ _NAMES: Final = {
     "PercentileDisc": "quantile_disc",
     "Quantile": "quantile_disc",
     "GroupConcat": "string_agg",
+    "ArrayAgg": "list",
+    "First": "first",
+    "Last": "last",
+    "Mode": "mode",
+    "Corr": "corr",
+    "CovarPop": "covar_pop",
+    "CovarSamp": "covar_samp",
+    "RegrSlope": "regr_slope",
 }
 """By the class of SQLGlot's node."""
 _OTHER_NAMES: Final = {"mean": "avg", "count_star": "count"}
 _PARTS: Final = {
     **dict.fromkeys(("ArgMin", "ArgMax", "PercentileCont", "PercentileDisc"), "this expression"),
+    **dict.fromkeys(("Corr", "CovarPop", "CovarSamp", "RegrSlope"), "this expression"),
     "Anonymous": "this expressions",
     "Quantile": "this quantile",
     "GroupConcat": "this separator",
 }
 """Those of the nodes that have more than "this"."""
 _DISTINCT: Final = "count distinct"
+_IN_ORDER: Final = "string_agg", "list", "first", "last"
+"""These need an ORDER BY."""
+_OF_PAIRS: Final = "corr", "covar_pop", "covar_samp", "regr_slope"
 _FLOAT_UNIT: Final = 2**1074
 """Every double times this is an integer."""
 
@@ -107,21 +120,25 @@ def bind_aggregate(
             )
             for x in terms
         ]
-        if name == "string_agg distinct" and any(one.expr != args[0] for one in order):
+        if name == _DISTINCT and len(args) > 1:  # A row that has a NULL counts too.
+            args = [order_of([SortKey(key_of(one)) for one in args])]
+        if name.endswith("distinct") and any(one.expr != args[0] for one in order):
             raise UnsupportedSqlError(
                 "with DISTINCT, ORDER BY must be by the value", hint="repeat the value there"
             )
+        if name.startswith(("list", "first", "last")):  # They do not pass over NULL.
+            args[0] = OR_NULL.of(args[:1], SqlType("list", item=args[0].type))
         if where is not None:
             args[:1] = [call("case", where, args[0] if args else constant(True))]
-        if name.startswith("string_agg"):
-            return _string_agg(name, args, order, may_be_empty)
+        if name.startswith(_IN_ORDER):
+            return _in_order(name, args, order, "maybe" if may_be_empty else "any")
         return aggregate(name, *args, may_be_empty=may_be_empty)
     except UnsupportedSqlError as error:
         raise error.at(node) from None
 
 
 def _name_and_arguments(node: Node) -> tuple[str, list[Node], list[Node]]:
-    """Also the terms of the ORDER BY in a `string_agg`."""
+    """Also the terms of its ORDER BY."""
     if type(node).__name__ == "IgnoreNulls":
         return _name_and_arguments(node.this)
     if type(node).__name__ == "WithinGroup":
@@ -134,7 +151,7 @@ def _name_and_arguments(node: Node) -> tuple[str, list[Node], list[Node]]:
         )
     kind, order = type(node).__name__, []
     parts = parts_of(node, _PARTS.get(kind, "this"))[kind == "Anonymous" :]
-    if name == "string_agg" and type(parts[0]).__name__ == "Order":
+    if name in _IN_ORDER and parts and type(parts[0]).__name__ == "Order":
         parts[0], *order = parts_of(parts[0], "this expressions")
     first = type(parts[0]).__name__ if parts else ""
     if first == "Star" and name == "count":
@@ -143,8 +160,11 @@ def _name_and_arguments(node: Node) -> tuple[str, list[Node], list[Node]]:
         return name, parts, order
     values = parts_of(parts[0], "expressions")
     is_row = any(type(one).__name__ == "Tuple" for one in values)
-    counts_once = name in ("count", "sum", "avg", "string_agg")
-    if is_row or not (counts_once or name in ("min", "max", "bool_and", "bool_or", "any_value")):
+    if is_row and name == "count" and len(values) == 1:
+        return _DISTINCT, parts_of(values[0], "expressions"), order
+    counts_once = name in ("count", "sum", "avg", "string_agg", "list")
+    is_same = name in ("min", "max", "bool_and", "bool_or", "any_value")
+    if is_row or (name == "count" and len(values) > 1) or not (counts_once or is_same):
         raise UnsupportedSqlError(
             f"views have no {name}(distinct {'(..., ...)' if is_row else '...'})",
             hint="aggregate a subquery with SELECT DISTINCT",
@@ -157,7 +177,7 @@ def _within_group(node: Node) -> tuple[str, list[Node], list[Node]]:
     function, order = parts_of(node, "this expression")
     name, parts, _ = _name_and_arguments(function)
     term, *more = order.expressions
-    if not name.startswith("quantile") or more or term.args.get("desc"):
+    if not name.startswith(("quantile", "mode")) or more or term.args.get("desc"):
         raise UnsupportedSqlError(
             "WITHIN GROUP is for a percentile, in the ascending order of one value",
             hint="write quantile_cont(x, 0.9), or string_agg(x, ',' order by x)",
@@ -165,26 +185,38 @@ def _within_group(node: Node) -> tuple[str, list[Node], list[Node]]:
     return name, [term.this, *parts], []
 
 
-def _string_agg(name: str, args: list[Expr], order: list[SortKey], may_be_empty: bool) -> Call:
+def _in_order(name: str, args: list[Expr], order: list[SortKey], nulls: Any) -> Call:
+    plain, is_distinct = name.removesuffix(" distinct"), name.endswith("distinct")
     if not order:
+        given = "name, ', '" if plain == "string_agg" else "name"
         raise UnsupportedSqlError(
-            "string_agg needs an order, as a table has none",
-            hint="write string_agg(name, ', ' order by name)",
+            f"{plain} needs an order, as a table has none",
+            hint=f"write {plain}({given} order by name)" + ", or min(name)" * (plain == "first"),
         )
     order_of(order)  # It refuses what has no order.
+    if plain == "list":
+        return summaries.listed(args[0], order, is_distinct=is_distinct, nulls=nulls)
+    if plain == "last":
+        order = [SortKey(x.expr, not x.descending, not x.nulls_first) for x in order]
+    if plain != "string_agg":
+        return summaries.first(args[0], order, nulls)
     separator = fixed(implicit(args[1], VARCHAR), "the separator") if len(args) > 1 else ","
     return summaries.joined_text(
         implicit(args[0], VARCHAR),
         separator,
         order,
-        is_distinct=name.endswith("distinct"),
-        nulls="maybe" if may_be_empty else "any",
+        is_distinct=is_distinct,
+        nulls=nulls,
     )
 
 
 def aggregate(name: str, *args: Expr, may_be_empty: bool = False) -> Call:
     """Like `call`, for an aggregate."""
     nulls: Any = "maybe" if may_be_empty or name.endswith("_samp") else "any"
+    if name == "mode" and len(args) == 1 and args[0].type.is_ordered:
+        return summaries.mode(args[0], nulls)
+    if name in _OF_PAIRS and len(args) == 2 and all(one.type.is_number for one in args):
+        return Function(name, nulls=nulls, is_aggregate=True).of(args, DOUBLE)
     if (name, len(args)) in (("median", 1), ("quantile_cont", 2), ("quantile_disc", 2)):
         return summaries.quantile(name, args[0], args[1] if args[1:] else None, nulls)
     plain = name if name == _DISTINCT else name.removesuffix(" distinct")
@@ -192,6 +224,8 @@ def aggregate(name: str, *args: Expr, may_be_empty: bool = False) -> Call:
         types = ", ".join(one.type.text() for one in args)
         hint = "cast the argument, or take epoch() of a time or an interval, which gives seconds"
         raise UnsupportedSqlError(f"views have no {name} for ({types})", hint=hint)
+    if plain != name and kind.kind == "interval":
+        raise UnsupportedSqlError("views have no avg(distinct) of intervals", hint="take epoch()")
     if plain != name:
         return summaries.distinct_total(plain, args[0], kind, nulls)
     spelling = "count(distinct {0})" if name == _DISTINCT else "" if args else "count(*)"
@@ -215,6 +249,8 @@ def _result_type(name: str, types: list[SqlType]) -> SqlType | None:
     kind = types[0]
     if name in (_DISTINCT, "min", "max", "any_value", "arg_min", "arg_max"):
         return BIGINT if name == _DISTINCT else kind
+    if (name, kind.kind) == ("avg", "interval"):
+        return kind
     if kind.kind == "boolean":
         return {"bool_and": BOOLEAN, "bool_or": BOOLEAN, "count_if": HUGEINT, "sum": HUGEINT}.get(
             name
@@ -289,6 +325,11 @@ class _Planner:
             return self._keep("distinct", counted, BIGINT)
         if isinstance(summary := called.function.bound, summaries.Summary):
             found = self._summarized(called, summary)
+        elif isinstance(summary, summaries.First):
+            by = order_of([SortKey(x, *way) for x, way in zip(args[1:], summary.ways, strict=True)])
+            found = call("list_extract", self._at_extreme("min", value, by), constant(1))
+        elif name in _OF_PAIRS:
+            found = self._of_pairs(name, *args)
         elif name in ("min", "max", "any_value"):
             found = self._extreme("max" if name == "max" else "min", value)
         elif name.startswith("arg_"):
@@ -323,6 +364,11 @@ class _Planner:
             return call(">", self._count_if(value), constant(0))
         if value.type.kind == "boolean":
             return _computed("hugeint", "{0}", HUGEINT, self._count_if(value))
+        if value.type.kind == "interval":
+            days = _computed("days", times.whole_days, HUGEINT, value)
+            micros = _computed("microseconds", "{0} // times.MICROSECOND", HUGEINT, value)
+            sums = (self._keep("sum", one, HUGEINT) for one in (days, micros))
+            return _computed(name, _mean_length, kind, self.count(value), *sums)
         if value.type.is_floating and name in ("sum", "avg"):
             total = _computed("double", float, DOUBLE, self._keep("sum", value, DOUBLE))
             return total if name == "sum" else call("/", total, self.count(value))
@@ -334,6 +380,17 @@ class _Planner:
             return _computed(name, lambda s, n: s / (n * unit), DOUBLE, total, self.count(value))
         squares = self._keep("sum", _computed("square", "{0} * {0}", HUGEINT, whole), HUGEINT)
         return _computed(name, _spread(name, unit), DOUBLE, self.count(value), total, squares)
+
+    def _of_pairs(self, name: str, *values: Expr) -> Expr:
+        """Only the rows that have both values count."""
+        (y, y_unit), (x, x_unit) = map(_as_integer, values)
+        terms = [
+            _computed(f"pair {code}", code.replace("y", "{0}").replace("x", "{1}"), HUGEINT, y, x)
+            for code in ("y", "x", "y * y", "x * x", "y * x")
+        ]
+        count, sums = self.count(terms[0]), (self._keep("sum", one, HUGEINT) for one in terms)
+        found = _computed(name, partial(_related, name, y_unit, x_unit), DOUBLE, count, *sums)
+        return call("case", call(">", count, constant(int(name.endswith("_samp")))), found)
 
     def _extreme(self, name: str, value: Expr) -> Expr:
         """`fl.min` and `fl.max` skip NaN, which is SQL's greatest double."""
@@ -447,3 +504,25 @@ def _spread(name: str, unit: int) -> Callable[[int, int, int], float]:
         return sqrt(variance) if name.startswith("stddev") else variance
 
     return spread
+
+
+def _related(name: str, y_unit: int, x_unit: int, count: int, *sums: int) -> float:
+    """A measure of how y goes with x, from the sums of y, x, their squares and their product."""
+    y, x, yy, xx, yx = sums
+    yy, xx, yx = count * yy - y * y, count * xx - x * x, count * yx - y * x
+    try:
+        if name == "corr":
+            return sqrt(yx * yx / (yy * xx)) * (-1 if yx < 0 else 1) if yy and xx else nan
+        if name == "regr_slope":
+            return yx * x_unit / (xx * y_unit) if xx else nan
+        return yx / (count * (count - name.endswith("_samp")) * y_unit * x_unit)
+    except OverflowError:
+        raise SqlValueError(f"{name} is out of range for double") from None
+
+
+def _mean_length(count: int, days: int, micros: int) -> timedelta:
+    """DuckDB divides the days and the rest apart, and adds the remainder of the rest undivided."""
+    day = timedelta(days=1) // times.MICROSECOND
+    rest = micros - days * day
+    parts = numbers.quotient(days * day, count), numbers.quotient(rest, count)
+    return times.MICROSECOND * (sum(parts) + numbers.remainder(rest, count))

@@ -13,9 +13,9 @@ from . import numbers, texts, times
 from .casts import implicit, is_text_literal, widens
 from .errors import USE_PYTHON, UnsupportedSqlError
 from .operators import RULES, Rule, fixed, infix
-from .sql_types import SqlType
+from .sql_types import BIGINT, MOMENTS, SqlType
 from .time_formats import strptime
-from .tree import Expr, Function, constant
+from .tree import Call, Expr, Function, constant
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +80,10 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("ln", "double -> double", numbers.logarithm(math.log)),
     ("log10", "double -> double", numbers.logarithm(math.log10)),
     ("log2", "double -> double", numbers.logarithm(math.log2)),
+    *((name, "double -> double", numbers.of_angle(getattr(math, name))) for name in ("sin", "cos", "tan", "asin", "acos", "atan")),
+    ("atan2", "double double -> double", math.atan2),
+    ("radians", "double -> double", math.radians),
+    ("degrees", "double -> double", math.degrees),
     ("isnan", "double -> boolean", math.isnan),
     ("isinf", "double -> boolean", math.isinf),
     ("isfinite", "double -> boolean", math.isfinite),
@@ -100,6 +104,10 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("contains", "varchar varchar -> boolean", "{1} in {0}"),
     ("strpos", "varchar varchar -> bigint", "{0}.find({1}) + 1"),
     ("split_part", "varchar varchar bigint -> varchar", texts.split_part),
+    ("repeat", "varchar bigint -> varchar", texts.repeat),
+    ("translate", "varchar varchar varchar -> varchar", texts.translate),
+    ("ascii", "varchar -> integer", "ord({0}[0]) if {0} else 0"),
+    ("strlen", "varchar -> bigint", "len({0}.encode())"),
     ("md5", "varchar -> varchar", texts.md5_of),
     ("regexp_matches", "varchar varchar! varchar!? -> boolean", _matcher("search")),
     ("regexp_full_match", "varchar varchar! varchar!? -> boolean", _matcher("fullmatch")),
@@ -109,6 +117,7 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("+", "integer date -> date", "{1} + timedelta({0})"),
     ("-", "date integer -> date", "{0} - timedelta({1})"),
     ("-", "date date -> bigint", "({0} - {1}).days"),
+    ("+", "date time -> timestamp", "datetime.combine({0}, {1})"),
     ("+", "interval interval -> interval", "{0} + {1}"),
     ("-", "interval interval -> interval", "{0} - {1}"),
     ("+", "T interval -> T", "{0} + {1}"),
@@ -136,6 +145,7 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("monthname", "T -> varchar", times.formatter("%B")),
     ("date_trunc", "varchar! T -> T", _truncate),
     ("date_diff", "varchar! T T -> bigint", lambda unit: partial(times.difference, _unit(unit))),
+    ("date_sub", "varchar! T T -> bigint", lambda unit: partial(times.whole_units, _unit(unit))),
     ("time_bucket", "interval! date date!? -> date", _day_bucket),
     ("time_bucket", "months! date -> date", _day_bucket),
     ("time_bucket", "interval! T T!? -> T", _bucket),
@@ -150,9 +160,12 @@ _ALIASES: Final = {
     "suffix": "ends_with",
     "array_extract": "list_extract",
     "datepart": "date_part",
+    "datesub": "date_sub",
     "weekday": "dayofweek",
     "array_length": "length",
 }
+
+_DIFFERENCES: Final = "date_diff", "date_sub"
 
 
 def _forms() -> dict[str, list[Form]]:
@@ -169,9 +182,27 @@ def _forms() -> dict[str, list[Form]]:
     return forms
 
 
+def _days_between(name: str, args: Sequence[Expr]) -> Expr | None:
+    """Only for the difference of two times. To DuckDB, `interval 36 hours` has no days."""
+    [length] = args
+    if not (isinstance(length, Call) and (length.name, length.type.kind) == ("-", "interval")):
+        return None
+    days = Function("whole days", times.whole_days, "day({0})").of(args, BIGINT)
+    return days if length.args[1].type.kind in MOMENTS else None
+
+
+def part_of_age(part: str, end: Expr, start: Expr) -> Expr:
+    """`extract(year from age(end, start))`, or its month. Views have no interval that could hold an age."""
+    checked = call("date_sub", constant("month"), start, end)
+    assert isinstance(checked, Call), checked
+    months = Function("age in months", times.age_in_months).of(checked.args[:0:-1], BIGINT)
+    return call("//" if part == "year" else "%", months, constant(12))
+
+
 FORMS: Final = _forms()
 _RULES: Final[dict[str, tuple[Rule, Sequence[int]]]] = {
     **RULES,
+    "day": (_days_between, [1]),
     **dict.fromkeys(("strptime", "try_strptime"), (strptime, [2])),
 }
 
@@ -188,13 +219,19 @@ def call(name: str, *args: Expr) -> Expr:
         UnsupportedSqlError: views lack it, or its form for these types.
     """
     name = _ALIASES.get(name, name)
-    if name in ("date_part", "date_trunc", "date_diff") and args and args[0].type.kind == "varchar":
+    if (
+        name in ("date_part", "date_trunc", *_DIFFERENCES)
+        and args
+        and args[0].type.kind == "varchar"
+    ):
         unit = times.unit_named(fixed(args[0], f"the unit of {name}"))
         if name == "date_part" and unit not in (*times.PARTS, *times.CLOCK_PARTS, "epoch"):
             raise UnsupportedSqlError(f"views cannot extract {unit}")
         name, args = (
             (unit, args[1:]) if name == "date_part" else (name, (constant(unit), *args[1:]))
         )
+    if name == "strftime" and args and args[0].type.kind == "varchar":
+        args = args[::-1]
     if not is_built_in(name):
         hint = f"{USE_PYTHON}. If it is an aggregate, use app.table with fl.agg"
         raise UnsupportedSqlError(f"views have no function {name}", hint=hint)
@@ -214,9 +251,10 @@ def _takes(name: str, form: Form, args: Sequence[Expr]) -> bool:
     """A text literal may stand for a time beside another time, as in date_diff('day', '2025-01-01', t)."""
     if form.gives.kind == "float" and args[0].type.kind != "float":  # NULL is taken for a double.
         return False
-    moments = {one.type.kind for one in args} & {"timestamp", "timestamptz"}
+    moments = {one.type.kind.replace("date", "timestamp") for one in args} & {*MOMENTS}
     return all(
-        widens(one, kind) or (name == "date_diff" and is_text_literal(one) and kind.kind in moments)
+        widens(one, kind)
+        or (name in _DIFFERENCES and is_text_literal(one) and kind.kind in moments)
         for one, kind in zip(args, form.takes, strict=True)
     )
 

@@ -122,6 +122,18 @@ def logarithm(log: Callable[[float], float]) -> Callable[[float], float]:
     return lambda x: log(x) if x > 0 else -inf if x == 0 else nan
 
 
+def of_angle(function: Callable[[float], float]) -> Callable[[float], float]:
+    """A function such as `sin` or `asin`, which is NaN where it is not defined."""
+
+    def compute(value: float) -> float:
+        try:
+            return function(value)
+        except ValueError:
+            return nan
+
+    return compute
+
+
 def to_decimal(target: SqlType) -> Callable[[Any], Decimal]:
     """The function that fits a decimal or an integer to a type."""
     name, scale = target.text(), target.scale

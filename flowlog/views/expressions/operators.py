@@ -86,8 +86,17 @@ def _is(name: str, args: Args) -> Expr:
     return function.of(args if name == "is null" else [condition(*args)], BOOLEAN)
 
 
+def _comparable(args: Args) -> list[Expr]:
+    """Text or a boolean that is equated with whole literals, as in `is_paid = 1`, is cast to their type."""
+    literals = [one for one in args if isinstance(one, Constant) and one.type.is_integer]
+    others = [one for one in args if one not in literals]
+    if literals and len(others) == 1 and others[0].type.kind in ("boolean", "varchar"):
+        args = [implicit(one, common_type(literals)) for one in args]
+    return unified(args, to_compare=True)
+
+
 def _compare(name: str, args: Args) -> Expr:
-    args = unified(args, to_compare=True)
+    args = _comparable(args) if name in ("=", "<>") else unified(args, to_compare=True)
     is_floating = args[0].type.is_floating
     if name in _COMPARISONS:
         return infix(name, _COMPARISONS[name][is_floating]).of(args, BOOLEAN)
@@ -96,7 +105,7 @@ def _compare(name: str, args: Args) -> Expr:
 
 
 def _in(name: str, args: Args) -> Expr:
-    tested, *items = args = unified(args, to_compare=True)
+    tested, *items = args = _comparable(args)
     with suppress(SqlValueError):
         values = frozenset(value_of(one) if is_constant(one) else None for one in items)
         if all(one is not None and one == one for one in values):
@@ -315,6 +324,13 @@ def _split(name: str, args: Args) -> Expr | None:
     return Function(name, code, takes_nulls=True).of(args, SqlType("list", item=VARCHAR))
 
 
+def _join_items(name: str, args: Args) -> Expr | None:
+    if args[0].type.item is None or args[0].type.item.kind != "varchar":
+        return None
+    separator = fixed(implicit(args[1], VARCHAR), "the separator")
+    return Function(name, texts.joined, nulls="maybe").of([args[0], constant(separator)], VARCHAR)
+
+
 _MANY: Final = range(1, 1 << 31)
 RULES: Final[dict[str, tuple[Rule, Sequence[int]]]] = {
     **dict.fromkeys(("and", "or"), (_logic, _MANY)),
@@ -335,6 +351,7 @@ RULES: Final[dict[str, tuple[Rule, Sequence[int]]]] = {
     "concat_ws": (_concat, _MANY[1:]),
     **dict.fromkeys(("like", "ilike"), (_like, [2, 3])),
     "string_split": (_split, [2]),
+    "array_to_string": (_join_items, [2]),
     "struct_extract": (_field, [2]),
     "list_extract": (_element, [2]),
     "length": (_list_length, [1]),

@@ -1,4 +1,4 @@
-"""The aggregates that need all values of a group: quantiles, `string_agg`, and sums of distinct values.
+"""The aggregates that need all values of a group: quantiles, `mode`, `string_agg`, `list`, and sums of distinct values.
 
 A fold keeps each distinct value with its count, and computes the result from all of them when one changes.
 """
@@ -43,6 +43,19 @@ class Summary:
     def order(self, args: Sequence[Expr]) -> list[SortKey]:
         keys = [SortKey(one, *way) for one, way in zip(args[1:], self.ways, strict=True)]
         return keys or [SortKey(args[0])]
+
+
+@dataclass(frozen=True, slots=True)
+class First:
+    """The `bound` of `first`, which needs only the least of the values. See `Summary` for the `ways`."""
+
+    ways: tuple[tuple[bool, bool], ...]
+
+
+def mode(value: Expr, nulls: Any) -> Call:
+    """Of equally frequent values, it is the least."""
+    summary = Summary(lambda values, counts: values[counts.index(max(counts))])
+    return Function("mode", "", "", summary, nulls, is_aggregate=True).of([value], value.type)
 
 
 def distinct_total(name: str, value: Expr, kind: SqlType, nulls: Any) -> Call:
@@ -130,15 +143,46 @@ def joined_text(
         copies = (one for one, count in zip(values, counts, strict=True) for _ in range(count))
         return separator.join(values if is_distinct else copies)
 
+    start = "string_agg(" + "distinct " * is_distinct, f", {constant(separator).text()}"
+    return _ordered(start, value, order, partial(Summary, compute), nulls, VARCHAR)
+
+
+def listed(value: Expr, order: Sequence[SortKey], *, is_distinct: bool, nulls: Any) -> Call:
+    """`list`. Each value comes in a list of its own, so that a NULL is kept."""
+
+    def compute(values: Sequence[list[Any]], counts: Sequence[int]) -> list[Any]:
+        pairs = zip(values, counts, strict=True)
+        return [one for [one], count in pairs for _ in range(1 if is_distinct else count)]
+
+    start = "list(" + "distinct " * is_distinct, ""
+    return _ordered(start, value, order, partial(Summary, compute), nulls, value.type)
+
+
+def first(value: Expr, order: Sequence[SortKey], nulls: Any) -> Call:
+    """Its value comes as for `listed`."""
+    assert value.type.item is not None, value
+    nulls = "maybe" if value.type.item.nullable else nulls
+    return _ordered(("first(", ""), value, order, First, nulls, value.type.item)
+
+
+def _ordered(
+    around: tuple[str, str],
+    value: Expr,
+    order: Sequence[SortKey],
+    bound: Callable[[Any], Any],
+    nulls: Any,
+    kind: SqlType,
+) -> Call:
+    """An aggregate with ORDER BY. `around`: its text before and after the value. `bound` takes the ways."""
+
     def spelling(texts: Sequence[str]) -> str:
         keys = (
             x + key.text().removeprefix(key.expr.text())
             for x, key in zip(texts[1:], order, strict=True)
         )
-        first = "distinct " * is_distinct + texts[0]
-        return f"string_agg({first}, {constant(separator).text()} order by {', '.join(keys)})"
+        return f"{texts[0].join(around)} order by {', '.join(keys)})"
 
-    summary = Summary(compute, tuple((one.descending, one.nulls_first) for one in order))
+    ways = tuple((one.descending, one.nulls_first) for one in order)
     name = spelling(["_"] * (1 + len(order)))
-    function = Function(name, "", spelling, summary, nulls, is_aggregate=True)
-    return function.of([value, *(one.expr for one in order)], VARCHAR)
+    function = Function(name, "", spelling, bound(ways), nulls, is_aggregate=True)
+    return function.of([value, *(one.expr for one in order)], kind)

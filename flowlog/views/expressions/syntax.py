@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 from decimal import Decimal
-from math import isfinite
+from math import isfinite, pi
 from typing import Any, Final
 
 from flowlog.schema.model import DECIMAL_PRECISION
@@ -15,7 +15,7 @@ from . import times
 from .casts import cast, implicit, is_text_literal
 from .clock import CLOCK_KINDS, clock_value
 from .errors import UnsupportedSqlError
-from .functions import call
+from .functions import call, part_of_age
 from .json_fields import json_field
 from .operators import condition
 from .python_functions import call_python
@@ -36,6 +36,7 @@ _CALLS: Final[dict[str, tuple[str, str]]] = {
         "NullSafeNEQ": "is distinct from", "Nullif": "nullif", "StartsWith": "starts_with",
         "EndsWith": "ends_with", "Contains": "contains", "Left": "left", "Right": "right",
         "Split": "string_split", "ArrayContains": "list_contains", "StructExtract": "struct_extract",
+        "Atan2": "atan2", "DateAdd": "+", "ArrayToString": "array_to_string",
     }.items()},
     **{node: (name, "this") for node, name in {
         "Not": "not", "Abs": "abs", "Sign": "sign", "Floor": "floor", "Ceil": "ceil", "Trunc": "trunc",
@@ -45,6 +46,8 @@ _CALLS: Final[dict[str, tuple[str, str]]] = {
         "DayOfMonth": "day", "DayOfWeek": "dayofweek", "DayOfWeekIso": "isodow",
         "DayOfYear": "dayofyear", "Hour": "hour", "Minute": "minute", "Second": "second",
         "TimeToUnix": "epoch", "LastDay": "last_day", "Dayname": "dayname", "Monthname": "monthname",
+        "Sin": "sin", "Cos": "cos", "Tan": "tan", "Asin": "asin", "Acos": "acos", "Atan": "atan",
+        "Radians": "radians", "Degrees": "degrees", "Ascii": "ascii",
     }.items()},
     "If": ("case", "this true false"),
     "Coalesce": ("coalesce", "this expressions"),
@@ -57,6 +60,8 @@ _CALLS: Final[dict[str, tuple[str, str]]] = {
     "Substring": ("substring", "this start length"),
     "SplitPart": ("split_part", "this delimiter part_index"),
     "Replace": ("replace", "this expression replacement"),
+    "Repeat": ("repeat", "this times"),
+    "Translate": ("translate", "this from_ to"),
     "StrPosition": ("strpos", "this substr"),
     "RegexpLike": ("regexp_matches", "this expression flag"),
     "RegexpFullMatch": ("regexp_full_match", "this expression options"),
@@ -178,9 +183,18 @@ class _Binder:
                 hint="put the value into the record, in a step before the view",
             )
         self._check_not_hidden(node)
+        if found := self._in_list(kind, node) or self._part_of_age(kind, node):
+            return found
         if kind in _CALLS:
             name, parts = _CALLS[kind]
-            return call(name, *self._args(node, parts))
+            args = self._args(node, parts)
+            if name in ("=", "<>", "<", "<=", ">", ">=") and args[0].type.kind == "interval":
+                args[1] = (
+                    _cast(args[1], args[0].type, or_null=False)
+                    if is_text_literal(args[1])
+                    else args[1]
+                )
+            return call(name, *args)
         found = (
             self._literal(kind, node) or self._operator(kind, node) or self._function(kind, node)
         )
@@ -196,6 +210,37 @@ class _Binder:
             raise UnsupportedSqlError(
                 f"{hidden[0]} is a function of SQL", hint="give the Python function another name"
             )
+
+    def _in_list(self, kind: str, node: Node) -> Expr | None:
+        """`x = any(array[1, 2])`."""
+        if kind != "EQ" or _class_of(node.expression) != "Any":
+            return None
+        if _class_of(items := node.expression.this.unnest()) != "Array":
+            return None
+        return call("in", self.bind(node.this), *map(self.bind, items.expressions))
+
+    def _part_of_age(self, kind: str, node: Node) -> Expr | None:
+        """`extract(year from age(a, b))`, however it is spelled. `age(b)` is up to today."""
+        if kind in ("Year", "Month"):
+            part, age = kind, node.this
+        elif kind == "Extract":
+            part, age = node.name, node.expression
+        elif (
+            kind == "Anonymous" and node.name.lower() == "date_part" and len(node.expressions) == 2
+        ):
+            part, age = (
+                node.expressions[0].is_string and node.expressions[0].name,
+                node.expressions[1],
+            )
+        else:
+            return None
+        is_age = _class_of(age) == "Anonymous" and age.name.lower() == "age"
+        unit = times.unit_named(part or "")
+        if not is_age or "age" in self._functions or unit not in ("year", "month"):
+            return None
+        ends = [self.bind(one) for one in age.expressions]
+        ends = [clock_value("date", age), *ends] if len(ends) == 1 else ends
+        return part_of_age(unit, *ends) if len(ends) == 2 else None
 
     def _literal(self, kind: str, node: Node) -> Expr | None:
         match kind:
@@ -259,6 +304,10 @@ class _Binder:
 
     def _function(self, kind: str, node: Node) -> Expr | None:
         match kind:
+            case "Pi":
+                return constant(pi)
+            case "ToDays":
+                return call("*", _interval("1 day"), *self._args(node, "this"))
             case "Anonymous":
                 args = map(self.bind, parts_of(node, "this expressions")[1:])
                 return call(node.name.lower(), *args)

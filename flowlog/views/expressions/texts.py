@@ -12,7 +12,7 @@ from uuid import UUID
 
 from flowlog.base.lazy import LazyModule
 
-from .errors import SqlValueError, UnsupportedSqlError
+from .errors import SqlLimitError, SqlValueError, UnsupportedSqlError
 from .numbers import bad_cast
 
 re2 = LazyModule("re2")
@@ -22,6 +22,7 @@ _BOOLEANS: Final = {
     **dict.fromkeys(("false", "f", "no", "n", "0"), False),
 }
 _SPACES: Final = "".join(c for c in map(chr, range(0x3001)) if unicodedata.category(c) == "Zs")
+_REPEATED_MAX: Final = 1 << 24
 _UUID: Final = re.compile(r"[0-9a-fA-F]{32}")
 
 
@@ -78,12 +79,28 @@ def padding(text: str, size: int, fill: str) -> str:
     return (fill * (missing // len(fill) + 1))[:missing]
 
 
+def repeat(text: str, count: int) -> str:
+    if len(text) * count > _REPEATED_MAX:
+        raise SqlLimitError(f"views repeat text to at most {_REPEATED_MAX} letters")
+    return text * max(count, 0) if text else ""
+
+
+def translate(text: str, old: str, new: str) -> str:
+    """The first place of a letter in `old` counts."""
+    return "".join(x if (at := old.find(x)) < 0 else new[at : at + 1] for x in text)
+
+
 def concat(*parts: str | None) -> str:
     return "".join(filter(None, parts))
 
 
 def concat_ws(separator: str | None, *parts: str | None) -> str | None:
     return None if separator is None else separator.join(x for x in parts if x is not None)
+
+
+def joined(items: list[str | None], separator: str) -> str | None:
+    """It is NULL if there are items, and all are NULL."""
+    return None if items and not any(x is not None for x in items) else concat_ws(separator, *items)
 
 
 def md5_of(text: str) -> str:

@@ -35,6 +35,8 @@ PARTS: Final = {
     "isodow": "{0}.isoweekday()",
     "isoyear": "{0}.isocalendar()[0]",
     "dayofyear": "{0}.timetuple().tm_yday",
+    "yearweek": "{0}.isocalendar()[0] * 100 + {0}.isocalendar()[1]",
+    "decade": "{0}.year // 10",
 }
 CLOCK_PARTS: Final = {
     "hour": "{0}.hour",
@@ -160,6 +162,37 @@ def difference(unit: str, start: datetime, end: datetime) -> int:
     return since_epoch(end) // LENGTHS[unit] - since_epoch(start) // LENGTHS[unit]
 
 
+def age_in_months(end: datetime, start: datetime) -> int:
+    """The months of DuckDB's `age`, with its years. A month is whole on the same day of the next one."""
+    if end < start:
+        return -age_in_months(start, end)
+    is_short = (end.day, end.time()) < (start.day, start.time())
+    return _month_number(end) - _month_number(start) - is_short
+
+
+def whole_units(unit: str, start: datetime, end: datetime) -> int:
+    """`date_sub`. A month is also whole on the last day of a shorter one.
+
+    With a zone, DuckDB counts hours and more on a calendar of milliseconds, and always from the start.
+    """
+    if start.tzinfo and not unit.endswith(("second", "minute")):
+        start -= since_epoch(start) % MILLISECOND
+        end -= since_epoch(end) % (MILLISECOND if end >= EPOCH_UTC else -MILLISECOND)
+    if unit in LENGTHS:
+        return abs(end - start) // LENGTHS[unit] * (1 if start < end else -1)
+    months = _month_number(end) - _month_number(start)
+    if start <= end:
+        return (months - (add_months(start, months) > end)) // MONTHS[unit]
+    if start.tzinfo:
+        return -((-months - (add_months(start, months) < end)) // MONTHS[unit])
+    return -whole_units(unit, end, start)
+
+
+def whole_days(length: timedelta) -> int:
+    """Towards zero, as DuckDB divides the difference of two times into days and the rest."""
+    return length.days if length.days >= 0 else -(-length).days
+
+
 def _zone(name: str) -> ZoneInfo:
     try:
         return ZoneInfo(name.upper() if name.lower() == "utc" else name)
@@ -242,6 +275,8 @@ _PADDED: Final[dict[str, tuple[int, Callable[[datetime], int]]]] = {
     "f": (6, lambda t: t.microsecond),
     "G": (4, lambda t: t.isocalendar()[0]),
     "V": (2, lambda t: t.isocalendar()[1]),
+    "U": (2, lambda t: (t.timetuple().tm_yday + 6 - t.isoweekday() % 7) // 7),
+    "W": (2, lambda t: (t.timetuple().tm_yday + 6 - t.weekday()) // 7),
     "u": (1, lambda t: t.isoweekday()),
     "w": (1, lambda t: t.isoweekday() % 7),
 }
