@@ -469,6 +469,27 @@ def projected(plan: Plan, outputs: Iterable[Output]) -> Project:
     return Project(plan, tuple(outputs))
 
 
+def is_total(plan: Plan) -> bool:
+    """Whether it is the select list of an aggregate without GROUP BY, and so has exactly one row."""
+    return isinstance(plan, Project) and isinstance(plan.input, Aggregate) and not plan.input.groups
+
+
+def constant_rows(plan: Plan) -> list[dict[Ref, Expr]]:
+    """Empty unless it is VALUES, or select lists and unions of them."""
+    if isinstance(plan, Values):
+        return [by_ref(zip(plan.results, row, strict=True)) for row in plan.rows]
+    if not isinstance(plan, Project | Union):
+        return []
+    picks = plan.picks if isinstance(plan, Union) else (plan.expressions,)
+    branches = [constant_rows(one) for one in plan.inputs]
+    return [
+        {ref(x): inlined(value, row) for x, value in zip(plan.columns, values, strict=True)}
+        for rows, values in zip(branches, picks, strict=True)
+        for row in rows
+        if all(branches)
+    ]
+
+
 def reusable(plan: Plan, namer: Namer) -> Plan:
     """The same rows and columns, for several places in a plan. Its stores are then there only once."""
     if plan.outer_refs or not _ends_in_stores(plan):

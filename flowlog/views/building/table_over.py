@@ -135,7 +135,8 @@ class _Functions:
 def _checked(span: Span) -> Span:
     if span.kind == "range" and (span.start or span.end):
         raise UnsupportedSqlError(
-            "a RANGE with a length needs a stream, in the ascending order of its event time",
+            "on a table, a RANGE with a length needs an aggregate, two ends around the current row,"
+            " and PARTITION BY or an order by days",
             hint="use ROWS, or a join with GROUP BY: join on b.day between a.day - 6 and a.day, and on"
             f" the columns of PARTITION BY, or else {JOIN_ALL_ROWS}",
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from sqlglot import exp
@@ -27,12 +27,14 @@ from flowlog.views.plan import (
     Top,
     Union,
     Values,
+    projected,
 )
 from flowlog.views.sources import Source
 from flowlog.views.terms import Namer
 
 from .scopes import Cte, Entry, Relation, Scope, renamed
 from .select import Select
+from .series import with_series_in_from
 from .syntax import Node, check_parts, refusal
 from .tables import read_from
 
@@ -56,12 +58,13 @@ class Reader:
                 node,
                 f"{_ENDING} expressions distinct from_ joins where group having qualify windows",
             )
+            node = with_series_in_from(node)
             return Select(self, node, read_from(self, node, scope), scope).query()
         if isinstance(node, exp.Subquery):
             check_parts(node, f"{_ENDING} this")
             query = self.query(node.this, scope)
         elif isinstance(node, exp.SetOperation):
-            check_parts(node, f"{_ENDING} this expression distinct")
+            check_parts(node, f"{_ENDING} this expression distinct by_name")
             query = self._set_operation(node, scope)
         else:
             raise refusal(node)
@@ -89,6 +92,9 @@ class Reader:
                 node=node.expression,
             )
         left, right = self.query(node.this, scope), self.query(node.expression, scope)
+        if node.args.get("by_name"):
+            names = [*left.names, *(x for x in right.names if _place(x, left) is None)]
+            left, right = self._by_names(left, names), self._by_names(right, names)
         if len(left.columns) != len(right.columns):
             raise UnsupportedSqlError(
                 f"{node.key.upper()} has queries with {len(left.columns)} and {len(right.columns)} columns",
@@ -109,6 +115,13 @@ class Reader:
             return Query(Aggregate(plan, groups, origin=node), left.names, columns)
         return Query(plan, left.names, columns)
 
+    def _by_names(self, query: Query, names: Sequence[str]) -> Query:
+        """For UNION BY NAME. A column that the query lacks is NULL."""
+        places = (_place(name, query) for name in names)
+        values = (constant(None) if at is None else query.columns[at] for at in places)
+        plan = projected(query.plan, map(self.namer.output, values, names))
+        return Query(plan, tuple(names), plan.columns)
+
     def _by_sides(self, both: Union, node: Node) -> Plan:
         """EXCEPT or INTERSECT: the distinct rows of both sides, by whether each side has them."""
         side = self.namer.output(constant(True), "is left")[0]
@@ -118,6 +131,10 @@ class Reader:
         groups = Aggregate(rows, tuple((x, x) for x in both.results), (some, every), origin=node)
         is_except = isinstance(node, exp.Except)
         return Filter(groups, (every[0],) if is_except else (some[0], call("not", every[0])))
+
+
+def _place(name: str, query: Query) -> int | None:
+    return next((at for at, one in enumerate(query.names) if one.lower() == name.lower()), None)
 
 
 def _with_ctes(node: Node, scope: Scope) -> Scope:

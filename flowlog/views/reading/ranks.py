@@ -68,12 +68,14 @@ def limited(select: Select, plan: Plan, node: Node, order: Sequence[SortKey]) ->
     limit, offset = node.args.get("limit"), node.args.get("offset")
     if limit is None and offset is None:
         return plan
-    if limit is not None and offset is None and not order:
+    is_any_rows = limit is not None and offset is None and not order
+    if is_any_rows:
         if not count_in(limit):
             return filtered(plan, [constant(False)])
         if plan.most_rows <= count_in(limit):
             return plan
-    if limit is None or not order:
+    # Of a stream, one would expect the first records, which its partitions do not agree on.
+    if limit is None or not (order or (is_any_rows and not plan.streams)):
         raise refusal(limit or offset, "a view needs both ORDER BY and LIMIT, to know its rows")
     size, skipped = count_in(limit), 0 if offset is None else count_in(offset)
     if not size:
@@ -88,10 +90,16 @@ def _new_rank(select: Select) -> Column:
 
 
 def count_in(clause: Node) -> int:
-    """The number of a LIMIT or an OFFSET."""
-    check_parts(clause, "expression")
-    if not (isinstance(clause.expression, exp.Literal) and clause.expression.is_int):
+    """The number of a LIMIT, a FETCH or an OFFSET."""
+    if isinstance(clause, exp.Fetch):
+        check_parts(clause, "direction count limit_options")
+        check_parts(clause.args.get("limit_options") or exp.LimitOptions(), "rows")
+        count = clause.args.get("count") or exp.Literal.number(1)
+    else:
+        check_parts(clause, "expression")
+        count = clause.expression
+    if not (isinstance(count, exp.Literal) and count.is_int):
         raise UnsupportedSqlError(
             "LIMIT and OFFSET take a whole number", hint="as in LIMIT 10", node=clause
         )
-    return int(clause.expression.name)
+    return int(count.name)

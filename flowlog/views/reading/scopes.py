@@ -78,11 +78,16 @@ class Scope:
 
     def resolve(self, column: Node) -> Expr | None:
         """The value of a column; None if its last part may be a field of a struct."""
-        if column.db or column.is_star:
+        if column.is_star or column.catalog or (column.db and self._has_name(column.db)):
             return None
         if (found := self.find(column.name, column.table)) is None and not column.table:
             raise self.missing(column.name)
         return None if found is None else found.value
+
+    def _has_name(self, name: str) -> bool:
+        """Whether a table or a column has it. If not, it is a schema, as in `main.orders.total`."""
+        is_own = any(name.lower() in (one.table.lower(), one.name.lower()) for one in self.entries)
+        return is_own or (self.outer is not None and self.outer._has_name(name))
 
     def missing(self, name: str) -> UnsupportedSqlError:
         names = list(dict.fromkeys(one.name for one in self.entries))

@@ -14,6 +14,7 @@ from flowlog.views.expressions import (
     UnsupportedSqlError,
     aggregate,
     call,
+    cast,
     constant,
 )
 from flowlog.views.expressions.tree import Function
@@ -26,11 +27,13 @@ from flowlog.views.plan import (
     Plan,
     Project,
     Query,
+    constant_rows,
     filtered,
+    is_total,
     projected,
     reusable,
 )
-from flowlog.views.terms import Namer, by_ref, inlined, title_of
+from flowlog.views.terms import Namer, by_ref, inlined, ref, title_of
 
 from .ranks import count_in
 from .syntax import Node, bare, check_parts, refusal
@@ -38,12 +41,22 @@ from .syntax import Node, bare, check_parts, refusal
 if TYPE_CHECKING:
     from .select import Clause, Lift, Select
 
+_COMPARISONS: Final = {
+    exp.EQ: ("=", "<>"),
+    exp.NEQ: ("<>", "="),
+    exp.LT: ("<", ">="),
+    exp.LTE: ("<=", ">"),
+    exp.GT: (">", "<="),
+    exp.GTE: (">=", "<"),
+}
+"""Each with its opposite."""
+
 
 @dataclass(frozen=True, slots=True)
 class _Test:
-    """The rows of EXISTS or IN.
+    """The rows of EXISTS, IN, ANY or ALL.
 
-    match: for IN, the comparison with each of them.
+    match: except for EXISTS, the comparison with each of them.
     unknown: if that may be NULL, the conditions that the tested value is, and that a row's value is.
     """
 
@@ -74,13 +87,14 @@ def parts_of_and(node: Node) -> Iterator[Node]:
 
 
 def read_filter(select: Select, node: Node, clause: Clause) -> bool:
-    """Add the join for a condition that is [NOT] EXISTS or [NOT] IN. Returns whether it is one."""
+    """Add the join for a condition that is [NOT] EXISTS, IN, ANY or ALL. Returns whether it is one."""
     is_negated = False
     while isinstance(node, exp.Not):
         node, is_negated = bare(node.this), not is_negated
     if not _is_test(node):
         return False
-    test = _test(select, node, clause)
+    is_negated ^= _is_all(node)
+    test = _test(select, node, clause, null_is_false=not is_negated)
     rows, match, unknown = test.rows, test.match, test.unknown if is_negated else None
     if match is not None and unknown and (rows.outer_refs or rows.most_rows <= FEW_ROWS):
         match, unknown = call("or", match, call("is null", match)), None
@@ -107,15 +121,16 @@ def _leave_out_unknown(
 
 def read_value(select: Select, node: Node, clause: Clause) -> Expr | None:
     """The value of a subquery anywhere else; None if the node is none."""
-    if isinstance(node, exp.Any | exp.All):
-        raise refusal(node, "use IN or EXISTS, or compare with the min() or max() of the subquery")
     if _is_test(node):
-        return _test_value(select, node, clause)
+        found = _test_value(select, node, clause)
+        return call("not", found) if _is_all(node) else found
     if not isinstance(node, exp.Query):
         return None
     query = _one_column(select, node)
     plan = query.plan
-    if not (isinstance(plan, Project) and isinstance(plan.input, Aggregate)) or plan.input.groups:
+    if len(rows := constant_rows(plan)) == 1 and not plan.outer_refs:
+        return cast(rows[0][ref(query.columns[0])], query.columns[0].type)
+    if not is_total(plan):
         plan = _as_total(query, select.reader.namer)
     select.add(clause, lambda rows, _: Join(rows, plan, "scalar", origin=node), *plan.columns)
     return plan.columns[0]
@@ -159,22 +174,32 @@ def _test_value(select: Select, node: Node, clause: Clause) -> Expr:
 
 
 def _is_test(node: Node) -> bool:
+    if type(node) in _COMPARISONS and isinstance(node.expression, exp.Any | exp.All):
+        return isinstance(node.expression.this, exp.Query)
     return isinstance(node, exp.Exists) or (
         isinstance(node, exp.In) and bool(node.args.get("query"))
     )
 
 
-def _test(select: Select, node: Node, clause: Clause) -> _Test:
+def _is_all(test: Node) -> bool:
+    """Its `_Test` finds the rows for which the comparison is false."""
+    return isinstance(test.expression, exp.All)
+
+
+def _test(select: Select, node: Node, clause: Clause, *, null_is_false: bool = False) -> _Test:
     if isinstance(node, exp.Exists):
         check_parts(node, "this")
         return _Test(projected(select.reader.query(_unlimited(node.this), select.scope).plan, ()))
-    check_parts(node, "this query")
+    check_parts(node, "this query expression")
     if isinstance(node.this, exp.Tuple):
-        raise refusal(node, "use EXISTS, with an equality for each column")
-    value, query = select.bind(node.this, clause), _one_column(select, node.args["query"])
-    [column] = query.columns
+        return _row_test(select, node, clause, null_is_false=null_is_false)
+    name = "=" if isinstance(node, exp.In) else _COMPARISONS[type(node)][_is_all(node)]
+    value = select.bind(node.this, clause)
+    query = _one_column(select, node.args.get("query") or node.expression.this)
     try:
-        match = call("=", value, column)
+        query = query if name in ("=", "<>") else _extremes(query, name, select.reader.namer)
+        [column] = query.columns
+        match = call(name, value, column)
     except UnsupportedSqlError as error:
         raise error.at(node) from None
     value_may = value.type.nullable or (select.has_sets and clause != "rows")
@@ -184,6 +209,33 @@ def _test(select: Select, node: Node, clause: Clause) -> _Test:
     value_is_null = call("is null", value) if value_may else constant(False)
     is_null = call("is null", column) if column_may else constant(False)
     return _Test(query.plan, match, (value_is_null, is_null))
+
+
+def _extremes(query: Query, comparison: str, namer: Namer) -> Query:
+    """The value that is most likely to meet the comparison, and a NULL if the query has one."""
+    [column] = query.columns
+    found = namer.output(aggregate("min" if ">" in comparison else "max", column))
+    plan = Aggregate(query.plan, (namer.output(call("is null", column)),), (found,))
+    return Query(projected(plan, [(found[0], found[0])]), query.names, (found[0],))
+
+
+def _row_test(select: Select, node: Node, clause: Clause, *, null_is_false: bool) -> _Test:
+    """`(a, b) IN (SELECT ...)`."""
+    advice = "use EXISTS, with an equality for each column"
+    if not isinstance(node, exp.In):
+        raise refusal(node, advice)
+    values = [select.bind(one, clause) for one in node.this.expressions]
+    query = select.reader.query(node.args["query"], select.scope)
+    if len(query.columns) != len(values):
+        raise refusal(node, f"the subquery must have {len(values)} columns")
+    has_nulls = select.has_sets or any(one.type.nullable for one in (*values, *query.columns))
+    if has_nulls and not null_is_false:
+        raise refusal(node, advice)
+    try:
+        equalities = [call("=", *pair) for pair in zip(values, query.columns, strict=True)]
+    except UnsupportedSqlError as error:
+        raise error.at(node) from None
+    return _Test(query.plan, call("and", *equalities))
 
 
 def _unlimited(query: Node) -> Node:

@@ -23,7 +23,6 @@ _ADVICE: Final = {
     "laterals": "join a subquery on equal columns, or flatten the list in a Python step",
     "pivots": "write a column for each value, as sum(x) filter (where kind = 'a')",
     "sample": "filter by a column, as in id % 100 = 0",
-    "by_name": "list the columns in the same order in each query",
     "rollup": _SETS,
     "cube": _SETS,
 }

@@ -15,12 +15,14 @@ from flowlog.views.expressions import (
     bind,
     bind_condition,
     call,
+    constant,
     unified,
 )
-from flowlog.views.plan import FEW_ROWS, How, Join, Query, Scan, Values
+from flowlog.views.plan import FEW_ROWS, How, Join, Query, Scan, Values, is_total
 from flowlog.views.sources import KEY
 
 from .scopes import Entry, Relation, Scope, renamed, seen_through
+from .series import read_series
 from .syntax import Node, check_parts, refusal
 from .timed import as_of, is_range, repeated
 
@@ -39,7 +41,7 @@ _HOWS: Final[dict[tuple[str, str], How]] = {
 
 def read_from(reader: Reader, select: Node, scope: Scope) -> Relation:
     if (clause := select.args.get("from_")) is None:
-        raise refusal(select, "a view needs FROM, with a topic, a table or a view")
+        return Relation(Values((), ((),), origin=select), ())
     check_parts(clause, "this")
     return _joined(reader, _item(reader, clause.this, scope), select.args.get("joins") or (), scope)
 
@@ -49,10 +51,15 @@ def _joined(reader: Reader, first: Relation, joins: Sequence[Node], scope: Scope
     parts: list[tuple[Relation, Node]] = [(first, None)]
     for node in joins:
         check_parts(node, "this on side kind using method")
-        if is_range(node):
+        scans = (one for one in parts[-1][0].plan.walk() if isinstance(one, Scan))
+        if is_range(node) and any(one.only_grows for one in scans):
             parts[-1] = repeated(reader, parts[-1][0], node.this), parts[-1][1]
             continue
-        right = _item(reader, node.this, scope)
+        if isinstance(node.this, exp.Lateral):
+            seen = [one for part, _ in parts for one in part.entries]
+            right = _lateral(reader, node, scope.within(seen))
+        else:
+            right = _item(reader, node.this, scope)
         if any(map(node.args.get, ("on", "side", "kind", "using", "method"))):
             parts[-1] = _join(reader, parts[-1][0], right, node, scope), parts[-1][1]
         else:
@@ -68,6 +75,10 @@ def _item(reader: Reader, node: Node, scope: Scope) -> Relation:
     if isinstance(node, exp.Table) and isinstance(node.this, exp.Identifier):
         check_parts(node, "this db alias joins")
         relation = _named(reader, node, scope)
+    elif isinstance(node, exp.Table) and isinstance(node.this, exp.GenerateSeries):
+        check_parts(node, "this alias joins")
+        query = read_series(reader, node.this)
+        relation = _of_query(renamed(query, alias), node.alias or query.names[0])
     elif isinstance(node, exp.Subquery):
         check_parts(node, "this alias joins")
         inner = node.this
@@ -83,6 +94,15 @@ def _item(reader: Reader, node: Node, scope: Scope) -> Relation:
     else:
         raise refusal(node, "FROM takes the app's topics, tables and views, and subqueries")
     return _joined(reader, relation, node.args.get("joins") or (), scope)
+
+
+def _lateral(reader: Reader, join: Node, scope: Scope) -> Relation:
+    """A subquery that may read the columns before it. `rewrites.decorrelation` completes its join."""
+    check_parts(node := join.this, "this alias")
+    if join.side not in ("", "LEFT") or join.method or not isinstance(node.this, exp.Subquery):
+        raise refusal(node, "LATERAL takes a subquery, in an inner or a left join")
+    alias = node.args.get("alias")
+    return _of_query(renamed(reader.query(node.this, scope), alias), node.alias)
 
 
 def _named(reader: Reader, node: Node, scope: Scope) -> Relation:
@@ -140,6 +160,8 @@ def _join(reader: Reader, left: Relation, right: Relation, node: Node, scope: Sc
         raise error.at(node) from None
     if (on := node.args.get("on")) is not None:
         conditions.append(_condition(reader, on, scope.within((*left.entries, *right.entries))))
+    if how == "left" and isinstance(node.this, exp.Lateral) and is_total(right.plan):
+        how = "inner" if conditions == [constant(True)] else how  # Each row then has its match.
     sides = (right.plan, left.plan) if node.side == "RIGHT" else (left.plan, right.plan)
     plan = Join(*sides, how, tuple(conditions), origin=node)
     if node.method == "ASOF":

@@ -68,9 +68,11 @@ def as_of(join: Join, node: Node) -> AsOf:
 
 
 def is_range(join: Node) -> bool:
-    """Whether it is a cross join with `range` or `generate_series`."""
+    """Whether it is a cross join with a `range` or `generate_series` that has no step."""
     is_cross = join.kind in ("", "CROSS") and not any(map(join.args.get, ("on", "side", "using")))
-    return is_cross and not join.method and isinstance(join.this.this, exp.GenerateSeries)
+    series = join.this.this
+    is_plain = isinstance(series, exp.GenerateSeries) and not series.args.get("step")
+    return is_cross and not join.method and is_plain
 
 
 def repeated(reader: Reader, rows: Relation, table: Node) -> Relation:

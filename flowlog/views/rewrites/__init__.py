@@ -12,6 +12,7 @@ from .clock import has_clock, with_clocks
 from .decorrelation import decorrelated
 from .filters import with_filters_pushed
 from .pruning import pruned
+from .range_frames import with_range_frames_joined
 from .table_over import with_table_overs
 from .timed import with_running_numbers, with_times
 from .totals import with_lasting_totals
@@ -25,6 +26,7 @@ def rewritten(query: Query, namer: Namer, timing: Timing) -> Query:
     reads_clock = has_clock(plan)
     plan = with_clocks(plan, namer) if reads_clock else plan
     plan = with_table_overs(with_times(plan, timing, query.columns))
+    plan = with_range_frames_joined(plan, namer)
     if not reads_clock:  # No stored plan with the clock has this form.
         plan = with_lasting_totals(plan, namer)
     return pruned(replace(query, plan=plan))

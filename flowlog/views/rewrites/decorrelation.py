@@ -4,10 +4,23 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from flowlog.views.expressions import Expr, UnsupportedSqlError, call, constant
-from flowlog.views.plan import Aggregate, Filter, Join, Plan, Project, Top, filtered, projected
+from flowlog.views.expressions import Expr, UnsupportedSqlError, call, constant, same_group
+from flowlog.views.over_plan import TableOver
+from flowlog.views.plan import (
+    Aggregate,
+    Filter,
+    Join,
+    Plan,
+    Project,
+    Top,
+    constant_rows,
+    filtered,
+    is_total,
+    projected,
+)
 from flowlog.views.terms import (
     Namer,
+    Ref,
     conjuncts,
     equated,
     inlined,
@@ -16,6 +29,7 @@ from flowlog.views.terms import (
     ref,
     refs,
 )
+from flowlog.views.time_plan import Over
 
 Pulled = tuple[Plan, list[Expr]]
 """A plan that reads no outer column, and the conditions that were taken out of it."""
@@ -41,8 +55,14 @@ def _decorrelated(plan: Plan, namer: Namer) -> Plan:
     try:
         if plan.how == "scalar":
             return _scalar(plan, namer)
-        if not plan.has_pairs:
-            right, conditions = _pulled(plan.right, namer)
+        is_lateral = plan.right.outer_refs & plan.left.refs and not constant_rows(plan.right)
+        if is_lateral and is_total(plan.right) and plan.how == "inner":
+            return filtered(_scalar(plan, namer), plan.conditions)
+        if is_lateral or not plan.has_pairs:
+            try:
+                right, conditions = _pulled(plan.right, namer)
+            except _CorrelatedError:
+                right, conditions = _by_outer_values(plan.right, plan, namer)
             return replace(plan, right=right, conditions=(*plan.conditions, *conditions))
     except _CorrelatedError:
         raise _refusal(plan) from None
@@ -61,7 +81,10 @@ def _scalar(join: Join, namer: Namer) -> Plan:
         if not value.outer_refs:  # Then an equality with it can be the join's.
             return replace(joined, right=value)
     else:
-        groups, conditions = _grouped(total, namer)
+        try:
+            groups, conditions = _grouped(total, namer)
+        except _CorrelatedError:
+            groups, conditions = _by_outer_values(total, join, namer)
         joined = Join(join.left, groups, "left", tuple(conditions), origin=join.origin)
         for column, aggregate in total.aggregates:
             is_count = is_call(aggregate, "count", "count distinct")
@@ -119,6 +142,47 @@ def _grouped(plan: Aggregate, namer: Namer) -> Pulled:
     return replace(plan, input=below, groups=tuple(groups)), conditions
 
 
+def _by_outer_values(plan: Plan, join: Join, namer: Namer) -> Pulled:
+    """Where conditions cannot leave a subquery, it is computed for each distinct outer value."""
+    outer = _source_of(plan.outer_refs, join.left)
+    # It is computed a second time, where other records of a stream might win a tie.
+    has_ties = any(isinstance(x, Top | Over | TableOver) and x.has_copies for x in outer.walk())
+    if has_ties or outer.outer_refs or not plan.outer_refs <= outer.refs:
+        raise _CorrelatedError
+    keys = tuple(namer.output(one) for one in outer.columns if ref(one) in plan.outer_refs)
+    own: dict[Ref, Expr] = {ref(x): key for key, value in keys for x in value.columns()}
+    passed = tuple((key, key) for key, _ in keys)
+
+    def with_keys(part: Plan) -> Plan:
+        match part:
+            case Aggregate() if part is plan or (part.groups and part.outer_refs):
+                groups = (*((x, inlined(y, own)) for x, y in part.groups), *passed)
+                aggregates = tuple((x, inlined(y, own)) for x, y in part.aggregates)
+                return Aggregate(with_keys(part.input), groups, aggregates, origin=part.origin)
+            case Project() if part.outer_refs:
+                outputs = (*((x, inlined(y, own)) for x, y in part.outputs), *passed)
+                return Project(with_keys(part.input), outputs)
+            case Top() if part.outer_refs:
+                partition = (*own.values(), *(inlined(x, own) for x in part.partition))
+                order = tuple(replace(x, expr=inlined(x.expr, own)) for x in part.order)
+                return replace(part, input=with_keys(part.input), partition=partition, order=order)
+        rows, pulled = _pulled(part, namer)
+        on = tuple(inlined(one, own) for one in pulled)
+        return Join(Aggregate(outer, keys), rows, "inner", on, origin=join.origin)
+
+    return with_keys(plan), [same_group(value, key) for key, value in keys]
+
+
+def _source_of(columns: frozenset[Ref], plan: Plan) -> Plan:
+    """The smallest part that has all values of these columns. Joins may still lack their conditions."""
+    sides: tuple[Plan, ...] = ()
+    if isinstance(plan, Join) and plan.how != "outer":
+        sides = plan.inputs if plan.how == "inner" else (plan.left,)
+    elif isinstance(plan, Project) and all(plan.passed.get(one) == one for one in columns):
+        sides = plan.inputs
+    return next((_source_of(columns, one) for one in sides if columns <= one.refs), plan)
+
+
 def _ranked(plan: Top, namer: Namer) -> Pulled:
     """Each value that must equal an outer one becomes a part of the partition."""
     below, pulled = _pulled(plan.input, namer)
@@ -142,7 +206,7 @@ def _split(
 def _refusal(plan: Plan) -> UnsupportedSqlError:
     return UnsupportedSqlError(
         "views cannot run a subquery that reads the outer query in this way",
-        hint="read only the next outer query, and only in WHERE; below an aggregate or LIMIT only"
-        " with =, and not below UNION. Or join a subquery in FROM",
+        hint="read only the next outer query, and not below UNION, OVER, OFFSET or an outer join."
+        " Or join a subquery in FROM",
         node=plan.origin,
     )

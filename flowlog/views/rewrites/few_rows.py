@@ -1,4 +1,4 @@
-"""Joins without an equality, where one side has only a few rows, as a total has.
+"""Joins without an equality, where one side has only a few rows, as a total or a calendar has.
 
 All rows then meet under one key, in one task. A change of the small side visits each row of the other.
 """
@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from flowlog.views.expressions import Column, Expr, constant
+from flowlog.views.expressions import Column, Expr, constant, value_of
 from flowlog.views.expressions.sql_types import BOOLEAN
-from flowlog.views.plan import FEW_ROWS, ONE_KEY, Aggregate, Join
-from flowlog.views.terms import refs
+from flowlog.views.plan import FEW_ROWS, ONE_KEY, Aggregate, Filter, Join, Mapped, Plan
+from flowlog.views.terms import by_ref, inlined, is_call, refs
 
 
 def on_one_key(join: Join, conditions: Sequence[Expr]) -> Join | None:
@@ -20,6 +20,31 @@ def on_one_key(join: Join, conditions: Sequence[Expr]) -> Join | None:
         # It only matters whether the right side has a row.
         any_row = Aggregate(join.right, ((Column("any row", BOOLEAN), constant(True)),))
         join = replace(join, right=any_row)
-    if all(one.most_rows > FEW_ROWS for one in join.inputs):
+    groups = [_groups_of(one) for one in join.inputs]
+    # Without a condition, each pair that a change visits is a row of the result.
+    is_grid = all(groups) and not conditions
+    has_periods = any(one and all(map(_is_period, one)) for one in groups)
+    if all(one.most_rows > FEW_ROWS for one in join.inputs) and not (is_grid or has_periods):
         return None
     return replace(join, equal=ONE_KEY, conditions=tuple(dict.fromkeys(conditions)))
+
+
+def _groups_of(plan: Plan) -> list[Expr]:
+    """What it has at most one row for, if it is the result of GROUP BY or DISTINCT."""
+    if isinstance(plan, Filter | Mapped):
+        return _groups_of(plan.input)
+    if not isinstance(plan, Aggregate):
+        return []
+    values = [value for _, value in plan.groups]
+    for one in plan.input.walk():
+        outputs = one.groups if isinstance(one, Aggregate) else ()
+        made = by_ref(one.outputs if isinstance(one, Mapped) else outputs)
+        values = [inlined(x, made) if isinstance(x, Column) else x for x in values]
+    return values
+
+
+def _is_period(value: Expr) -> bool:
+    """Whether it has at most one value for each day."""
+    if is_call(value, "date_trunc"):
+        return value_of(value.args[0]) in ("day", "week", "month", "quarter", "year")
+    return value.type.kind == "date"

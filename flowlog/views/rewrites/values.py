@@ -1,4 +1,7 @@
-"""Turns a join with VALUES into expressions over the other side, because no step emits rows by itself."""
+"""Turns a join with VALUES into expressions over the other side, because no step emits rows by itself.
+
+Where its own rows must show, the other side is a total of one of the view's sources, which always has its row.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +23,23 @@ from flowlog.views.expressions import (
     value_of,
 )
 from flowlog.views.expressions.tree import IMPLICIT_CAST
-from flowlog.views.plan import Filter, Join, Plan, Project, Union, Values, filtered, reusable
+from flowlog.views.plan import (
+    Aggregate,
+    Filter,
+    Join,
+    Plan,
+    Project,
+    Scan,
+    Union,
+    Values,
+    constant_rows,
+    filtered,
+    reusable,
+)
 from flowlog.views.terms import (
     Namer,
     Ref,
     all_of,
-    by_ref,
     conjuncts,
     equated,
     inlined,
@@ -41,16 +55,24 @@ Branch = tuple[Plan, list[Expr]]
 
 
 def without_values(plan: Plan, namer: Namer) -> Plan:
-    """Raises UnsupportedSqlError if the rows of a VALUES could be in a result without any other row."""
+    """Raises UnsupportedSqlError if the plan reads nothing but constants."""
     plan = _without_values(plan, namer)
-    for one in plan.walk():
-        if isinstance(one, Values):
-            raise UnsupportedSqlError(
-                "views can only look rows up in VALUES, as in orders LEFT JOIN (VALUES ...)",
-                hint="to show or aggregate its own rows, write them to a table of the app",
-                node=one.origin,
-            )
-    return plan
+    if (values := next((x for x in plan.walk() if isinstance(x, Values)), None)) is None:
+        return plan
+    if (scan := next((x for x in plan.walk() if isinstance(x, Scan)), None)) is None:
+        raise UnsupportedSqlError(
+            "this query has only constants",
+            hint="a view needs FROM, with a topic, a table or a view",
+            node=values.origin,
+        )
+    total = Aggregate(Scan(scan.source, namer.label(scan.source.name), ()), ())
+    return _made_from(reusable(total, namer), plan, namer)
+
+
+def _made_from(one_row: Plan, plan: Plan, namer: Namer) -> Plan:
+    if rows := constant_rows(plan):
+        return _looked_up(Join(one_row, plan, "inner"), rows, namer)
+    return plan.map_inputs(lambda one: _made_from(one_row, one, namer))
 
 
 def _without_values(plan: Plan, namer: Namer, above: Sequence[Expr] = ()) -> Plan:
@@ -67,9 +89,9 @@ def _without_values(plan: Plan, namer: Namer, above: Sequence[Expr] = ()) -> Pla
     )
     if not isinstance(plan, Join) or plan.how == "outer":
         return plan
-    if is_inner and _rows_of(plan.left):
+    if is_inner and constant_rows(plan.left) and not plan.right.outer_refs:
         plan = plan.with_inputs(plan.right, plan.left)
-    if not (rows := _rows_of(plan.right)):
+    if not (rows := constant_rows(plan.right)):
         return plan
     more = [one for one in above if is_inner and refs([one]) <= plan.refs]
     conditions = tuple(dict.fromkeys((*plan.conditions, *more)))
@@ -81,15 +103,6 @@ def _equates_columns(condition: Expr) -> bool:
     parts = list(condition.walk())[1:]
     is_plain = all(isinstance(one, Column) or is_call(one, IMPLICIT_CAST) for one in parts)
     return is_plain and is_call(condition, "=")
-
-
-def _rows_of(plan: Plan) -> list[Row]:
-    """Empty unless it is VALUES, or a select list of them."""
-    if isinstance(plan, Values):
-        return [by_ref(zip(plan.results, row, strict=True)) for row in plan.rows]
-    if isinstance(plan, Project):
-        return [{ref(x): inlined(y, row) for x, y in plan.outputs} for row in _rows_of(plan.input)]
-    return []
 
 
 def _looked_up(join: Join, rows: Sequence[Row], namer: Namer) -> Plan:

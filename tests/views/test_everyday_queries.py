@@ -1,0 +1,82 @@
+"""Forms that analysts and their tools write, and that the generator does not."""
+
+import pytest
+
+from tests.views.against_duckdb import Run
+from tests.views.shop import fill, rows, shop
+
+DAY = "date '2024-01-01' + {}::integer"
+QUERIES = {
+    "a limit without an order": "select n, word from t1 x1 limit 1000",
+    "one of several equal rows": "select id, (select x2.id from t2 x2 where x2.id = x1.id limit 1) from t1 x1",
+    "fetch": "select id from t1 x1 order by id desc offset 1 rows fetch next 2 rows only",
+    "union by name": "select n, word from t1 x1 union all by name select m, id as N from t2 x2",
+    "totals without from": "select (select count(*) from t1 x1), (select sum(n) from t2 x2), 'a'",
+    "parameters": """with p as (select 1 as least, 'a' as skipped) select id from t1 x1, p
+        where n >= p.least and word is distinct from (select skipped from p)""",
+    "labels whose own rows show": """with steps as (select 0 as n, 'none' as label union all select 7, 'lost')
+        select label, count(x1.id) from steps left join t1 x1 using (n) group by 1 union all select 'end', 0""",
+    "months without rows": f"""select d, count(id) from generate_series(date '2023-10-31', date '2024-02-29',
+        interval 1 month) g(d) left join s1 x1 on d > {DAY.format("n")} group by d""",
+    "a series for each row of a table": "select id, i, j from t1 x1, range(2) r(i), range(3, 1, -1) s(j) where i <> n",
+    "the latest row by lateral": """select x1.id, l.m, l.one from t1 x1 left join lateral
+        (select m, 1 as one from t2 x2 where x2.id = x1.id order by m desc limit 1) l on true""",
+    "totals by lateral": """select x1.id, c, s, e from t1 x1 left join lateral
+        (select count(*) as c, sum(m) as s from t2 x2 where x2.id = x1.id) l on true,
+        lateral (select c + n as e) k where e is distinct from 3""",
+    "earlier rows of the same id": """select x1.id, (select count(*) + coalesce(sum(x3.m * x2.m), 0) from t3 x3
+        where x3.id = x1.id and (x3.n < x1.n or x1.n is null)) from t1 x1, t2 x2 where x1.id = x2.id""",
+    "the latest row before each": """select id, n, (select x2.m + x1.m from t2 x2 where x2.id = x1.id and x2.n <= x1.n
+        order by x2.n desc, x2.m limit 1), l.* from t1 x1 left join lateral (select word, count(*) as c
+        from t3 x3 where x3.id = x1.id and x3.m <> x1.m group by word order by word limit 2) l on c > 0""",
+    "exists as a value, with an inequality": """select x2.m, exists (from t3 x3 where x3.id = x1.id and
+        x3.n is distinct from x2.n) from t1 x1 left join t2 x2 using (id)""",
+    "in with two columns": "select id, n from t1 x1 where (id, n) in (select id, max(n) from t1 x2 group by id)",
+    "any": "select id from t1 x1 where n = any (select m from t2 x2) or m = any(array[1, null])",
+    "all": "select id, n from t1 x1 where n >= all (select m from t2 x2 where id > 0)",
+    "any and all as values": """select n, n < any (select m from t2 x2), n <> all (select m from t2 x3),
+        n > all (select m from t3 x4 where x4.id = x1.id) from t1 x1""",
+    "all pairs of two groupings": """select * from (select distinct word from t1 x1),
+        (select n, count(*) from t2 x2 group by n)""",
+    "a range of days": f"""select d, count(distinct id) from (select distinct {DAY.format("n")} as d from t1 x1)
+        join t2 x2 on {DAY.format("m")} between d - 1 and d group by d""",
+    "the last days": f"""select {DAY.format("n")} as d, sum(count(*)) over (order by d range interval 1 day preceding),
+        count(*) over (order by d) from t1 x1 group by d""",
+    "ranges in a partition": """select id, n, sum(m) over (partition by word order by n desc range 1 preceding),
+        max(m) over (partition by word order by n desc range between 2 preceding and 1 following) from t1 x1""",
+    "a series without from": """select k, count(id) from (select unnest(generate_series(0, 3)) - 1 as k)
+        left join t1 x1 on n = k group by k""",
+    "first, last and list over no rows": """select first(word order by n, word), last(m order by m),
+        array_to_string(list(word order by word desc) filter (where n > 0), '/') from t1 x1 where id > 0""",
+    "the most frequent value": """select id, mode(n) from (select id, n from t1 x1 union all select id, 9 from t1 x2,
+        range(2)) group by id""",
+}  # fmt: skip
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("sql", QUERIES.values(), ids=QUERIES)
+def test_a_query_equals_duckdb_under_changes_and_crashes(sql):
+    for run in (Run(seed, sql) for seed in range(20)):
+        run.run()
+        if run.row_count:
+            return
+    pytest.fail("the view never had a row")
+
+
+def result(sql):
+    app = shop()
+    view = app.view("view", sql)
+    with app.test() as t:
+        fill(t)
+        return rows(view)
+
+
+def test_a_column_may_have_its_schema_before_it():
+    qualified = 'select "main"."orders"."total" from main.orders where shop.orders.total > 0'
+    assert result(qualified) == result("select total from orders where total > 0") != []
+
+
+def test_a_limit_without_an_order_keeps_so_many_of_the_rows():
+    some, every = result("select _key from orders limit 2"), result("select _key from orders")
+    assert len(some) == 2 < len(every)
+    assert all(one in every for one in some)
