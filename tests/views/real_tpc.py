@@ -140,10 +140,16 @@ class Run:
         return changed
 
     def _answer(self, data: Data) -> list[tuple] | None:
-        """None if the query fails, or if its LIMIT cuts between different rows that tie."""
+        """None if the query fails, or if DuckDB itself has several answers.
+
+        That is so if sums of floats are compared that nearly tie, or if LIMIT cuts between rows that tie.
+        """
         try:
             rows = self.database.answer(self.sql, data)
         except (duckdb.InvalidInputException, duckdb.DataError):
+            return None
+        backwards = {x: {-key: one[key] for key in reversed(one)} for x, one in data.items()}
+        if len(self.database.answer(self.sql, backwards)) != len(rows):
             return None
         limit = re.search(r"limit\s+(\d+)\s*$", self.sql, re.IGNORECASE)
         if limit and len(rows) == int(limit[1]):

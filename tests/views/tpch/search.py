@@ -155,7 +155,8 @@ class Search:
         if kind.kind == "decimal":
             return Decimal(random.randrange(-500, 10 ** random.choice((3, 4, 4)))).scaleb(-2)
         if kind.kind == "date":
-            return date(2000, 1, 1) + timedelta(random.randrange(9))
+            days = [x for one in self.literals.values() for x in one if type(x) is date]
+            return random.choice(days or [date(2000, 1, 1)]) + timedelta(random.randint(-4, 4))
         if kind.kind == "varchar":
             return random.choice("abc")
         return random.randint(1, 99 if "quantity" in name or "qty" in name else 4)
