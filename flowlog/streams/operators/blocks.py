@@ -29,6 +29,8 @@ BLOCK_HEADER: Final = "flowlog.block"
 STATE_BYTES_MAX: Final = 16_384
 """The records of a larger state travel singly, because the topic might refuse their block."""
 
+SENT_SHARE_MAX: Final = 0.5
+"""Blocks keep the reader from taking columns, which pays only if they halve its records."""
 _START: Final = struct.Struct(">Iq")
 
 
@@ -99,7 +101,10 @@ class Combiner:
             tells_lateness: a late record says so in a header. Otherwise only the records before it
                 make it late, so none of those may be left out.
         """
-        if len(set(batch.keys)) > len(batch) // 2 or min(batch.times) < self.earliest_ms:
+        if (
+            len(set(batch.keys)) > len(batch) * SENT_SHARE_MAX
+            or min(batch.times) < self.earliest_ms
+        ):
             return None
         window, everyone = self.window, range(len(batch))
         may_be_late = window is not None
@@ -113,7 +118,7 @@ class Combiner:
         groups, rest = batch.groups(window, everyone, batch.times, *self.fold.columns(batch))
         if rest and may_be_late and not tells_lateness:
             return None
-        if len(groups) + len(rest) > len(batch) // 2:
+        if len(groups) + len(rest) > len(batch) * SENT_SHARE_MAX:
             return None
         sent: dict[int, Headers | None] = dict.fromkeys(rest)
         for key, start_ms, latest_ms, count, places, times, *columns in groups:

@@ -16,6 +16,8 @@ import sys
 from functools import partial
 from multiprocessing import Pool
 
+from flowlog.streams.operators import blocks
+from flowlog.streams.runtime.steps import batch_ways
 from tests.streams.accepted_apps import accepted_app
 from tests.streams.simulation import lagging
 from tests.streams.simulation.aggregating import AggregatingApp
@@ -40,6 +42,10 @@ def best_seed(name, seed_count):
     return f"{name}: seed={best} finds it in {hits.get(best, 0)} of 10 schedules"
 
 
+def combine_small_batches():
+    batch_ways.COLUMN_ROWS_MIN, blocks.SENT_SHARE_MAX = 2, 1
+
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=100)
@@ -59,7 +65,7 @@ if __name__ == "__main__":
     if options.replay is not None:
         print(outcome := chosen(options.replay, schedule=options.schedule))
         sys.exit(bool(outcome.differences))
-    with Pool() as pool:
+    with Pool(initializer=combine_small_batches if options.declared else None) as pool:
         if options.planted:
             found = pool.starmap(first_problem, [(name, options.seeds) for name in BUGS], 1)
             for name, text in zip(BUGS, found, strict=True):

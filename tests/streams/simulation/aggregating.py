@@ -7,7 +7,8 @@ import flowlog as fl
 from tests.streams.random_apps import END_MS, HEARTBEATS, KEYS, START_MS
 
 COLUMNS = {fl.count: len, fl.sum: sum, fl.max: max, fl.min: min}
-WINDOWS = None, fl.tumbling(100, grace=35), fl.hopping(150, every=50, grace=35)
+SESSIONS = fl.session(8, grace=35)
+WINDOWS = None, fl.tumbling(100, grace=35), fl.hopping(150, every=50, grace=35), SESSIONS
 GROUPS, BEATS = tuple(KEYS), tuple(HEARTBEATS)
 
 
@@ -62,11 +63,15 @@ class AggregatingApp:
                 yield f"{name} has {sorted(got)}, not {sorted(wanted)}"
 
     def _groups(self, window, by):
-        groups = defaultdict(list)
-        for time, _, key, value in self.inputs:
-            starts = (
-                range(window.first_start_of(time), time + 1, window.every_ms) if window else [0]
-            )
-            for start in starts if value % 7 else ():
-                groups[by(value) if by else key, start].append((time, value))
+        groups, last_sessions = defaultdict(list), {}
+        for time, _, key, value in sorted(one for one in self.inputs if one[3] % 7):
+            group, starts = by(value) if by else key, [0]
+            if window is SESSIONS:
+                start, end = last_sessions.get(group, (time, time))
+                starts = [start if time - end <= window.gap_ms else time]
+                last_sessions[group] = starts[0], time
+            elif window:
+                starts = range(window.first_start_of(time), time + 1, window.every_ms)
+            for start in starts:
+                groups[group, start].append((time, value))
         return groups

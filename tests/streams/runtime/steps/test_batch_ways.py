@@ -159,7 +159,7 @@ def comparable(message):
     if message.key() == INPUTS_KEY or (message.key() is None and "repartition" in message.topic()):
         return None  # They depend on the offsets in repartition topics.
     value = message.value()
-    if value and b"bins " in value:  # Their order in a state says which values came first.
+    if value and (b"bins " in value or b"distinct " in value):  # A state has them in any order.
         value = bytes(sorted(value))
     return message.key(), value, message.timestamp(), repr(message.headers())
 
@@ -186,6 +186,7 @@ def taken(monkeypatch):
     monkeypatch.setattr(batch_ways.ColumnWay, "_take", counting)
     monkeypatch.setattr(folds, "read_block", counting_blocks)
     monkeypatch.setattr(batch_ways, "COLUMN_ROWS_MIN", 2)
+    monkeypatch.setattr("flowlog.streams.operators.blocks.SENT_SHARE_MAX", 1)
     monkeypatch.setattr(OneByOne, "limit", lambda *_, **__: 40)
     return counts
 
