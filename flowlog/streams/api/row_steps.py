@@ -128,11 +128,13 @@ def map_rows(
     *,
     name: str,
     takes_key: bool = False,
+    gives_several: bool = False,
 ) -> RowMapNode:
     """The function's results, which have this serde. None leaves a row out.
 
     Args:
         takes_key: the function gets the row and its key.
+        gives_several: it returns any number of rows, as for `unnest`. Give them a key before a store.
     """
     node = RowMapNode(
         name=checked_name(name, "step"),
@@ -140,6 +142,7 @@ def map_rows(
         row_serde=serde,
         function=function,
         takes_key=takes_key,
+        gives_several=gives_several,
     )
     rows.add(node)
     return node

@@ -29,6 +29,7 @@ pack: Final = msgspec.msgpack.Encoder().encode
 _unpack_pair: Final = msgspec.msgpack.Decoder(tuple[bytes | None, bytes | None]).decode
 _unpack_numbered: Final = msgspec.msgpack.Decoder(tuple[int, bytes]).decode
 _unpack_joined: Final = msgspec.msgpack.Decoder(tuple[bytes, bytes | None, bytes | None]).decode
+_unpack_placed: Final = msgspec.msgpack.Decoder(tuple[bytes, int]).decode
 _unpack_ranked: Final = msgspec.msgpack.Decoder(tuple[bytes, int, bytes]).decode
 
 CHANGES: Final[Serde[RowChange]] = Serde(
@@ -91,6 +92,11 @@ def joined_identities(identity: bytes) -> tuple[bytes | None, bytes | None]:
 def ranked_identity(identity: bytes) -> bytes:
     """From the identity of a row of a top N, the one that the row came with."""
     return _unpack_ranked(identity)[2]
+
+
+def placed_identity(identity: bytes) -> bytes:
+    """From the identity of one of several rows that a row has given, the identity of that row."""
+    return _unpack_placed(identity)[0]
 
 
 def report_unknown_row(step: str) -> None:

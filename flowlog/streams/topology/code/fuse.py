@@ -591,8 +591,11 @@ class Fuser(TimeWriter):
         given = (
             f"(old, raw, {cursor.key}, 1)" if node.carries_rows else self._value_only(cursor).value
         )
-        self._open(f"for {key}, {change} in {function}({cursor.key}, {given}):")
-        self._children_of_pair(node, cursor, key=key, value=change)
+        loop = self._loop if node.gives_several else self._open
+        loop(f"for {key}, {change} in {function}({cursor.key}, {given}):")
+        # A row that fails in a later step must not take the other rows with it.
+        with self._on_exception(self._fail if node.gives_several else None):
+            self._children_of_pair(node, cursor, key=key, value=change)
         self._indent = outside
 
     def _subscribe(self, node: SubscribeNode, cursor: Cursor) -> None:

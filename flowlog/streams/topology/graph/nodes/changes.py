@@ -7,10 +7,18 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
+from functools import partial
+from itertools import zip_longest
 from typing import Any
 
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.operators.changing_rows.row_changes import CHANGES, NO_KEY, RowChange, pack
+from flowlog.streams.operators.changing_rows.row_changes import (
+    CHANGES,
+    NO_KEY,
+    RowChange,
+    pack,
+    placed_identity,
+)
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.graph import wiring
@@ -73,7 +81,12 @@ class ChangesNode(Node):
 
 @dataclass(eq=False, kw_only=True)
 class ChangeStepNode(ChangesNode):
-    """The generated code calls its `changer` for each record."""
+    """The generated code calls its `changer` for each record.
+
+    gives_several: it may turn one row into any number of rows.
+    """
+
+    gives_several: bool = False
 
     def changer(self) -> Changer:
         raise NotImplementedError
@@ -245,6 +258,7 @@ class RowMapNode(ChangeStepNode):
 
     tag: it is put before each identity, to tell the inputs of a merge apart.
     takes_key: the function also gets the row's decoded key.
+    gives_several: the function returns the rows. Each has its place among them in its identity.
     """
 
     function: Callable[..., Any] | None = None
@@ -259,6 +273,8 @@ class RowMapNode(ChangeStepNode):
 
     @property
     def rows(self) -> RowFacts:
+        if self.gives_several:
+            return super().rows._replace(split_identity=lambda one: [placed_identity(one)])
         return super().rows._replace(split_identity=None if self.tag is None else self._untagged)
 
     def _untagged(self, identity: bytes) -> list[bytes | None]:
@@ -268,7 +284,7 @@ class RowMapNode(ChangeStepNode):
     @property
     def reads_old_rows(self) -> bool:
         """If no later step does, the function is not called again, and need not be repeatable."""
-        return any(one.reads_old_rows for one in self.children)
+        return self.gives_several or any(one.reads_old_rows for one in self.children)
 
     @property
     def repeated_functions(self) -> list[Callable[..., Any]]:
@@ -290,6 +306,15 @@ class RowMapNode(ChangeStepNode):
             value = decode(row)
             result = function(value) if decode_key is None else function(value, decode_key(key))
             return None if result is None else encode(result)
+
+        def all_mapped(key: bytes, row: bytes | None) -> list[bytes]:
+            if row is None:
+                return []
+            given = (decode(row),) if decode_key is None else (decode(row), decode_key(key))
+            return [encode(one) for one in function(*given)]
+
+        if self.gives_several:
+            return partial(_replace_rows, all_mapped)
 
         def replace_row(key: Any, change: RowChange) -> Iterator[tuple[Any, RowChange]]:
             old, new, identity, count = change
@@ -315,6 +340,28 @@ class RowMapNode(ChangeStepNode):
             return () if new is None else ((key, (None, new, identity, count)),)
 
         return map_change
+
+
+def _replace_rows(
+    rows_of: Callable[[bytes, bytes | None], list[bytes]], key: Any, change: RowChange
+) -> Iterator[tuple[Any, RowChange]]:
+    before, now, identity, count = change
+
+    def changes(old: list[bytes], new: list[bytes]) -> Iterator[tuple[Any, RowChange]]:
+        for place, (one, other) in enumerate(zip_longest(old, new)):
+            if one != other:
+                yield key, (one, other, pack((identity, place)), count)
+
+    try:
+        old = rows_of(key, before)
+    except Exception:
+        old = []  # It was reported when it was new, and none of its rows has gone on.
+    try:
+        new = rows_of(key, now)
+    except Exception:
+        yield from changes(old, [])
+        raise
+    yield from changes(old, new)
 
 
 @dataclass(eq=False, kw_only=True)
