@@ -16,7 +16,7 @@ To add a kind of relation, write a file with:
    the plan's text is all that tells an edit. Override the facts in which it differs: `columns`,
    `only_grows`, `time_column`, `key`, `streams`, `has_copies` and `most_rows`.
 2. A way into the plan. New syntax starts in `reading`: `ranks.read_window` gets every function with OVER,
-   `tables._join` every join, and `tables._item` all else in FROM. What the plan can already say, such as a
+   `tables._join` every join, and `tables.read_item` all else in FROM. What the plan can already say, such as a
    join with conditions on time, is better matched by a rewrite. List that in `rewrites.rewritten`, after
    the conditions are pushed and before the pruning.
 3. `@building.steps.build.register`, which adds its steps and returns `Rows`. The `Builder` turns any rows

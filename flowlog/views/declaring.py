@@ -24,7 +24,7 @@ from flowlog.streams.topology.graph.nodes.sources import source_topics
 from flowlog.streams.topology.graph.topics import without_local_times
 from flowlog.streams.topology.upkeep.failed_rows import is_packed_row
 
-from .building import clock, over, table_over, time_joins  # noqa: F401  # They register steps.
+from .building import clock, over, table_over, time_joins, unnest  # noqa: F401  # They add steps.
 from .building.builder import Builder
 from .building.results import add_result
 from .building.values import RowType

@@ -6,12 +6,13 @@ A column keeps its `Ref` on its way up, so no node depends on the order of its i
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf, prod
 from typing import Any, Final, Literal, Self
 
-from .expressions import Column, Expr, SortKey, constant, is_constant
+from .expressions import Column, Expr, SortKey, SqlValueError, constant, is_constant, value_of
 from .sources import Source
 from .terms import Namer, Output, Ref, by_ref, conjuncts, inlined, is_call, or_null, ref, refs
 
@@ -453,6 +454,47 @@ class Top(Unary):
     @property
     def most_rows(self) -> float:
         return min(self.input.most_rows, inf if self.partition else self.size or inf)
+
+
+@dataclass(frozen=True, eq=False)
+class Unnested(Unary):
+    """Each row once for each item of a list.
+
+    dropped: the columns of its input that it does not pass on, so that no item's row has the whole list.
+    """
+
+    item: Column
+    items: Expr
+    dropped: frozenset[Ref] = frozenset()
+
+    key = None
+
+    def line(self, show: Show) -> str:
+        return f"for each {show(self.item)} in {show(self.items)}"
+
+    @property
+    def expressions(self) -> Sequence[Expr]:
+        return [self.items]
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        return *(one for one in self.input.columns if ref(one) not in self.dropped), self.item
+
+    @property
+    def time_column(self) -> Ref | None:
+        return self.input.time_column if self.input.time_column in self.refs else None
+
+    @property
+    def has_copies(self) -> bool:
+        return self.only_grows or self.input.has_copies
+
+    @cached_property
+    def most_rows(self) -> float:
+        if not is_constant(self.items):
+            return inf
+        with suppress(SqlValueError):
+            return self.input.most_rows * max(len(value_of(self.items) or ()), 1)
+        return inf
 
 
 def filtered(plan: Plan, conditions: Iterable[Expr]) -> Plan:

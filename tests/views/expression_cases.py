@@ -243,13 +243,15 @@ TEMPLATES = {
         date_part('<hour|second|ms>', $c); <year|quarter|month|week|weekofyear|day|dayofmonth>($M)
         <dayofweek|isodow|dayofyear|hour|minute|second|epoch_ms|epoch_us>($M)
         date_diff('<UNITS>', $M, $M); date_diff('day', '2020-01-01', $M)
+        $a[$n:$n][<1|-1>]; len($a[$n:]); [$l, $n, null][$n]; (string_split($w, ',')::int[])[1]
+        <range|generate_series>($n, $n, $n)[<2|-1>]; len(range($n)); try_cast($j -» <'a'|'n'|0|'$.a.b[1]'> as bigint)
         date_sub('<UNITS>', $M, $M); <yearweek|decade>($M); <ascii|strlen>($s); extract(day from $t - <$t|$d>); day($z - timestamptz '2020-01-01')
         extract(<year|month> from age($M, $M)); date_part('years', age($t, $d)); month(age($z, $z))""",
     "f": """
         $f <+|-|*|/|//|%> $N; $N </|**> $N; $p // $N; - $f; <abs|floor|ceil|trunc|round>($f); floor($l)
         round($f, $n); <sqrt|exp|ln|log|log2|log10>($N); power($f, $f); <$N|$g|$w|$b>::double
         <sin|cos|tan|asin|acos|atan|radians|degrees>(<$f|$n>); atan2($f, $n); pi() * $n
-        epoch(<$M|$v>); extract(epoch from $T); <greatest|least>($f, $N, $f)""",
+        try_cast($j -» <'a'|'n'|0> as double); epoch(<$M|$v>); extract(epoch from $T); <greatest|least>($f, $N, $f)""",
     "g": """
         $g <+|-|*|/|//|%> <$g|$l|$p>; $I / $g; - $g; <abs|floor|ceil|trunc|round>($g); round($g, $n)
         <$l|$h|$f|$p|$q|$w|$b>::<real|float>; try_cast(<$f|$w> as float4); coalesce($g, <$l|$q>)
@@ -266,6 +268,9 @@ TEMPLATES = {
         <$b|$l|$f|$g|$p|$q|$d|$t|$z|$c|$u>::varchar; <dayname|monthname>($M)
         $j -»» <'a'|'n'|'a b'|'a.b'|0|'$'|'$.a.b[1]'|'$.a[1].b'|'$[0][1]'|'$."a b"'>; $j -» 'a' -»» 'b'
         repeat($s, $n); translate($s, $s, $s); array_to_string(string_split($s, ','), '-'); strftime('%U %W', $M)
+        reverse($s); string_split_regex($s, 'b+')[$n]; $s[$n:$n]; $s[:$n]; regexp_split_to_array($s, <'[, ]+'|',*'|'^a'|''|'$'>)[$n]
+        printf('%s: %d%% %05d %,d %3d', $s, $I, $l, $l, $n); printf('<%.2f|%f|%,.0f>', <$f|$p|$g>)
+        format('{{{}}} {} {:,} {:03d}', $s, $I, $l, $n); format('{:<.1f|,.2f>}', <$f|$p>)
         json_extract_string($j::json, '$.a.b[3]')
         regexp_extract($s, <'[a-c]+'|'(a)(X)?', 2|'(B)', 1, 'i'>)
         regexp_replace($s, <'a', '-'|'(a)(.)', '\\2\\1', 'g'|'b*', '-', 'g'|'$', '!', 'g'>)
@@ -278,6 +283,7 @@ TEMPLATES = {
         interval 1 quarter + $t; date_trunc('month', $t::date); $t + interval 1 month * $n; <$M|$w>::timestamp; date_trunc('<UNITS>', <$d|$t>)
         time_bucket(interval <10 seconds|7 hours|1 week|5 months>, $t); time_bucket(interval 1 hour, $t, timestamp '2020-01-01 00:10')
         <strptime|try_strptime>($k, '<%Y-%m-%d|%Y%m%d|%Y-%m-%d %H:%M:%S.%f|%Y-%m-%d %H:%M:%S.%g|%-d %b %y %I:%M %p|%B %d, %Y>')
+        generate_series(d1, d1 + 70, interval <1 month|9 days>)[-1]
         $z at time zone '<Europe/Berlin|UTC>'; timezone('Asia/Kolkata', $z)""",
     "z": """
         $z <+|-> <$v|interval 1 month>; <$v|interval 1 year> + $z; <$M|$w>::timestamptz; to_timestamp(<$f|$p|$i>)

@@ -6,6 +6,7 @@ from tests.views.against_duckdb import Run
 from tests.views.shop import fill, rows, shop
 
 DAY = "date '2024-01-01' + {}::integer"
+PARTS = "string_split(word || ',a,' || repeat('b,', x1.id), ',')"
 QUERIES = {
     "a limit without an order": "select n, word from t1 x1 limit 1000",
     "one of several equal rows": "select id, (select x2.id from t2 x2 where x2.id = x1.id limit 1) from t1 x1",
@@ -50,6 +51,38 @@ QUERIES = {
         array_to_string(list(word order by word desc) filter (where n > 0), '/') from t1 x1 where id > 0""",
     "the most frequent value": """select id, mode(n) from (select id, n from t1 x1 union all select id, 9 from t1 x2,
         range(2)) group by id""",
+    "unnest in a select list": f"select id, unnest({PARTS}) from t1 x1",
+    "unnest of a stream": f"select id, trim(unnest({PARTS})) from s1 x1 where n > 0",
+    "unnest in from": f"""select part, count(*), min(x2.n) from t1 x1, t2 x2, unnest({PARTS.replace("word", "x1.word")})
+        u(part) where x1.id = x2.id and part <> 'b' group by 1""",
+    "unnest as a group": f"select unnest({PARTS}) as part, count(*) from t1 x1 group by part",
+    "unnest after groups": "select id, count(*), unnest(list(n)) from s1 x1 group by id",
+    "copies of unnested rows": """select u from s1 x1 left join t1 x2 using (id),
+        unnest([x1.n, x2.n, x1.n]) u""",
+    "rows with empty lists": """select id, i, j from t1 x1 left join unnest(range(n)) r(i) on true
+        join generate_series(m, 1, -1) s(j) on j <> id""",
+    "a pattern that splits": """select regexp_split_to_table(n || ', ' || m, '[, ]+')::int as k,
+        rank() over (order by id) from t1 x1 order by all limit 5""",
+    "a cast list": "select unnest(string_split(n || ', ' || m, ',')::int[]) + 1 from t1 x1",
+    "a calendar from the data": f"""select d, count(id) from generate_series((select min({DAY.format("n")}) from t1 x1),
+        (select max({DAY.format("m")}) + 2 from t1 x2), interval 1 day) g(d)
+        left join t2 x3 on {DAY.format("n")} <= d group by d""",
+    "a calendar up to today": """select d::date, count(id) from generate_series(current_date - 3, current_date,
+        '1 day') d left join t1 x1 on seen::date = d group by 1""",
+    "a long series": "select i, count(id) from range(102) r(i) left join t1 x1 on n = i group by i",
+    "a range for each group": "select n, i from (select distinct n from s1 x1), range(2) r(i)",
+    "aggregates in any order": """select id, length(string_agg(word, '--')), len(list(distinct n)),
+        approx_count_distinct(m) from t1 x1 group by id""",
+    "a pivot": "pivot (select id, word, n from t1 x1) on word in ('a', b) using sum(n) as s, count(*) as c",
+    "a pivot in from": """select id, one, "2" from t1 x1 pivot (max(m) for n in (1 as one, 2) group by id)""",
+    "subqueries in an inner join": """select x1.id, x2.n from t1 x1 join t2 x2 on x1.id = x2.id
+        and x2.n >= (select min(n) from t3 x3) and exists (from t3 x4 where x4.id = x1.id and x4.m <> x2.m)""",
+    "subqueries in an outer join": """select x1.id, x2.n from t1 x1 full join t2 x2 on x1.id = x2.id and
+        x2.n = (select max(n) from t2 x3 where x3.id = x1.id) and x2.m not in (select m from t3 x4 where id = 0)""",
+    "a subquery as the key of a join": """select x1.id, x2.m from t1 x1 join t2 x2
+        on x2.n = (select max(n) from t3 x3 where x3.id = x1.id)""",
+    "numbers of json": "select try_cast(doc -> 'a' as int), count(*) from t1 x1 group by 1",
+    "a table named map": "select map.id from (from t1 x1) map",
 }  # fmt: skip
 
 

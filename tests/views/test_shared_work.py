@@ -97,7 +97,7 @@ def test_a_view_keeps_its_own_copy_of_a_value_that_a_generator_changes_again():
 
     @app.stream(wholes)
     def parts(one: Part) -> Iterator[Part]:
-        for one.n in range(3):  # noqa: B020
+        for one.n in range(3):
             yield one
 
     near = "o.time between p.time - 10 and p.time + 10"

@@ -238,7 +238,6 @@ def test_microseconds_fail_a_record_where_they_would_change_the_answer(name):
         ("select sum(n) over (order by t rows between 2 preceding and 1 preceding) from a", 0, "OVER does not go by"),
         ("select sum(n) over (order by t rows between current row and 1 following) from a", 0, "OVER does not go by"),
         ("select sum(n) over (order by t rows 2 preceding exclude current row) from a", 0, "cannot run"),
-        ("select n, i from (select distinct n from a), range(2) r(i)", None, "only a stream"),
         ("select lead(n) over (order by t) from a", 0, "OVER does not go by"),
         ("select lag(n ignore nulls) over (order by t) from a", 0, "OVER does not go by"),
         ("select id from a where n in (select lag(b.n) over (order by b.t) from b where b.who = a.who)", 0, "subquery"),

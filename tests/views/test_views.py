@@ -400,8 +400,25 @@ def test_a_view_that_is_added_later_is_backfilled(sql):
         ("from orders using sample 5", "SAMPLE", "filter"),
         ("with recursive a as (from orders) from a", "RECURSIVE", "Python"),
         ("from orders a positional join orders b", "POSITIONAL", "inner"),
-        ("from range(101) r(total) left join orders using (total)", "RANGE", "1 to 100"),
-        ("from orders, range(total)", "RANGE", "constants"),
+        ("from orders, range(1000000)", "RANGE", "at most 100000"),
+        ("from orders left join range(total) r(i) on i > 1", "RANGE", "ON true"),
+        ("select unnest(range(total)), unnest(range(rating)) from orders", "UNNEST", "one list"),
+        ("select unnest(range(total)) as i from orders where i > 1", "UNNEST", "into FROM"),
+        ("select unnest(total) from orders", "UNNEST", "takes a list"),
+        ("select list(total) from (from orders order by rating)", "needs an order", "order by"),
+        (
+            "select list(total) over (order by rating rows 1 preceding) from orders",
+            "an order",
+            "by",
+        ),
+        ("select list(total) over w from orders window w as (order by rating)", "an order", "by"),
+        ("pivot orders on customer using sum(total)", "PIVOT", "with IN"),
+        (
+            """from orders a left join orders b on a.total = b.total
+            and exists (from orders where total = a.rating and rating = b.rating)""",
+            "EXISTS",
+            "only one side",
+        ),
         ("from read_csv('a')", "READ_CSV", "subqueries"),
         (
             "from orders o where exists (from orders where total = o.total union from orders)",

@@ -230,11 +230,13 @@ class Builder:
         make: Make = compile_row,
         serde: Serde[Any] | None = None,
         stays: bool = False,
+        gives_several: bool = False,
     ) -> ChangesNode:
         """Changing rows of these expressions, as tuples by default. Give them a key before a store.
 
         Args:
             stays: they are a table's, and the next store takes them under its keys, in its task.
+            gives_several: the function that `make` gives returns any number of rows. Not for records.
         """
         node = rows.node
         if rows.form == "records":
@@ -250,6 +252,7 @@ class Builder:
             serde or serde_of(exprs),
             name=self.name("select"),
             takes_key=rows.needs_key(exprs),
+            gives_several=gives_several,
         )
         self.computes(mapped, [*rows.read(exprs), *rows.conditions])
         return mapped

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -27,7 +27,6 @@ from flowlog.views.expressions import (
     Column,
     Expr,
     TupleInput,
-    UnsupportedSqlError,
     call,
     compile_row,
     constant,
@@ -38,7 +37,7 @@ from flowlog.views.expressions.sql_types import BIGINT
 from flowlog.views.expressions.tree import Function as SqlFunction
 from flowlog.views.plan import Plan, Project, Query
 from flowlog.views.terms import ref, refs
-from flowlog.views.time_plan import Hops, Repeated, Sessions, Windows, duration_text
+from flowlog.views.time_plan import Hops, Sessions, Windows, duration_text
 from flowlog.views.time_terms import Bucket
 
 from .builder import Builder, Rows, serde_of, tuples
@@ -178,29 +177,3 @@ def _edge(column: Column, offset_ms: int) -> Expr:
         return ms
     epoch = "times.EPOCH_UTC" if column.type.kind == "timestamptz" else "times.EPOCH"
     return SqlFunction("time", epoch + " + times.MILLISECOND * {0}").of([ms], column.type)
-
-
-@build.register
-def _(plan: Repeated, builder: Builder) -> Rows:
-    if not plan.input.only_grows:
-        raise UnsupportedSqlError(
-            "only a stream can be joined with range()", hint="write a UNION ALL for each number"
-        )
-    parent, numbers = (
-        builder.records(rows_of(plan.input, builder), plan.input.columns),
-        plan.numbers,
-    )
-
-    def repeat(row: tuple[Any, ...]) -> Iterator[tuple[Any, ...]]:
-        for number in numbers:
-            yield (*row, number)
-
-    node = MapNode(
-        name=builder.name("repeat"),
-        key_serde=parent.key_serde,
-        value_serde=serde_of(plan.columns),
-        function=Function(repeat, Form.GENERATOR, None, UNSET, UNSET, False, False),
-        input_key_serde=parent.key_serde,
-    )
-    parent.add(node)
-    return tuples(node, plan.columns)

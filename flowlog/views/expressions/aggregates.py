@@ -54,6 +54,8 @@ _NAMES: Final = {
     "PercentileCont": "quantile_cont",
     "PercentileDisc": "quantile_disc",
     "Quantile": "quantile_disc",
+    "ApproxQuantile": "quantile_disc",
+    "ApproxDistinct": "approx_count_distinct",
     "GroupConcat": "string_agg",
     "ArrayAgg": "list",
     "First": "first",
@@ -70,13 +72,13 @@ _PARTS: Final = {
     **dict.fromkeys(("ArgMin", "ArgMax", "PercentileCont", "PercentileDisc"), "this expression"),
     **dict.fromkeys(("Corr", "CovarPop", "CovarSamp", "RegrSlope"), "this expression"),
     "Anonymous": "this expressions",
-    "Quantile": "this quantile",
+    **dict.fromkeys(("Quantile", "ApproxQuantile"), "this quantile"),
     "GroupConcat": "this separator",
 }
 """Those of the nodes that have more than "this"."""
 _DISTINCT: Final = "count distinct"
 _IN_ORDER: Final = "string_agg", "list", "first", "last"
-"""These need an ORDER BY."""
+"""Their results depend on an order."""
 _OF_PAIRS: Final = "corr", "covar_pop", "covar_samp", "regr_slope"
 _FLOAT_UNIT: Final = 2**1074
 """Every double times this is an integer."""
@@ -120,6 +122,10 @@ def bind_aggregate(
             )
             for x in terms
         ]
+        if name == "approx_count_distinct":
+            name = _DISTINCT
+        if name.startswith(("string_agg", "list")) and not (order or _implies_order(node)):
+            order = [SortKey(args[0])]
         if name == _DISTINCT and len(args) > 1:  # A row that has a NULL counts too.
             args = [order_of([SortKey(key_of(one)) for one in args])]
         if name.endswith("distinct") and any(one.expr != args[0] for one in order):
@@ -135,6 +141,19 @@ def bind_aggregate(
         return aggregate(name, *args, may_be_empty=may_be_empty)
     except UnsupportedSqlError as error:
         raise error.at(node) from None
+
+
+def _implies_order(call: Node) -> bool:
+    """Whether its OVER or a sorted subquery may give the order, which DuckDB would then keep."""
+    around = []
+    while call is not None:
+        around.append(call)
+        call = call.parent
+    windows = (one for one in around[1:2] if type(one).__name__ == "Window")
+    if any(one.args.get("order") or one.args.get("alias") for one in windows):
+        return True
+    queries = (one for one in around[-1].walk() if one.key in ("select", "union", "subquery"))
+    return any(one.args.get("order") and all(one is not x for x in around) for one in queries)
 
 
 def _name_and_arguments(node: Node) -> tuple[str, list[Node], list[Node]]:

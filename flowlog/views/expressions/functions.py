@@ -108,6 +108,8 @@ _TABLE: Final[list[tuple[str, str, Any]]] = [
     ("translate", "varchar varchar varchar -> varchar", texts.translate),
     ("ascii", "varchar -> integer", "ord({0}[0]) if {0} else 0"),
     ("strlen", "varchar -> bigint", "len({0}.encode())"),
+    ("reverse", "varchar -> varchar", texts.reverse),
+    ("regexp_split_to_array", "varchar varchar! -> varchar[]", texts.splitter),
     ("md5", "varchar -> varchar", texts.md5_of),
     ("regexp_matches", "varchar varchar! varchar!? -> boolean", _matcher("search")),
     ("regexp_full_match", "varchar varchar! varchar!? -> boolean", _matcher("fullmatch")),
@@ -174,11 +176,10 @@ def _forms() -> dict[str, list[Form]]:
         for moment in ("timestamp", "timestamptz") if "T" in signature else ("",):
             *words, _, result = signature.replace("T", moment).split()
             takes = tuple(SqlType(word.rstrip("!?")) for word in words)
+            gives = SqlType("list", item=SqlType(result[:-2])) if "[" in result else SqlType(result)
             for size in range(sum("?" not in word for word in words), len(words) + 1):
                 constants = tuple(at for at in range(size) if "!" in words[at])
-                forms.setdefault(name, []).append(
-                    Form(takes[:size], SqlType(result), code, constants)
-                )
+                forms.setdefault(name, []).append(Form(takes[:size], gives, code, constants))
     return forms
 
 

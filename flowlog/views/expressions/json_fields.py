@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from .errors import SqlLimitError, SqlValueError, UnsupportedSqlError
-from .sql_types import VARCHAR
+from .sql_types import VARCHAR, SqlType
 from .tree import Expr, Function, constant
 
 _ESCAPE: Final = re.compile(r"\\u[0-9a-f]{4}|\\.")
@@ -28,8 +28,12 @@ class _Number(str):
     __slots__ = ()
 
 
-def json_field(document: Expr, path: Sequence[str | int]) -> Expr:
-    """`document` is text, or a column without a declared type. `path` has names and indexes from 0."""
+def json_field(document: Expr, path: Sequence[str | int], number: SqlType | None = None) -> Expr:
+    """`document` is text, or a column without a declared type. `path` has names and indexes from 0.
+
+    Args:
+        number: the text is to be cast to this type, and must give what the JSON value would.
+    """
     if document.type.kind not in ("varchar", "json"):
         raise UnsupportedSqlError(
             f"->> takes text or a dict, and this is {document.type.text()}",
@@ -47,6 +51,10 @@ def json_field(document: Expr, path: Sequence[str | int]) -> Expr:
                 value = value[step] if type(value) is list and step < len(value) else None
         if value is None:
             return None
+        if number is not None and type(value) is bool:
+            return str(int(value))
+        if number is not None and number.is_integer and type(value) is _Number and "." in value:
+            return f"{float(value):.0f}"
         text = value if type(value) is str else _as_text(value)
         if not text.isascii() and re.search("[\ud800-\udfff]", text):
             raise SqlValueError(f"{given!r:.80} has half of a character")
@@ -54,7 +62,8 @@ def json_field(document: Expr, path: Sequence[str | int]) -> Expr:
 
     steps = (f".{json.dumps(one)}" if isinstance(one, str) else f"[{one}]" for one in path)
     shown = constant("$" + "".join(steps))
-    function = Function("json_extract_string", "{k}({0})", bound=read, nulls="maybe")
+    name = "json_extract_string" if number is None else "json_extract"
+    function = Function(name, "{k}({0})", bound=read, nulls="maybe")
     return function.of([document, shown], VARCHAR)
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from flowlog.schema.model import DECIMAL_PRECISION
 
-from . import times
+from . import lists, times
 from .casts import cast, implicit, is_text_literal
 from .clock import CLOCK_KINDS, clock_value
 from .errors import UnsupportedSqlError
@@ -20,6 +20,7 @@ from .json_fields import json_field
 from .operators import condition
 from .python_functions import call_python
 from .sql_types import BIGINT, SqlType
+from .text_formats import formatted
 from .tree import Constant, Expr, constant
 
 Node = Any
@@ -47,7 +48,7 @@ _CALLS: Final[dict[str, tuple[str, str]]] = {
         "DayOfYear": "dayofyear", "Hour": "hour", "Minute": "minute", "Second": "second",
         "TimeToUnix": "epoch", "LastDay": "last_day", "Dayname": "dayname", "Monthname": "monthname",
         "Sin": "sin", "Cos": "cos", "Tan": "tan", "Asin": "asin", "Acos": "acos", "Atan": "atan",
-        "Radians": "radians", "Degrees": "degrees", "Ascii": "ascii",
+        "Radians": "radians", "Degrees": "degrees", "Ascii": "ascii", "Reverse": "reverse",
     }.items()},
     "If": ("case", "this true false"),
     "Coalesce": ("coalesce", "this expressions"),
@@ -60,6 +61,7 @@ _CALLS: Final[dict[str, tuple[str, str]]] = {
     "Substring": ("substring", "this start length"),
     "SplitPart": ("split_part", "this delimiter part_index"),
     "Replace": ("replace", "this expression replacement"),
+    "RegexpSplit": ("regexp_split_to_array", _TWO),
     "Repeat": ("repeat", "this times"),
     "Translate": ("translate", "this from_ to"),
     "StrPosition": ("strpos", "this substr"),
@@ -183,7 +185,11 @@ class _Binder:
                 hint="put the value into the record, in a step before the view",
             )
         self._check_not_hidden(node)
-        if found := self._in_list(kind, node) or self._part_of_age(kind, node):
+        if (
+            found := self._in_list(kind, node)
+            or self._list(kind, node)
+            or self._part_of_age(kind, node)
+        ):
             return found
         if kind in _CALLS:
             name, parts = _CALLS[kind]
@@ -218,6 +224,34 @@ class _Binder:
         if _class_of(items := node.expression.this.unnest()) != "Array":
             return None
         return call("in", self.bind(node.this), *map(self.bind, items.expressions))
+
+    def _list(self, kind: str, node: Node) -> Expr | None:
+        match kind:
+            case "Array" if node.expressions:
+                return lists.list_of([self.bind(one) for one in node.expressions])
+            case "GenerateSeries":
+                defaults = {"start": 0, "end": 0, "step": 1}
+                start, end, step = (
+                    self.bind(node.args[name]) if node.args.get(name) else constant(default)
+                    for name, default in defaults.items()
+                )
+                step = (
+                    _cast(step, SqlType("interval"), or_null=False)
+                    if is_text_literal(step)
+                    else step
+                )
+                return lists.series(
+                    start, end, step, is_exclusive=bool(node.args.get("is_end_exclusive"))
+                )
+            case "Bracket" if [*map(_class_of, node.expressions)] == ["Slice"]:
+                [ends] = node.expressions
+                if not ends.args.get("step"):
+                    first = self.bind(ends.this) if ends.this else constant(1)
+                    last = self.bind(ends.expression) if ends.expression else constant(-1)
+                    return lists.sliced(self.bind(node.this), first, last)
+            case "Cast" if node.to.this.name == "ARRAY" and not node.to.args.get("values"):
+                return lists.with_items_cast(self.bind(node.this), _type(node.to.expressions[0]))
+        return None
 
     def _part_of_age(self, kind: str, node: Node) -> Expr | None:
         """`extract(year from age(a, b))`, however it is spelled. `age(b)` is up to today."""
@@ -295,7 +329,10 @@ class _Binder:
                 return self._case(node)
             case "Cast" | "TryCast":
                 value, target = parts_of(node, "this to")
-                return _cast(self.bind(value), _type(target), or_null=kind == "TryCast")
+                inner, to = value.unnest() if _class_of(value) == "Paren" else value, _type(target)
+                if _class_of(inner) == "JSONExtract" and (to.is_integer or to.kind == "double"):
+                    return cast(self._json_field(inner, [], to), to, or_null=kind == "TryCast")
+                return _cast(self.bind(value), to, or_null=kind == "TryCast")
             case "Dot" if _class_of(node.expression) == "Identifier":
                 return call("struct_extract", self.bind(node.this), constant(node.expression.name))
             case "Column":
@@ -306,11 +343,15 @@ class _Binder:
         match kind:
             case "Pi":
                 return constant(pi)
+            case "Format":
+                args = [self.bind(one) for one in (node.this, *node.expressions)]
+                return formatted("format" if node.args.get("is_fmt") else "printf", args)
             case "ToDays":
                 return call("*", _interval("1 day"), *self._args(node, "this"))
             case "Anonymous":
-                args = map(self.bind, parts_of(node, "this expressions")[1:])
-                return call(node.name.lower(), *args)
+                return call(
+                    node.name.lower(), *map(self.bind, parts_of(node, "this expressions")[1:])
+                )
             case "Trim":
                 side = {"LEADING": "l", "TRAILING": "r"}.get(node.args.get("position"), "")
                 parts = [node.this, node.expression]
@@ -337,16 +378,18 @@ class _Binder:
                 )
         return None
 
-    def _json_field(self, node: Node, later: list[str | int]) -> Expr:
+    def _json_field(
+        self, node: Node, later: list[str | int], number: SqlType | None = None
+    ) -> Expr:
         """`a -> 'b' ->> 'c'` is one path."""
         document, path = parts_of(node, _TWO)
         steps = [*_json_path(path), *later]
         while _class_of(document) == "Paren":
             document = document.this
         if _class_of(document) == "JSONExtract":
-            return self._json_field(document, steps)
+            return self._json_field(document, steps, number)
         is_cast = _class_of(document) == "Cast" and document.to.this.name == "JSON"
-        return json_field(self.bind(document.this if is_cast else document), steps)
+        return json_field(self.bind(document.this if is_cast else document), steps, number)
 
     def _like(self, node: Node, *escape: Expr) -> Expr:
         args = map(self.bind, parts_of(node, "this expression negate")[:2])

@@ -23,6 +23,11 @@ _BOOLEANS: Final = {
 }
 _SPACES: Final = "".join(c for c in map(chr, range(0x3001)) if unicodedata.category(c) == "Zs")
 _REPEATED_MAX: Final = 1 << 24
+_JOINING: Final = re.compile(
+    "\r\n|[\u0d4e\u0e33\u0eb3\u1100-\u11ff\ua960-\ua97f\ud7b0-\ud7ff\uff9e\uff9f"
+    "\U00011000-\U00011fff\U0001f1e6-\U0001f1ff\U0001f3fb-\U0001f3ff]"
+)
+"""What may share a grapheme with its neighbour without being a mark, such as the halves of a flag."""
 _UUID: Final = re.compile(r"[0-9a-fA-F]{32}")
 
 
@@ -60,6 +65,35 @@ def right(text: str, count: int) -> str:
 
 def split(text: str, separator: str) -> list[str]:
     return text.split(separator) if separator else list(text)
+
+
+def splitter(pattern: str) -> Callable[[str], list[str]]:
+    compiled = regex(pattern, "")
+
+    def split_by_pattern(text: str) -> list[str]:
+        parts, at = [], 0
+        while at < len(text) and (found := compiled.search(text, at)):
+            start, end = found.span()
+            if end == at:  # An empty match here takes one letter.
+                start = end = at + 1
+                if end == len(text):
+                    break
+            parts.append(text[at:start])
+            at = end
+        return [*parts, text[at:]]
+
+    return split_by_pattern if pattern else list
+
+
+def reverse(text: str) -> str:
+    """DuckDB keeps the parts of a grapheme together, and Python does not know its bounds."""
+    if not text.isascii() and (_JOINING.search(text) or any(map(_is_mark, text))):
+        raise SqlLimitError(f"views cannot reverse {text!r:.80}, which has combined letters")
+    return text[::-1]
+
+
+def _is_mark(letter: str) -> bool:
+    return unicodedata.category(letter) in ("Mn", "Mc", "Me", "Cf", "Cn")
 
 
 def split_part(text: str, separator: str, position: int) -> str:

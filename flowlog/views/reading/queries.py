@@ -32,11 +32,12 @@ from flowlog.views.plan import (
 from flowlog.views.sources import Source
 from flowlog.views.terms import Namer
 
+from .pivots import read_pivot
 from .scopes import Cte, Entry, Relation, Scope, renamed
 from .select import Select
 from .series import with_series_in_from
 from .syntax import Node, check_parts, refusal
-from .tables import read_from
+from .tables import read_from, read_item
 
 _ENDING = "with_ order limit offset"
 
@@ -58,8 +59,10 @@ class Reader:
                 node,
                 f"{_ENDING} expressions distinct from_ joins where group having qualify windows",
             )
-            node = with_series_in_from(node)
+            node = with_series_in_from(self, node)
             return Select(self, node, read_from(self, node, scope), scope).query()
+        if isinstance(node, exp.Pivot):
+            return read_pivot(self, node, read_item(self, node.this, scope), scope)
         if isinstance(node, exp.Subquery):
             check_parts(node, f"{_ENDING} this")
             query = self.query(node.this, scope)

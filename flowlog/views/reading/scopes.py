@@ -7,7 +7,9 @@ from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from itertools import count
 
-from flowlog.views.expressions import Expr, UnsupportedSqlError
+from sqlglot import exp
+
+from flowlog.views.expressions import Expr, Functions, UnsupportedSqlError, bind
 from flowlog.views.plan import Plan, Query
 from flowlog.views.terms import inlined, ref
 
@@ -20,6 +22,7 @@ class Entry:
 
     in_star: `*` has it.
     needs_table: it was merged with another by USING.
+    is_fallback: the name counts only if no other column has it, not even of an enclosing query.
     """
 
     table: str
@@ -27,6 +30,7 @@ class Entry:
     value: Expr
     in_star: bool = True
     needs_table: bool = False
+    is_fallback: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,10 +71,18 @@ class Scope:
             if one.name.lower() == name.lower()
             and (one.table.lower() == table.lower() if table else not one.needs_table)
         ]
+        is_taken = not all(one.is_fallback for one in found) or self._is_outer(name, table)
+        found = [one for one in found if not (one.is_fallback and is_taken)]
         if len(found) > 1:
             meanings = " or ".join(f"{one.table}.{one.name}" for one in found)
             raise UnsupportedSqlError(f"{name} is ambiguous", hint=f"write {meanings}")
         return found[0] if found else None
+
+    def _is_outer(self, name: str, table: str) -> bool:
+        if table or self.outer is None:
+            return False
+        is_there = any(one.name.lower() == name.lower() for one in self.outer.entries)
+        return is_there or self.outer._is_outer(name, table)
 
     def find(self, name: str, table: str = "") -> Entry | None:
         """Like `own`, also in the enclosing queries."""
@@ -83,6 +95,16 @@ class Scope:
         if (found := self.find(column.name, column.table)) is None and not column.table:
             raise self.missing(column.name)
         return None if found is None else found.value
+
+    def bind(self, node: Node, functions: Functions) -> Expr:
+        """An expression of FROM that has no subquery."""
+
+        def resolve(part: Node) -> Expr | None:
+            if isinstance(part, exp.Query | exp.Exists) or part.args.get("query"):
+                raise refusal(part, "put the subquery into WHERE, or into a subquery in FROM")
+            return self.resolve(part) if isinstance(part, exp.Column) else None
+
+        return bind(node, resolve, functions)
 
     def _has_name(self, name: str) -> bool:
         """Whether a table or a column has it. If not, it is a schema, as in `main.orders.total`."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from sqlglot import exp
 
@@ -26,14 +26,15 @@ from flowlog.views.expressions import (
 )
 from flowlog.views.expressions.clock import is_same_for_all
 from flowlog.views.expressions.sql_types import BIGINT
-from flowlog.views.plan import Aggregate, Plan, Query, Top, filtered, projected
-from flowlog.views.terms import Ref, aggregates_in, ref, refs
+from flowlog.views.plan import Aggregate, Plan, Query, Top, Unnested, filtered, projected
+from flowlog.views.terms import Output, Ref, aggregates_in, ref, refs
 
 from . import ranks, subqueries
 from .grouping_sets import GROUPING, SET_NUMBER, grouped_by_sets, grouping_value, sets_of
 from .items import Item, items_of, position_in
 from .partitions import Partitions
 from .scopes import Relation, Scope, distinct_names
+from .series import item_of, unnested_list
 from .syntax import Node, bare, check_parts, refusal, shown
 
 if TYPE_CHECKING:
@@ -44,6 +45,8 @@ Addition = Callable[[Plan, Lift], Plan]
 """Adds a node for a subquery or a window function. It must pass each of its expressions through the lift."""
 Clause = Literal["rows", "groups", "having"]
 """Where an expression is: before GROUP BY, after it, or in a place where an alias may hide a column."""
+
+_UNNEST_IN_FROM: Final = "put unnest into FROM, as in from orders, unnest(tags) as t(tag)"
 
 
 class Select:
@@ -62,6 +65,8 @@ class Select:
         self._set_terms = sets_of(group) if (group := node.args.get("group")) else [[]]
         self._sets: list[list[Expr]] = []
         self._groups: list[Expr] = []
+        self._unnest: Output | None = None
+        """The column of `unnest` in the select list, and its list."""
 
     @property
     def has_sets(self) -> bool:
@@ -81,13 +86,17 @@ class Select:
         distinct_on, order = self._distinct_on(), self._order_by()
         values = [one.value for one in self._items]
 
-        calls = self._calls([*values, *having, *qualify, *distinct_on, *(x.expr for x in order)])
-        self._move_before_groups([*where, *self._groups, *calls])
-        plan = self._added(self._source, self._subqueries("rows"), _same)
-        plan, lift = self._grouped(filtered(plan, where), calls)
+        lists = [] if self._unnest is None else [self._unnest[1]]
+        later = [*values, *having, *qualify, *distinct_on, *(x.expr for x in order), *lists]
+        calls = self._calls(later)
+        is_early = self._unnests_before_groups([*where, *calls], [*having, *qualify])
+        self._move_before_groups([*where, *self._groups, *calls, *(lists if is_early else ())])
+        plan = filtered(self._added(self._source, self._subqueries("rows"), _same), where)
+        plan, lift = self._grouped(self._unnested(plan, _same) if is_early else plan, calls)
         plan = filtered(self._added(plan, self._subqueries("groups"), lift), map(lift, having))
         plan = self._added(plan, self._window_additions(), lift)
         plan = filtered(plan, map(lift, qualify))
+        plan = plan if is_early else self._unnested(plan, lift)
         values, order = list(map(lift, values)), [replace(x, expr=lift(x.expr)) for x in order]
         if distinct_on:
             plan = Top(plan, tuple(map(lift, distinct_on)), tuple(order), 1, origin=self._node)
@@ -99,6 +108,17 @@ class Select:
         names = distinct_names(one.name for one in self._items)
         result = projected(plan, map(self.reader.namer.output, values, names))
         return Query(result, names, result.columns)
+
+    def rows_where(self, condition: Node) -> Plan:
+        """The rows of the source for which a condition holds."""
+        conditions = self._parts(condition, "rows")
+        return filtered(self._added(self._source, self._subqueries("rows"), _same), conditions)
+
+    def condition_with_subqueries(self, node: Node) -> tuple[Expr, list[Callable[[Plan], Plan]]]:
+        """A condition, and the functions that add the values of its subqueries to a plan."""
+        condition = bind_condition(node, partial(self._resolve, "rows"), self.reader.functions)
+        added = (partial(self._added, additions=[x], lift=_same) for x in self._subqueries("rows"))
+        return condition, list(added)
 
     # Expressions
 
@@ -137,7 +157,17 @@ class Select:
             call = bind_aggregate(node, rows, self.reader.functions, may_be_empty=is_total)
             self._check_own(call, node)
             return call
+        if (items := unnested_list(node)) is not None:
+            return self._item_of(self.bind(items, clause), node)
         return subqueries.read_value(self, node, clause)
+
+    def _item_of(self, items: Expr, node: Node) -> Column:
+        if not isinstance(self._node, exp.Select) or not self._node.expressions:
+            raise refusal(node, _UNNEST_IN_FROM)
+        self._unnest = self._unnest or item_of(self.reader, items, node)
+        if self._unnest[1] != items:
+            raise refusal(node, "a select list may unnest one list; unnest others in FROM")
+        return self._unnest[0]
 
     def _may_lack_groups(self) -> bool:
         """Whether GROUP BY ALL, or one of the grouping sets, may stand for no column."""
@@ -190,11 +220,14 @@ class Select:
         if (node := self._node.args.get(name)) is None:
             return []
         check_parts(node, "this")
+        return self._parts(node.this, clause, may_join=name != "qualify")
+
+    def _parts(self, condition: Node, clause: Clause, *, may_join: bool = True) -> list[Expr]:
         resolve = partial(self._resolve, clause)
         return [
             bind_condition(part, resolve, self.reader.functions)
-            for part in subqueries.parts_of_and(node.this)
-            if name == "qualify" or not subqueries.read_filter(self, part, clause)
+            for part in subqueries.parts_of_and(condition)
+            if not (may_join and subqueries.read_filter(self, part, clause))
         ]
 
     def _group_by(self) -> list[list[Expr]]:
@@ -237,6 +270,26 @@ class Select:
     def _window_additions(self) -> list[Addition]:
         """The whole partitions come first, because a rank takes its limit only from right above it."""
         return [self.partitions.add, *(addition for _, addition in self.windows.values())]
+
+    def _unnests_before_groups(self, early: Sequence[Expr], late: Sequence[Expr]) -> bool:
+        """Whether GROUP BY reads the column of `unnest`. If not, it comes after all but DISTINCT and LIMIT."""
+        if self._unnest is None:
+            return False
+        column, items = self._unnest
+        is_early = ref(column) in refs(self._groups)
+        additions = [*self._subqueries("groups"), *self._window_additions()]
+        before = [*early, *self._read_by(self._subqueries("rows"), self._source)]
+        before += [] if is_early else [*late, *self._read_by(additions, self._source)]
+        is_shown = ref(column) in refs(one.value for one in self._items)
+        if ref(column) in refs(before) or not is_shown or (is_early and self._needs_groups(items)):
+            raise refusal(self._node, _UNNEST_IN_FROM)
+        return is_early
+
+    def _unnested(self, plan: Plan, lift: Lift) -> Plan:
+        if self._unnest is None:
+            return plan
+        column, items = self._unnest
+        return Unnested(plan, column, lift(items), origin=self._node)
 
     def _move_before_groups(self, early: Sequence[Expr]) -> None:
         """A subquery of the select list is needed earlier if these expressions read it, by an alias."""

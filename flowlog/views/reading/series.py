@@ -1,8 +1,9 @@
-"""Reads `generate_series` and `range` in FROM as VALUES, such as the months of a report."""
+"""Reads `unnest` and series. A few constant values, such as the months of a report, become VALUES."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
 
 from sqlglot import exp
 
@@ -11,29 +12,76 @@ from flowlog.views.expressions import (
     Constant,
     Expr,
     SqlType,
+    SqlValueError,
     bind,
-    call,
-    cast,
-    constant,
-    unified,
+    is_constant,
+    value_of,
 )
-from flowlog.views.expressions.operators import fixed
-from flowlog.views.expressions.sql_types import BIGINT
-from flowlog.views.plan import FEW_ROWS, Query, Values
+from flowlog.views.expressions.operators import condition
+from flowlog.views.expressions.tree import Function
+from flowlog.views.plan import FEW_ROWS, Query, Unnested, Values, filtered
+from flowlog.views.terms import Output
 
-from .syntax import Node, check_parts, refusal
+from .scopes import Entry, Relation, Scope, renamed
+from .syntax import Node, bare, check_parts, refusal
 
 if TYPE_CHECKING:
     from .queries import Reader
 
+_OR_ONE_NULL: Final = Function("or one null", "{0} or [None]", nulls="never", takes_nulls=True)
 
-def with_series_in_from(select: Node) -> Node:
+
+def unnested_list(node: Node) -> Node | None:
+    """If the node is a call in a select list that gives several rows, the list of their values."""
+    if isinstance(node, exp.Explode):
+        check_parts(node, "this")
+        return node.this
+    if isinstance(node, exp.Anonymous) and node.name.lower() == "regexp_split_to_table":
+        parts = [one.copy() for one in node.expressions]
+        return exp.Anonymous(this="regexp_split_to_array", expressions=parts)
+    return None
+
+
+def list_in_from(item: Node) -> Node | None:
+    """If an item of FROM is `unnest` or a series, the list of its values."""
+    inner = item.this if isinstance(item, exp.Table | exp.Lateral) else item
+    if not isinstance(inner, exp.GenerateSeries | exp.Unnest):
+        return None
+    if inner is not item:
+        check_parts(item, "this alias joins")
+    if isinstance(inner, exp.GenerateSeries):
+        return inner
+    check_parts(inner, "expressions alias")
+    if len(inner.expressions) != 1:
+        raise refusal(item, "give it one list")
+    return inner.expressions[0]
+
+
+def reads_columns(items: Node) -> bool:
+    """Apart from those in its subqueries."""
+    parts = items.walk(prune=lambda one: isinstance(one, exp.Query))
+    return any(isinstance(one, exp.Column) for one in parts)
+
+
+def item_of(reader: Reader, items: Expr, node: Node) -> Output:
+    """The column for the values of a list, and that list."""
+    if items.type.item is None:
+        raise refusal(node, f"unnest takes a list, and this is {items.type.text()}")
+    if is_constant(items):
+        try:
+            value_of(items)
+        except SqlValueError as error:
+            raise refusal(node, str(error)) from None
+    return reader.namer.output(Column("unnest", items.type.item))[0], items
+
+
+def with_series_in_from(reader: Reader, select: Node) -> Node:
     """`select unnest(range(3))` is `select range from range(3)`."""
     found = [x for term in select.expressions for x in term.find_all(exp.Explode)]
     if select.args.get("from_") or len(found) != 1 or found[0].parent_select is not select:
         return select
     series = found[0].this
-    if found[0].expressions or not isinstance(series, exp.GenerateSeries):
+    if found[0].expressions or not _few_values(reader, series):
         return select
     select, alias = select.copy(), exp.TableAlias(columns=[exp.to_identifier("unnest")])
     [unnest] = (x for term in select.expressions for x in term.find_all(exp.Explode))
@@ -41,38 +89,66 @@ def with_series_in_from(select: Node) -> Node:
     return select.from_(exp.Table(this=series.copy(), alias=alias), copy=False)
 
 
-def read_series(reader: Reader, node: Node) -> Query:
-    """Raises UnsupportedSqlError unless it has a few constant values."""
-    check_parts(node, "start end step is_end_exclusive")
+def read_list(reader: Reader, item: Node, items: Node, scope: Scope) -> Relation:
+    """An item of FROM that does not read the columns before it."""
+    if values := _few_values(reader, items):
+        column = reader.namer.output(Column(_name(item), values[0].type))[0]
+        plan = Values((column,), tuple((x,) for x in values), origin=items)
+        query = Query(plan, (_name(item),), (column,))
+    else:
+        query = reader.query(exp.Select(expressions=[exp.Explode(this=items.copy())]), scope)
+    return Relation(query.plan, _entries(item, query))
 
-    def no_column(part: Node) -> None:
-        if part.key in ("column", "subquery"):
-            raise refusal(node, "give it constants, or write its values to a table of the app")
 
-    def part(name: str, default: int) -> Expr:
-        given = node.args.get(name)
-        return constant(default) if given is None else bind(given, no_column, reader.functions)
-
-    ends, step = unified([part("start", 0), part("end", 0)]), part("step", 1)
-    is_zoned = ends[0].type.kind == "timestamptz"
-    kind = SqlType("timestamptz" if is_zoned else "timestamp")
-    if step.type.is_integer:
-        kind = BIGINT
-    if not (
-        ends[0].type.is_integer if kind.is_integer else step.type.kind in ("interval", "months")
+def with_list(reader: Reader, rows: Relation, join: Node, items: Node, scope: Scope) -> Relation:
+    """The join of these rows with a list that each of them has."""
+    on, is_left = join.args.get("on"), join.side == "LEFT"
+    is_plain = join.kind in ("", "CROSS", "INNER", "OUTER") and join.side in ("", "LEFT")
+    if (
+        not is_plain
+        or join.method
+        or join.args.get("using")
+        or (is_left and bare(on) != exp.true())
     ):
-        raise refusal(node, "give it whole numbers, or two times and an interval")
-    value, end = (fixed(cast(one, kind), "each end of a series") for one in ends)
-    is_exclusive = bool(node.args.get("is_end_exclusive"))
-    values: list[Expr] = []
-    while len(values) <= FEW_ROWS:
-        following = fixed(call("+", Constant(value, kind), step), "the step of a series")
-        if is_exclusive if value == end else (value > end) == (following > value):
-            break
-        values.append(Constant(value, kind))
-        value = following
-    if not 0 < len(values) <= FEW_ROWS:
-        raise refusal(node, f"it may have 1 to {FEW_ROWS} values; write more to a table of the app")
-    name = "range" if is_exclusive else "generate_series"
-    column = reader.namer.output(Column(name, kind))[0]
-    return Query(Values((column,), tuple((x,) for x in values), origin=node), (name,), (column,))
+        raise refusal(join, "write CROSS JOIN, JOIN with ON, or LEFT JOIN with ON true")
+    column, values = item_of(
+        reader, scope.within(rows.entries).bind(items, reader.functions), items
+    )
+    if is_left:
+        column = Column(column.name, column.type.or_null(), title=column.title)
+        values = _OR_ONE_NULL.of([values], SqlType("list", item=column.type))
+    plan = Unnested(rows.plan, column, values, origin=join)
+    entries = *rows.entries, *_entries(join.this, Query(plan, ("",), (column,)))
+    conditions = [] if on is None or is_left else [on]
+    seen = scope.within(entries)
+    tests = (condition(seen.bind(one, reader.functions)) for one in conditions)
+    return Relation(filtered(plan, tests), entries)
+
+
+def _name(item: Node) -> str:
+    if not isinstance(item.this, exp.GenerateSeries):
+        return "unnest"
+    return "range" if item.this.args.get("is_end_exclusive") else "generate_series"
+
+
+def _entries(item: Node, query: Query) -> tuple[Entry, ...]:
+    """The alias of the table also stands for its only column."""
+    alias, table, [column] = item.args.get("alias"), item.alias or _name(item), query.columns
+    if alias is not None and alias.columns:
+        return (Entry(table, renamed(query, alias).names[0], column),)
+    shown, other = (table, "unnest") if _name(item) == "unnest" else (_name(item), table)
+    second = [Entry(table, other, column, in_star=False, is_fallback=True)] * (shown != other)
+    return Entry(table, shown, column), *second
+
+
+def _few_values(reader: Reader, node: Node) -> list[Expr]:
+    """Empty unless it is a series with a few constant values."""
+    if not isinstance(node, exp.GenerateSeries) or node.find(exp.Column, exp.Query):
+        return []
+    if not is_constant(items := bind(node, lambda _: None, reader.functions)):
+        return []
+    assert items.type.item is not None, items
+    with suppress(SqlValueError):
+        if len(values := value_of(items) or ()) <= FEW_ROWS:
+            return [Constant(one, items.type.item) for one in values]
+    return []

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
+from itertools import pairwise
 from typing import Any, Final
 
-import sqlglot
-from sqlglot import exp
+from sqlglot import Dialect, TokenType, exp
 from sqlglot.errors import ParseError, SqlglotError
 
 from flowlog.base.logs import shortened
@@ -31,17 +31,27 @@ _ADVICE: Final = {
 def parse(text: str) -> Node:
     """Raises UnsupportedSqlError unless the text is one query."""
     try:
-        trees = [one for one in sqlglot.parse(text, read="duckdb") if one is not None]
+        trees = [one for one in _statements(text) if one is not None]
     except SqlglotError as error:
         raise _syntax_error(error) from None
     trees = [one for one in trees if not isinstance(one, exp.Semicolon)]
-    if len(trees) != 1 or not isinstance(trees[0], exp.Query):
+    if len(trees) != 1 or not isinstance(trees[0], exp.Query | exp.Pivot):
         raise UnsupportedSqlError(
             "a view is one query",
             hint="begin with SELECT or WITH",
             node=trees[-1] if trees else None,
         )
     return trees[0]
+
+
+def _statements(text: str) -> list[Node]:
+    dialect = Dialect.get_or_raise("duckdb")
+    tokens = dialect.tokenize(text)
+    for one, following in pairwise(tokens):
+        # SQLGlot takes a table's alias `map` for the beginning of a literal.
+        if one.text.lower() == "map" and following.token_type == TokenType.DOT:
+            one.token_type = TokenType.IDENTIFIER
+    return dialect.parser().parse(tokens, text)
 
 
 def _syntax_error(error: SqlglotError) -> UnsupportedSqlError:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sqlglot import exp
@@ -13,16 +14,18 @@ from flowlog.views.expressions import (
     Expr,
     UnsupportedSqlError,
     bind,
-    bind_condition,
     call,
     constant,
     unified,
 )
-from flowlog.views.plan import FEW_ROWS, How, Join, Query, Scan, Values, is_total
+from flowlog.views.expressions.operators import condition
+from flowlog.views.plan import FEW_ROWS, How, Join, Plan, Query, Scan, Values, is_total
 from flowlog.views.sources import KEY
 
+from .pivots import read_pivot
 from .scopes import Entry, Relation, Scope, renamed, seen_through
-from .series import read_series
+from .select import Select
+from .series import list_in_from, read_list, reads_columns, with_list
 from .syntax import Node, check_parts, refusal
 from .timed import as_of, is_range, repeated
 
@@ -43,49 +46,59 @@ def read_from(reader: Reader, select: Node, scope: Scope) -> Relation:
     if (clause := select.args.get("from_")) is None:
         return Relation(Values((), ((),), origin=select), ())
     check_parts(clause, "this")
-    return _joined(reader, _item(reader, clause.this, scope), select.args.get("joins") or (), scope)
+    return _joined(
+        reader, read_item(reader, clause.this, scope), select.args.get("joins") or (), scope
+    )
 
 
 def _joined(reader: Reader, first: Relation, joins: Sequence[Node], scope: Scope) -> Relation:
     """A comma binds less tightly than JOIN."""
     parts: list[tuple[Relation, Node]] = [(first, None)]
-    for node in joins:
+    for at, node in enumerate(joins):
         check_parts(node, "this on side kind using method")
+        if (items := list_in_from(node.this)) is not None and reads_columns(items):
+            if any(one.side in ("RIGHT", "FULL") or one.method for one in joins[at + 1 :]):
+                raise refusal(node, "move it and the tables before it into a subquery")
+            whole = _crossed(reader, parts, scope)
+            parts = [(with_list(reader, whole, node, items, scope), None)]
+            continue
         scans = (one for one in parts[-1][0].plan.walk() if isinstance(one, Scan))
         if is_range(node) and any(one.only_grows for one in scans):
             parts[-1] = repeated(reader, parts[-1][0], node.this), parts[-1][1]
             continue
-        if isinstance(node.this, exp.Lateral):
+        if isinstance(node.this, exp.Lateral) and items is None:
             seen = [one for part, _ in parts for one in part.entries]
             right = _lateral(reader, node, scope.within(seen))
         else:
-            right = _item(reader, node.this, scope)
+            right = read_item(reader, node.this, scope)
         if any(map(node.args.get, ("on", "side", "kind", "using", "method"))):
             parts[-1] = _join(reader, parts[-1][0], right, node, scope), parts[-1][1]
         else:
             parts.append((right, node))
+    return _crossed(reader, parts, scope)
+
+
+def _crossed(reader: Reader, parts: Sequence[tuple[Relation, Node]], scope: Scope) -> Relation:
     whole = parts[0][0]
     for right, node in parts[1:]:
         whole = _join(reader, whole, right, node, scope)
     return whole
 
 
-def _item(reader: Reader, node: Node, scope: Scope) -> Relation:
+def read_item(reader: Reader, node: Node, scope: Scope) -> Relation:
     alias = node.args.get("alias")
     if isinstance(node, exp.Table) and isinstance(node.this, exp.Identifier):
-        check_parts(node, "this db alias joins")
+        check_parts(node, "this db alias joins pivots")
         relation = _named(reader, node, scope)
-    elif isinstance(node, exp.Table) and isinstance(node.this, exp.GenerateSeries):
-        check_parts(node, "this alias joins")
-        query = read_series(reader, node.this)
-        relation = _of_query(renamed(query, alias), node.alias or query.names[0])
+    elif (items := list_in_from(node)) is not None:
+        relation = read_list(reader, node, items, scope)
     elif isinstance(node, exp.Subquery):
-        check_parts(node, "this alias joins")
+        check_parts(node, "this alias joins pivots")
         inner = node.this
         if isinstance(inner, exp.Table) or (isinstance(inner, exp.Subquery) and inner.alias):
             if alias is not None:
                 raise refusal(node, "write it as (select ... from ...)")
-            relation = _item(reader, inner, scope)
+            relation = read_item(reader, inner, scope)
         else:
             relation = _of_query(renamed(reader.query(inner, scope), alias), node.alias)
     elif isinstance(node, exp.Values):
@@ -93,6 +106,9 @@ def _item(reader: Reader, node: Node, scope: Scope) -> Relation:
         relation = _of_query(renamed(_values(reader, node), alias), node.alias)
     else:
         raise refusal(node, "FROM takes the app's topics, tables and views, and subqueries")
+    for pivot in node.args.get("pivots") or ():
+        query = renamed(read_pivot(reader, pivot, relation, scope), pivot.args.get("alias"))
+        relation = _of_query(query, pivot.alias)
     return _joined(reader, relation, node.args.get("joins") or (), scope)
 
 
@@ -158,16 +174,19 @@ def _join(reader: Reader, left: Relation, right: Relation, node: Node, scope: Sc
         conditions = [call("=", one.value, other.value) for one, other in pairs]
     except UnsupportedSqlError as error:
         raise error.at(node) from None
-    if (on := node.args.get("on")) is not None:
-        conditions.append(_condition(reader, on, scope.within((*left.entries, *right.entries))))
+    on, seen = node.args.get("on"), scope.within((*left.entries, *right.entries))
+    has_subqueries = on is not None and on.find(exp.Query) is not None and not node.method
+    if on is not None and not has_subqueries:
+        conditions.append(_condition(reader, on, seen))
     if how == "left" and isinstance(node.this, exp.Lateral) and is_total(right.plan):
         how = "inner" if conditions == [constant(True)] else how  # Each row then has its match.
     sides = (right.plan, left.plan) if node.side == "RIGHT" else (left.plan, right.plan)
     plan = Join(*sides, how, tuple(conditions), origin=node)
     if node.method == "ASOF":
         return Relation(as_of(plan, node), seen_through(plan, (*left.entries, *right.entries)))
+    whole = _with_subqueries(reader, plan, on, seen, scope) if has_subqueries else plan
     if not plan.has_pairs:
-        return Relation(plan, left.entries)
+        return Relation(whole, left.entries)
     entries = [*left.entries, *right.entries]
     for one, other in pairs:
         value = other.value if node.side == "RIGHT" else one.value
@@ -177,7 +196,7 @@ def _join(reader: Reader, left: Relation, right: Relation, node: Node, scope: Sc
         for merged in one, other:
             entries[entries.index(merged)] = replace(merged, in_star=False, needs_table=True)
         entries.insert(at, Entry("", one.name, value, one.in_star))
-    return Relation(plan, seen_through(plan, entries))
+    return Relation(whole, seen_through(plan, entries))
 
 
 def _using(left: Relation, right: Relation, node: Node) -> list[tuple[Entry, Entry]]:
@@ -200,9 +219,32 @@ def _column(relation: Relation, name: str) -> Entry:
 
 
 def _condition(reader: Reader, on: Node, scope: Scope) -> Expr:
-    def resolve(node: Node) -> Expr | None:
-        if isinstance(node, exp.Query | exp.Exists) or node.args.get("query"):
-            raise refusal(node, "put the subquery into WHERE, or into a subquery in FROM")
-        return scope.resolve(node) if isinstance(node, exp.Column) else None
+    try:
+        return condition(scope.bind(on, reader.functions))
+    except UnsupportedSqlError as error:
+        raise error.at(on) from None
 
-    return bind_condition(on, resolve, reader.functions)
+
+def _with_subqueries(reader: Reader, join: Join, on: Node, seen: Scope, scope: Scope) -> Plan:
+    """The join with an ON that has subqueries."""
+    new_select = partial(Select, reader, exp.Select(), Relation(join, tuple(seen.entries)), scope)
+    may_be_key = any(isinstance(one.parent, exp.EQ) for one in on.find_all(exp.Subquery))
+    if (join.how != "inner" or may_be_key) and (found := _joined_to_sides(new_select(), join, on)):
+        return found
+    if join.how != "inner":
+        raise refusal(on, "except in an inner join, a subquery in ON may read only one side")
+    return new_select().rows_where(on)
+
+
+def _joined_to_sides(select: Select, join: Join, on: Node) -> Join | None:
+    """Each subquery is joined to the side that it reads. None if one reads both."""
+    test, additions = select.condition_with_subqueries(on)
+    left, right = join.inputs
+    for add in additions:
+        if (wider := add(left)).outer_refs.isdisjoint(right.refs):
+            left = wider
+        elif (wider := add(right)).outer_refs.isdisjoint(left.refs):
+            right = wider
+        else:
+            return None
+    return replace(join, left=left, right=right, conditions=(*join.conditions, test))

@@ -72,6 +72,7 @@ def is_range(join: Node) -> bool:
     is_cross = join.kind in ("", "CROSS") and not any(map(join.args.get, ("on", "side", "using")))
     series = join.this.this
     is_plain = isinstance(series, exp.GenerateSeries) and not series.args.get("step")
+    is_plain = is_plain and isinstance(join.this, exp.Table)
     return is_cross and not join.method and is_plain
 
 

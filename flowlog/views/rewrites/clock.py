@@ -20,6 +20,7 @@ from flowlog.views.plan import (
     Top,
     Unary,
     Union,
+    Unnested,
     filtered,
     projected,
 )
@@ -161,6 +162,8 @@ def _restated(plan: Plan, new: Callable[[Expr], Expr]) -> Plan | None:
                 calls = (replace(x, call=with_arguments(x.call)) for x in plan.calls)
                 return replace(plan, calls=tuple(calls))
             return plan
+        case Unnested(items=Call() as items):
+            return replace(plan, items=with_arguments(items))
         case Join():
             equal = tuple((new(one), new(other)) for one, other in plan.equal)
             return replace(plan, equal=equal, conditions=tuple(map(new, plan.conditions)))

@@ -10,8 +10,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from flowlog.views.expressions import Column, Expr, constant, value_of
-from flowlog.views.expressions.sql_types import BOOLEAN
-from flowlog.views.plan import FEW_ROWS, ONE_KEY, Aggregate, Filter, Join, Mapped, Plan
+from flowlog.views.expressions.lists import is_calendar
+from flowlog.views.expressions.sql_types import BOOLEAN, SqlType
+from flowlog.views.plan import FEW_ROWS, ONE_KEY, Aggregate, Filter, Join, Mapped, Plan, Unnested
 from flowlog.views.terms import by_ref, inlined, is_call, refs
 
 
@@ -31,9 +32,11 @@ def on_one_key(join: Join, conditions: Sequence[Expr]) -> Join | None:
 
 
 def _groups_of(plan: Plan) -> list[Expr]:
-    """What it has at most one row for, if it is the result of GROUP BY or DISTINCT."""
+    """What it has at most one row for, if it is the result of GROUP BY or DISTINCT, or a calendar."""
     if isinstance(plan, Filter | Mapped):
         return _groups_of(plan.input)
+    if isinstance(plan, Unnested) and plan.input.most_rows == 1 and is_calendar(plan.items):
+        return [Column("day", SqlType("date"))]
     if not isinstance(plan, Aggregate):
         return []
     values = [value for _, value in plan.groups]

@@ -14,6 +14,7 @@ from flowlog.views.expressions import (
     is_constant,
     value_of,
 )
+from flowlog.views.failing import can_fail
 from flowlog.views.hints import JOIN_ALL_ROWS
 from flowlog.views.plan import (
     Aggregate,
@@ -23,6 +24,7 @@ from flowlog.views.plan import (
     Project,
     Top,
     Union,
+    Unnested,
     filtered,
     projected,
 )
@@ -64,6 +66,17 @@ def _(plan: Union, conditions: Sequence[Expr]) -> Plan:
 def _(plan: Aggregate, conditions: Sequence[Expr]) -> Plan:
     below, above = _split(conditions, plan.key) if plan.groups else ([], conditions)
     return filtered(plan.with_inputs(push(plan.input, _inlined(below, by_ref(plan.groups)))), above)
+
+
+@push.register
+def _(plan: Unnested, conditions: Sequence[Expr]) -> Plan:
+    """A condition must not fail for a row with an empty list. But the joins below need their equalities."""
+    own, _ = _split(conditions, plan.input.refs)
+    below = [
+        x for x in own if not can_fail(x) or (is_call(x, "=") and all(map(Expr.columns, x.args)))
+    ]
+    above = [one for one in conditions if one not in below]
+    return filtered(plan.with_inputs(push(plan.input, below)), above)
 
 
 @push.register

@@ -17,6 +17,7 @@ from flowlog.views.plan import (
     Shared,
     Top,
     Union,
+    Unnested,
     projected,
 )
 from flowlog.views.terms import Output, Ref, ref, refs
@@ -89,6 +90,12 @@ def _(plan: Shared, needed: Set[Ref], shared: SharedNeeds) -> Plan:
 def _(plan: Aggregate, needed: Set[Ref], shared: SharedNeeds) -> Plan:
     plan = replace(plan, aggregates=_needed(plan.aggregates, needed))
     return plan.with_inputs(prune(plan.input, refs(plan.expressions), shared))
+
+
+@prune.register
+def _(plan: Unnested, needed: Set[Ref], shared: SharedNeeds) -> Plan:
+    below = prune(plan.input, (needed | refs(plan.expressions)) & plan.input.refs, shared)
+    return replace(plan, input=below, dropped=below.refs.difference(needed))
 
 
 @prune.register
