@@ -434,9 +434,10 @@ def test_the_clock_is_read_around_what_goes_by_event_time():
     app = fl.App("shop")
     app.topic("s", value=Sale, ts="t")
     running = "sum({}) over (order by t rows unbounded preceding) as total"
-    with pytest.raises(UnsupportedSqlError, match="cannot read the clock") as refused:
-        app.view("v", f"select {running.format('current_date - day')} from s", grace="0s")
-    assert "subquery in FROM" in refused.value.hint
+    with_clock = f"select {running.format('current_date - day')} from s"
+    with pytest.raises(UnsupportedSqlError, match="nothing in it goes by event time") as refused:
+        app.view("v", with_clock, grace="0s")
+    assert "leave them out" in refused.value.hint
     sql = f"select total from (select t, {running.format('n')} from s) where {RECENT}"
     view = app.view("v", sql, grace="0s")
     with app.test() as t:

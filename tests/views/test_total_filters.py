@@ -34,8 +34,9 @@ def test_it_equals_duckdb_under_changes_and_crashes_in_small_steps(sql, monkeypa
     monkeypatch.setattr(Operator, "step_rows", 1)
     monkeypatch.setattr(row_join, "SPARE_ENTRIES", 2)
     run = Run(0, sql)
-    assert ("sorted by" in run.app.topology().describe()["views"][0]["plan"]) == (sql in FILTERS)
-    run.run()
+    app = run.declare()
+    assert ("sorted by" in app.topology().describe()["views"][0]["plan"]) == (sql in FILTERS)
+    run.run(app)
 
 
 def made(value, total, **options):
