@@ -20,7 +20,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
 
@@ -38,6 +38,8 @@ MEMBERS_WAIT_S: Final = 15.0
 POLL_S: Final = 0.05
 _TEMPORARY_BROKER: Final = {"log.retention.ms": "-1"}
 """Results have the times of their records, which may be years old."""
+_TEMPORARY_CLIENTS: Final = {"session.timeout.ms": "60000"}
+"""No other worker could take over, and the threads of many sinks may keep the broker's waiting."""
 _COMMAND_BROKER: Final = {"log.retention.check.interval.ms": str(2**31 - 1)}
 """A look at the data deletes none of it, also if `flowlog dev -X` has kept it beyond the default."""
 
@@ -103,10 +105,11 @@ class OpenFolder:
 
     folder: DataFolder
     holder: Holder
+    properties: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def settings(self) -> ClientSettings:
-        return ClientSettings(bootstrap=self.holder.bootstrap)
+        return ClientSettings(bootstrap=self.holder.bootstrap, properties=self.properties)
 
     @property
     def is_stopped(self) -> bool:
@@ -193,7 +196,7 @@ def open_for_run(data_dir: str | os.PathLike[str] | None) -> Iterator[OpenFolder
             folder = DataFolder.named(path)
             bootstrap = _start_broker(stack, folder, _TEMPORARY_BROKER)
             stack.enter_context(named_by_option(bootstrap, ""))
-            yield OpenFolder(folder, Holder("run", os.getpid(), bootstrap))
+            yield OpenFolder(folder, Holder("run", os.getpid(), bootstrap), _TEMPORARY_CLIENTS)
             return
         folder = DataFolder.named(data_dir)
         _refuse_several_brokers(folder)

@@ -355,6 +355,11 @@ class TopologyTestDriver:
 
     def table(self, table: _KeyedTable[K, V]) -> LocalView[K, V]:
         """A table's contents: `t.table(word_counts)["kafka"]`."""
+        if not hasattr(type(table), "local"):
+            raise ConfigError(
+                f"t.table() takes a table of the app, not a {type(table).__name__}",
+                hint="for a stream, which a view may be too, add .to(TOPIC) and use t.read(TOPIC)",
+            )
         return table.local
 
     def windows(

@@ -40,3 +40,11 @@ def test_idle_close_counts_only_the_time_that_the_test_lets_pass():
         assert t.read_raw("out") == []
         t.advance(100)
         assert [one.value for one in t.read_raw("out")] == [b"1"]
+
+
+def test_a_stream_in_place_of_a_table_is_refused_with_the_way_to_read_it():
+    app = fl.App("app")
+    doubled = app.topic("in", value=int).map(lambda number: 2 * number)
+    doubled.to("out")
+    with app.test() as t, pytest.raises(fl.ConfigError, match="not a Stream"):
+        t.table(doubled)

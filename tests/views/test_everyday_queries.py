@@ -51,6 +51,8 @@ QUERIES = {
         array_to_string(list(word order by word desc) filter (where n > 0), '/') from t1 x1 where id > 0""",
     "the most frequent value": """select id, mode(n) from (select id, n from t1 x1 union all select id, 9 from t1 x2,
         range(2)) group by id""",
+    "any_value under OVER": """select n, lag(any_value(nullif(n, 1))) over w, max(any_value(n)) over (),
+        lag(any_value(nullif(n, 1)) ignore nulls) over w from t1 x1 group by n window w as (order by n)""",
     "unnest in a select list": f"select id, unnest({PARTS}) from t1 x1",
     "unnest of a stream": f"select id, trim(unnest({PARTS})) from s1 x1 where n > 0",
     "unnest in from": f"""select part, count(*), min(x2.n) from t1 x1, t2 x2, unnest({PARTS.replace("word", "x1.word")})

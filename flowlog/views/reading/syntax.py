@@ -41,6 +41,11 @@ def parse(text: str) -> Node:
             hint="begin with SELECT or WITH",
             node=trees[-1] if trees else None,
         )
+    for rule in list(trees[0].find_all(exp.IgnoreNulls)):
+        # SQLGlot gives any_value() this rule, and moves it to an aggregate around that call.
+        rules, owners = (len([*rule.find_all(one)]) for one in (exp.IgnoreNulls, exp.AnyValue))
+        if rules <= owners and not isinstance(rule.this, exp.AnyValue):
+            rule.replace(rule.this)
     return trees[0]
 
 

@@ -89,7 +89,9 @@ def run_of(sink: DeclaredSink, topic_id: str, partitions: Sequence[int]) -> Sink
 
 def read_sink_commits(admin: Admin, sink: DeclaredSink, topic_id: str) -> dict[int, SinkCommit]:
     """What the sink's group has committed, by partition."""
-    own = (one for one in admin.commits(sink.group) if one.topic == sink.topic.name)
+    topics = admin.describe_topics([sink.topic.name]).items()
+    parts = [(name, number) for name, one in topics for number in range(one.partition_count)]
+    own = admin.commits(sink.group, parts)  # Asking for all would list the cluster's topics.
     found = {one.partition: SinkCommit.decode(one.offset, one.metadata, topic_id) for one in own}
     return {number: commit for number, commit in found.items() if commit is not None}
 

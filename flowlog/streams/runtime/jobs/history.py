@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 
 from flowlog.client.offsets import Partition
@@ -69,6 +69,8 @@ class HistoryJob(Job[HistoryHold]):
     def __init__(self, tools: JobTools) -> None:
         super().__init__(tools)
         self._events = ConnectorLog(tools.links.quick_admin, tools.links.app)
+        topology = tools.links.topics.topology
+        self._histories_of = cache(lambda at: history_inputs(topology, topology.sub_topologies[at]))
 
     def join(self, task: Task, last: TaskPosition) -> HistoryHold:
         return HistoryHold(task, self._links.topics.topology, last)
@@ -124,6 +126,6 @@ class HistoryJob(Job[HistoryHold]):
         return all(
             any((source, number) in done for source in writer.topics)
             for writer in topology.writers_of(topic)
-            if name in history_inputs(topology, writer)
+            if name in self._histories_of(writer.number)
             for number in range(writer.task_count(counts))
         )
