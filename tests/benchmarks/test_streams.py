@@ -12,6 +12,7 @@ import pytest
 from benchmarks.streams.answers import difference
 from benchmarks.streams.events import CLOSING_MS, START_MS, auctions_file, bids_file, rows
 from benchmarks.streams.frameworks import Jvm, Peer
+from benchmarks.streams.inputs import Input
 from benchmarks.streams.jobs import JOBS
 from benchmarks.streams.warm_up import warm_up
 
@@ -38,6 +39,7 @@ def test_only_the_right_answer_passes(
 ) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     source = Mock(bids=bids_file(100), auctions=auctions_file(100))
+    source.register = lambda db: Input.register(source, db)
     bids = [json.loads(value) for _, value, at_ms in rows(source.bids) if at_ms < CLOSING_MS]
     highest = max(bid["price"] for bid in bids)
     output = Mock(
