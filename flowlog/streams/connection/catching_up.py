@@ -44,7 +44,7 @@ from flowlog.streams.transports.direct.transport import admin_of
 
 from .following import Cursor, Offsets
 from .kafka import KafkaConnection
-from .settling import Settling
+from .settling import Settling, timed_topics
 
 log: Final = logging.getLogger("flowlog.streams.connection")
 
@@ -147,7 +147,11 @@ class CatchUp:
                 grown |= self._let_time_settle(topics, passed)
             if copied := grown & commands:  # A command may be copied to its key's partition, once.
                 self._pass_ends(copied, passed)
+            # Time may also pass a silent partition, and close windows, while no input grows.
+            timed = {x for topic in topics & timed_topics(self._topology) for x in writes[topic]}
             topics = {written for topic in grown for written in writes[topic]}
+            if self._closes_windows and (others := timed - topics):
+                topics |= {part.topic for part in self._new_ends(others, passed)}
         self._until(self._backfill)  # The tasks behind a repartition topic end theirs later.
         if any(node.failing_steps for _, node in self._topology.stores()):
             self._until(partial(self._unreported, self._view.positions(self._topology.app)))
@@ -201,12 +205,15 @@ class CatchUp:
 
     def _pass_ends(self, topics: Collection[str], passed: Offsets) -> set[str]:
         """Wait for commits up to the topics' ends, add those to `passed`, and return which grew."""
-        ends = self._view.end_offsets(self._partitions(topics))
-        ends = {part: end for part, end in ends.items() if end > passed.get(part, 0)}
+        ends = self._new_ends(topics, passed)
         with closing(_Gaps(self._connection, ends)) as gaps:
             self._until(partial(self._uncommitted, ends, gaps))
         passed |= ends
         return {part.topic for part in ends}
+
+    def _new_ends(self, topics: Collection[str], passed: Offsets) -> Offsets:
+        ends = self._view.end_offsets(self._partitions(topics))
+        return {part: end for part, end in ends.items() if end > passed.get(part, 0)}
 
     def _let_time_settle(self, topics: Collection[str], passed: Offsets) -> set[str]:
         """Wait until the readers of these topics have closed what they will; return which grew."""

@@ -21,6 +21,12 @@ MARGIN_S: Final = 2.0
 """What a task needs after `wait`, to find that a partition is still silent and to commit."""
 
 
+def timed_topics(topology: Topology) -> set[str]:
+    """Those whose readers have a step that waits for time."""
+    sources = (one for part in topology.sub_topologies for one in part.sources)
+    return {one.topic.name for one in sources if is_awaited(one.node)}
+
+
 class Settling:
     """Follows the readers of some topics, from when they have committed the offsets `passed`."""
 
@@ -34,8 +40,7 @@ class Settling:
         self._end_s = time.monotonic() + wait_s + MARGIN_S
         self.extra_s = wait_s + MARGIN_S if wait_ms is None else 0.0
         """Programs of releases without `wait` have timeouts that do not allow for the default."""
-        sources = (one for part in topology.sub_topologies for one in part.sources)
-        timed = {one.topic.name for one in sources if is_awaited(one.node)}.intersection(topics)
+        timed = timed_topics(topology).intersection(topics)
         found = admin.positions(topology.app) if timed else {}
         self.goals_ms = {
             part: one.seen_ms
