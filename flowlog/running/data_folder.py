@@ -39,7 +39,7 @@ POLL_S: Final = 0.05
 _TEMPORARY_BROKER: Final = {"log.retention.ms": "-1"}
 """Results have the times of their records, which may be years old."""
 _TEMPORARY_CLIENTS: Final = {"session.timeout.ms": "60000"}
-"""No other worker could take over, and the threads of many sinks may keep the broker's waiting."""
+"""No other worker could take over, and the threads of many sinks may delay the broker's heartbeat replies."""
 _COMMAND_BROKER: Final = {"log.retention.check.interval.ms": str(2**31 - 1)}
 """A look at the data deletes none of it, also if `flowlog dev -X` has kept it beyond the default."""
 

@@ -358,7 +358,7 @@ class TopologyTestDriver:
         if not hasattr(type(table), "local"):
             raise ConfigError(
                 f"t.table() takes a table of the app, not a {type(table).__name__}",
-                hint="for a stream, which a view may be too, add .to(TOPIC) and use t.read(TOPIC)",
+                hint="to read a stream, or a view that only adds rows, add .to(TOPIC) and use t.read(TOPIC)",
             )
         return table.local
 

@@ -5,7 +5,7 @@ It has no value. Its first header has the state that the table's aggregation mak
     their number, uint32 | the earliest one's time in ms, int64 | the state, as the table stores it
 
 Its timestamp is that of the latest record, and it takes that record's place among the others.
-So it is late, erased and carried over a repartitioning as any record is.
+So lateness, erasure and repartitioning treat a block as they treat that record.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ STATE_BYTES_MAX: Final = 16_384
 """The records of a larger state travel singly, because the topic might refuse their block."""
 
 SENT_SHARE_MAX: Final = 0.5
-"""Blocks keep the reader from taking columns, which pays only if they halve its records."""
+"""A reader takes no columns between blocks, so blocks must at least halve its records."""
 _START: Final = struct.Struct(">Iq")
 
 

@@ -64,7 +64,7 @@ class ColumnBatch:
         return replace(self, keys=[None if key in keys else key for key in self.keys])
 
     def without(self, places: Iterable[int]) -> ColumnBatch:
-        """Likewise, with None in place of the keys at these indexes."""
+        """With None in place of the keys at these indexes."""
         keys = self.keys.copy()
         for at in places:
             keys[at] = None

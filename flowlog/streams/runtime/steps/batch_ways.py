@@ -278,7 +278,7 @@ def _encoded(node: Node, keys: list[Any]) -> list[bytes]:
     if not all(keys) and None in keys:
         raise ValueError("a key is missing")
     encode = node.key_serde.encode
-    # Other equal keys may have different bytes, as 1 and 1.0 do.
+    # Each distinct key is encoded once, unless equal keys may have different bytes, as 1 and 1.0 do.
     if set(map(type, keys)) in ({str}, {int}) and len(distinct := set(keys)) <= len(keys) // 2:
         encode = dict(zip(distinct, map(encode, distinct), strict=True)).__getitem__
     return list(map(encode, keys))

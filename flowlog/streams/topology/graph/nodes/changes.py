@@ -358,7 +358,7 @@ def _replace_rows(
         old = []  # It was reported when it was new, and none of its rows has gone on.
     try:
         new = rows_of(key, now)
-    except Exception:
+    except Exception:  # The old rows must go, even if the new ones fail.
         yield from changes(old, [])
         raise
     yield from changes(old, new)
