@@ -96,6 +96,8 @@ class JoinBuffer:
         """An estimate of the memory that a row takes."""
         self._store, self._side, self._keep_ms = store, side, keep_ms
         self._batches: list[_Batch] = []
+        self._dropped: list[_Batch] = []
+        """Expired batches whose rows are still in `by_key`, at most until the next commit."""
         self._batched_count = self._unstored_count = 0
         self._free_slots: list[int] = []
         self._rewritten: dict[_Batch, None] = {}
@@ -215,7 +217,9 @@ class JoinBuffer:
                 for timestamp_ms, sequence, key, _ in batch.rows:
                     self._deletes[self._row_key(key, timestamp_ms, sequence)] = timestamp_ms
             count += 1
-        self._forget_batches(count)
+        self._drop_batches(count)
+        if len(self._dropped) * 4 > len(self._batches):
+            self._forget_dropped()
 
     def _free_slot(self, batch: _Batch) -> None:
         assert batch.slot is not None, "it is a pack"
@@ -225,16 +229,20 @@ class JoinBuffer:
         self.pack_count -= 1
         batch.slot = None
 
-    def _forget_batches(self, count: int) -> None:
-        """Take the oldest batches out of the memory."""
-        if not count:
-            return
-        batches, by_key = self._batches[:count], self.by_key
+    def _drop_batches(self, count: int) -> None:
+        """Give up the oldest batches."""
+        self._dropped += (batches := self._batches[:count])
+        self._batched_count -= sum(len(batch.rows) for batch in batches)
         del self._batches[:count]
+
+    def _forget_dropped(self) -> None:
+        """This filters the rows of each key, so it is cheaper for many batches at once."""
+        batches, by_key, self._dropped = self._dropped, self.by_key, []
+        if not batches:
+            return
         last_sequence = batches[-1].last_sequence
         after = (max(batch.last_ms for batch in batches) + 1,)
         counts = Counter(map(_KEY, chain.from_iterable(batch.rows for batch in batches)))
-        self._batched_count -= counts.total()
         for key, own_count in counts.items():
             if len(rows := by_key[key]) == own_count:
                 del by_key[key]
@@ -342,7 +350,8 @@ class JoinBuffer:
             for row in batch.rows:
                 self._note_cold(row, kept_rows)
             count, surplus = count + 1, surplus - len(batch.rows)
-        self._forget_batches(count)
+        self._drop_batches(count)
+        self._forget_dropped()
         if self.cold_until_ms > -inf:
             self._sweep_on(step_rows + SWEEPS * self._flushed_count)
 

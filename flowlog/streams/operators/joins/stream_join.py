@@ -18,6 +18,7 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import islice
+from operator import itemgetter
 from typing import Any, Final
 
 from flowlog.streams.operators.fold import inlined
@@ -33,6 +34,7 @@ from .join_buffer import Buffered, JoinBuffer
 from .unmatched_rows import Unmatched, UnmatchedRows
 
 _WAITING_BYTES: Final = 250  # a row without a partner, in its queue and its set
+_time_of: Final = itemgetter(0)
 
 
 class StreamJoin(Operator):
@@ -165,7 +167,7 @@ class StreamJoin(Operator):
             if (own := own_rows.get(key)) is None:
                 own_rows[key] = [buffered]
             elif own[-1][0] > timestamp_ms:
-                insort(own, buffered)
+                insort(own, buffered, key=_time_of)
             else:
                 own.append(buffered)
             if may_be_alone and len(results) == result_count:
