@@ -12,6 +12,7 @@ import sqlite3
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from decimal import Decimal
+from functools import lru_cache
 from math import isfinite, isnan
 from pathlib import Path
 from typing import Final
@@ -120,6 +121,7 @@ def _text(value: str) -> str:
     return value
 
 
+@lru_cache(maxsize=1024)  # The rows of a window share its start and end.
 def _datetime(value: datetime) -> str:
     """In UTC, as SQLAlchemy and SQLite's own functions read it."""
     return value.replace(tzinfo=None).isoformat(" ", "microseconds")
