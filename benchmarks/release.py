@@ -7,8 +7,9 @@ It replaces each table below a comment such as
     <!-- measured: broker --kafka-script PATH; rows: restart|memory idle; columns: flowlog|Kafka -->
 
 with the tables that `python -m benchmarks.broker ...` prints. `rows` and `columns` are optional: patterns
-for the start of a row's line, and for whole headings. The line below `<!-- measured on -->` names the
-machine and the commit. Each command runs once for a commit, so a run goes on where it was stopped.
+for the start of a row's line, and for whole headings. If a table has a title, its lines count as "Title: line".
+The line below `<!-- measured on -->` names the machine and the commit. Each command runs once for a
+commit, so a run goes on where it was stopped.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from hashlib import sha256
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Final
 
@@ -31,7 +34,7 @@ ROOT: Final = Path(__file__).parents[1]
 PAGES: Final = "README.md", "docs/benchmarks.md"
 _MEASURED: Final = re.compile(r"^(<!-- measured: (.+) -->\n\n?)(?:\|.*\n)*", re.MULTILINE)
 _MACHINE: Final = re.compile(r"^(<!-- measured on -->\n).*", re.MULTILINE)
-_TABLE: Final = re.compile(r"^(\|.*)\n\|---.*\n((?:\|.*\n)+)", re.MULTILINE)
+_TABLE: Final = re.compile(r"^(?:### (.+)\n\n)?(\|.*)\n\|---.*\n((?:\|.*\n)+)", re.MULTILINE)
 
 
 def rewritten(page: str, output_of: Callable[[str], str], machine: str) -> str:
@@ -40,22 +43,30 @@ def rewritten(page: str, output_of: Callable[[str], str], machine: str) -> str:
     def table(found: re.Match[str]) -> str:
         command, *options = found[2].split("; ")
         patterns = dict(one.split(": ", 1) for one in options)
-        rows = list(_rows(output_of(command), **patterns))
-        if not rows:
+        chosen = list(_rows(output_of(command), **patterns))
+        if not chosen:
             raise ValueError(f"no row of the output fits {found[2]}")
+        has_titles, rows = len({title for title, _ in chosen}) > 1, []
+        for title, some in groupby(chosen, itemgetter(0)):
+            if has_titles:
+                rows.append({"": f"**{title}**"})
+            rows += (row for _, row in some)
         head = list(dict.fromkeys(name for row in rows for name in row))
         return f"{found[1]}{report.markdown(head, [[x.get(n, '') for n in head] for x in rows])}\n"
 
     return _MACHINE.sub(lambda found: found[1] + machine, _MEASURED.sub(table, page))
 
 
-def _rows(output: str, rows: str = "", columns: str = ".*") -> Iterator[dict[str, str]]:
-    """The chosen cells by their headings. A column without a heading is always chosen."""
-    for head, body in _TABLE.findall(output):
+def _rows(output: str, rows: str = "", columns: str = ".*") -> Iterator[tuple[str, dict[str, str]]]:
+    """Each row's title, and its chosen cells by heading. A column without a heading is always chosen."""
+    for title, head, body in _TABLE.findall(output):
         for line in body.splitlines():
-            if re.match(rows, line.removeprefix("| ")):
+            if re.match(rows, (title and f"{title}: ") + line.removeprefix("| ")):
                 cells = zip(_cells(head), _cells(line), strict=True)
-                yield {name: x for name, x in cells if not name or re.fullmatch(columns, name)}
+                yield (
+                    title,
+                    {name: x for name, x in cells if not name or re.fullmatch(columns, name)},
+                )
 
 
 def _cells(line: str) -> list[str]:

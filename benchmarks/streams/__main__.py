@@ -27,7 +27,7 @@ from benchmarks.streams.jobs import JOBS, QUERIES, RESTORE, REVENUE
 from benchmarks.streams.program import ProgramFailedError
 from benchmarks.streams.programs.flowlog_views import VIEWS
 from benchmarks.streams.restore import restore
-from benchmarks.streams.results import Row, label, table
+from benchmarks.streams.results import RISING, UNSETTLED, Row, label, summaries, table
 from benchmarks.streams.warm_up import has_settled, warm_up
 from flowlog.base.ports import free_port
 
@@ -81,7 +81,7 @@ class Benchmark:
             options.warm_ups,
         )
         if not is_settled:
-            row.notes.append("not settled in the warm-up")
+            row.notes.append(UNSETTLED)
 
     def _run(self, job: str, stage: str, framework: Framework) -> Drained:
         deadline_s = self._options.deadline
@@ -113,7 +113,7 @@ class Benchmark:
                 if row.compiler_share:
                     row.notes.append(f"{row.compiler_share:.0%} of CPU compiling")
                 if len(row.rounds) > 1 and not has_settled(row.rates):
-                    row.notes.append("still rising")
+                    row.notes.append(RISING)
             elif job in FUNCTIONS:
                 bare_us = bare_us or bare_loop_us(job, self._input(job, row.framework).bids)
                 times = median(done.cpu_us for done in row.rounds) / bare_us
@@ -149,7 +149,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             rows += benchmark.measure(job)
             if options.save:
                 options.save.write_text(f"{table(rows)}\n", encoding="utf-8")
-    print(f"\n{table(rows)}")
+    print(f"\n{table(rows)}\n\n{summaries(rows)}")
     return 1 if benchmark.failed else 0
 
 

@@ -20,6 +20,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 import flowlog as fl
+from benchmarks import report
 from benchmarks.servers import FlowlogServer, cpu_seconds
 from benchmarks.streams.drain import wait_committed
 from benchmarks.streams.program import Program
@@ -120,6 +121,7 @@ def main() -> None:
         return
     server = FlowlogServer()
     server.start()
+    print(report.markdown(["", "CPU, µs a record", "with `in_order`", "ratio"], []))
     try:
         for case in options.cases.split(","):
             plain, ordered = measure(f"127.0.0.1:{server.port}", case)

@@ -11,6 +11,8 @@ from benchmarks.streams.drain import Drained
 from benchmarks.streams.frameworks import Framework, Peer
 from benchmarks.streams.jobs import JOBS, RESTORE
 
+UNSETTLED = "not settled in the warm-up"
+RISING = "still rising"
 _HEAD = (
     "job",
     "",
@@ -60,6 +62,24 @@ def table(rows: Sequence[Row]) -> str:
     """A Markdown table of the medians."""
     peers = [row for row in rows if isinstance(row.framework, Peer) and row.rounds]
     return report.markdown(_HEAD, [_cells(row, peers) for row in rows])
+
+
+def summaries(rows: Sequence[Row]) -> str:
+    """The same figures with a column for each framework. † marks a JVM that had not settled."""
+    peers = [row for row in rows if isinstance(row.framework, Peer) and row.rounds]
+    names = list(dict.fromkeys(row.framework.name for row in rows))
+    tables: dict[str, dict[str, dict[str, str]]] = {"Rates": {}, "Ratios": {}, "Costs": {}}
+    for row in (one for one in rows if one.rounds):
+        job, _, rate, _, ratio, estimate, cpu, _, memory, _ = _cells(row, peers)
+        mark = "†" if {UNSETTLED, RISING} & set(row.notes) else ""
+        texts = rate + mark, ratio and f"{ratio} ({estimate})", f"{cpu} µs, {memory}"
+        for jobs, text in zip(tables.values(), texts, strict=True):
+            jobs.setdefault(job, {})[row.framework.name] = text
+    sections = []
+    for title, jobs in tables.items():
+        lines = [[job, *(own.get(name, "") for name in names)] for job, own in jobs.items()]
+        sections.append(f"### {title}\n\n{report.markdown(['', *names], lines)}")
+    return "\n\n".join(sections)
 
 
 def _cells(row: Row, peers: Sequence[Row]) -> list[str]:
