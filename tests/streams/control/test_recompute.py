@@ -545,3 +545,27 @@ def test_a_sorter_with_another_grace_is_recomputed(dev: Dev) -> None:
     assert dev.values("sorted") == []
     assert (dev.save(code.replace('"1h"', '"1s"')), dev.risks) == ("recompute", "")
     assert sorted(dev.values("sorted")) == [b"1", b"10", b"100"]
+
+
+@pytest.mark.parametrize(
+    ("query", "sink", "reason"),
+    [
+        ("select max(value) as n from spent group by value % 2", "", "big is gone"),
+        (
+            "select value from orders where value > 5 union all select 1 from orders",
+            "",
+            "big is gone",
+        ),
+        (
+            "select count(*) as n from orders",
+            '.to(fl.io.csv("big.csv"), name="report")',
+            "big and sink report are gone",
+        ),
+    ],
+)
+def test_a_removed_view_is_named_without_its_parts(
+    dev: Dev, query: str, sink: str, reason: str
+) -> None:
+    dev.start(f'{SHOP}app.view("big", "{query}"){sink}', sends=False)
+    dev.save(SHOP)
+    assert dev.decision.reason == reason

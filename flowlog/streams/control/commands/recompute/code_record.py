@@ -30,6 +30,7 @@ class CodeRecord(msgspec.Struct, frozen=True):
     replacing: by sink, the target that still has the results from before a recompute.
     accepted: by source, the changed files that the next worker may read.
     accepts_late: the state was kept although rows had come late, so more of them start no recompute.
+    views: by step, the view that it is a part of.
     """
 
     digests: dict[str, str] = {}
@@ -45,6 +46,7 @@ class CodeRecord(msgspec.Struct, frozen=True):
     replacing: dict[str, str] = {}
     accepted: dict[str, list[str]] = {}
     accepts_late: bool = False
+    views: dict[str, str] = {}
 
 
 class RecordFile:

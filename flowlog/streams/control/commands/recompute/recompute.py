@@ -41,6 +41,7 @@ from flowlog.streams.stored.kept_results import KeptResults
 from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
 from flowlog.streams.topology.graph.names import application_id, name_and_version
 from flowlog.streams.topology.identity.step_digests import StepDigests, parts_of
+from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.build_scope import steps_left_out
 
@@ -202,6 +203,7 @@ class Recompute:
             digests={**edit.digests, **dict.fromkeys(edit.differing, "")},
             wall_clock=tuple(sorted({*record.wall_clock, *computed.wall_clock})),
             sinks={**record.sinks, **computed.sinks},
+            views={**record.views, **computed.views},
             sink_ids=edit.sink_ids,
             begun=record.begun,
             lineages={name: one.lineage for name, one in self._unchanged().items()},
@@ -261,6 +263,7 @@ class Recompute:
 
     def _as_computed(self, record: CodeRecord, digests: Mapping[str, str]) -> CodeRecord:
         """The record of state that is the result of this code."""
+        views, steps = ViewNames(self._topology), (one.removeprefix("step ") for one in digests)
         return CodeRecord(
             dict(digests),
             tuple(node.name for _, node in self._topology.stores() if node.time.uses_wall_clock),
@@ -271,6 +274,7 @@ class Recompute:
             lineages={name: one.lineage for name, one in self._outlets.items()},
             kept=record.kept,
             replacing=record.replacing,
+            views={x: view for x in steps if (view := views.view_of(x))},
         )
 
     def _unchanged(self) -> dict[str, Outlet]:

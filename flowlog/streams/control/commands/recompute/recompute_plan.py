@@ -150,10 +150,12 @@ class Edit:
     def _shown(self, parts: Sequence[str]) -> list[str]:
         """Without the steps that only write a sink's topic."""
         hidden = {f"step {one.topic.name}" for one in sinks_of(self.topology) if one.owns_topic}
+        app = name_and_version(self.topology.app)[0]
+        hidden |= {f"step {sink_topic(app, name)}" for name in self.record.sinks}
         parts = list(dict.fromkeys(one.removesuffix(PATTERN) for one in parts))
         names = [one for one in parts if one not in hidden] or parts
         names = ["the app" if one == WHOLE_APP else one.removeprefix("step ") for one in names]
-        return ViewNames(self.topology).shown(names)
+        return ViewNames(self.topology).shown(self.record.views.get(one, one) for one in names)
 
 
 @dataclass(frozen=True, slots=True)
