@@ -396,3 +396,8 @@ def test_sort_bytes_give_the_order_of_duckdb() -> None:
         sql = f"select id from edges order by {', '.join(one.text() for one in keys)}, id"
         ours = sorted(range(len(rows)), key=lambda at: order(rows[at]))
         assert ours == [at for (at,) in connection.execute(sql).fetchall()], sql
+
+
+def test_a_halfway_double_is_rounded_as_in_stored_rows() -> None:
+    """DuckDB gives 29.41. With that, a view could not retract a row that it has stored as 29.42."""
+    assert evaluate("round(value, 2)", 29.415) == 29.42
