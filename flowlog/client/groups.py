@@ -13,6 +13,7 @@ from .committed import committed_entries
 from .direct.brokers import GROUP, CoordinatorOf
 from .direct.connection import Range
 from .direct.groups.classic import assigned_parts
+from .direct.groups.consumer import LEAVING, VERSIONS
 from .direct.offset_commit import OffsetEntry, commit_request
 from .errors import GROUP_NOT_FOUND, UNSUPPORTED, ClientError, group_not_found
 from .offsets import Partition
@@ -162,6 +163,25 @@ def delete_group(cluster: Cluster, group_id: str) -> None:
         if error.code == "GROUP_NOT_FOUND":
             raise _unknown(cluster, group_id) from None
         raise
+
+
+def remove_member(cluster: Cluster, group: GroupDetail, member_id: str) -> None:
+    """Leave on behalf of a member, unless it is gone already."""
+    name = group.group_id
+    request: Any
+    if group.type == "classic":
+        request = messages.leave_group.LeaveGroupRequest(group_id=name, member_id=member_id)
+        versions = 1, 2
+    else:
+        request = messages.consumer_group_heartbeat.ConsumerGroupHeartbeatRequest(
+            group_id=name, member_id=member_id, member_epoch=LEAVING
+        )
+        versions = VERSIONS
+    try:
+        ask_group(cluster, name, request, versions, "remove a member of", "Read")
+    except ClientError as error:
+        if error.code != "UNKNOWN_MEMBER_ID":
+            raise
 
 
 def _as_group_not_empty(error: ClientError, group_id: str) -> ClientError:

@@ -19,7 +19,7 @@ import shlex
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
@@ -38,7 +38,7 @@ MEMBERS_WAIT_S: Final = 15.0
 POLL_S: Final = 0.05
 _TEMPORARY_BROKER: Final = {"log.retention.ms": "-1"}
 """Results have the times of their records, which may be years old."""
-_TEMPORARY_CLIENTS: Final = {"session.timeout.ms": "60000"}
+_RUN_CLIENTS: Final = {"session.timeout.ms": "60000"}
 """No other worker could take over, and the threads of many sinks may delay the broker's heartbeat replies."""
 _COMMAND_BROKER: Final = {"log.retention.check.interval.ms": str(2**31 - 1)}
 """A look at the data deletes none of it, also if `flowlog dev -X` has kept it beyond the default."""
@@ -196,7 +196,7 @@ def open_for_run(data_dir: str | os.PathLike[str] | None) -> Iterator[OpenFolder
             folder = DataFolder.named(path)
             bootstrap = _start_broker(stack, folder, _TEMPORARY_BROKER)
             stack.enter_context(named_by_option(bootstrap, ""))
-            yield OpenFolder(folder, Holder("run", os.getpid(), bootstrap), _TEMPORARY_CLIENTS)
+            yield OpenFolder(folder, Holder("run", os.getpid(), bootstrap), _RUN_CLIENTS)
             return
         folder = DataFolder.named(data_dir)
         _refuse_several_brokers(folder)
@@ -205,7 +205,10 @@ def open_for_run(data_dir: str | os.PathLike[str] | None) -> Iterator[OpenFolder
         lock.take("run")
         lock.announce(holder := Holder("run", os.getpid(), _start_broker(stack, folder, {})))
         stack.enter_context(named_by_option(holder.bootstrap, folder.option))
-        yield OpenFolder(folder, holder)
+        end_sessions_of_last_run(folder, holder.bootstrap)
+        yield OpenFolder(folder, holder, _RUN_CLIENTS)
+        with suppress(FlowlogError):  # Under load, a member may have given up leaving.
+            _end_worker_sessions(holder.bootstrap)
 
 
 @contextmanager
@@ -230,10 +233,31 @@ def open_for_command(data_dir: str, note: Callable[[str], None]) -> Iterator[Ope
         if (holder := lock.take("command", note)) is None:
             _refuse_several_brokers(folder)
             holder = Holder("command", os.getpid(), _start_broker(stack, folder, _COMMAND_BROKER))
+            end_sessions_of_last_run(folder, holder.bootstrap)
             if lock.was_killed:
                 _wait_for_empty_groups(ClientSettings(bootstrap=holder.bootstrap), note)
         stack.enter_context(named_by_option(holder.bootstrap, folder.option))
         yield OpenFolder(folder, holder)
+
+
+def end_sessions_of_last_run(folder: DataFolder, bootstrap: str) -> None:
+    """Call it before a worker starts. That of a killed run would keep its tasks for a whole session."""
+    if folder.unfinished_run.exists():
+        _end_worker_sessions(bootstrap)
+
+
+def _end_worker_sessions(bootstrap: str) -> None:
+    from flowlog.client.cluster import Cluster
+    from flowlog.client.groups import describe_group, list_groups, remove_member
+    from flowlog.streams.activity.connector_status import worker_of
+    from flowlog.streams.transports.kafka.group_protocol import ASSIGNOR
+
+    cluster = Cluster(ClientSettings(bootstrap=bootstrap))
+    for name in (one.group_id for one in list_groups(cluster) if one.state != "empty"):
+        group = describe_group(cluster, name)
+        for member in group.members:
+            if group.assignor == ASSIGNOR or worker_of(member.client_id):
+                remove_member(cluster, group, member.member_id)
 
 
 def _start_broker(stack: ExitStack, folder: DataFolder, properties: Mapping[str, str]) -> str:

@@ -17,6 +17,11 @@ import pytest
 import flowlog as fl
 from flowlog.base.logs import set_app_argument
 from flowlog.cli.common.loading import load_app
+from flowlog.cli.processes.session import DevSession
+from flowlog.client.cluster import Cluster
+from flowlog.client.configs import ResourceKind, describe_settings
+from flowlog.client.groups import list_groups
+from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.running import data_folder, table_records
 from flowlog.running.data_folder import UNFINISHED_RUN, DataFolder, FolderLock, Holder
@@ -308,3 +313,38 @@ def test_commands_reach_flowlog_dev_and_read_its_folder_afterwards(code, ok):
             dev.communicate()
             watchdog.cancel()
     assert values(ok, "scan", "stats")["east"] == {"n": 1, "mean": 2.0}
+
+
+KILLED_RUN = """
+import os
+import flowlog as fl
+
+app = fl.App("shop", partitions=1)
+lines = app.source("lines", fl.io.files("in.txt", format="lines"))
+
+@app.stream(lines, to="out")
+def die(line: str) -> str:
+    return os._exit(9)
+
+app.run_once(data_dir="data")
+"""
+
+
+@pytest.mark.thorough
+def test_a_run_has_long_sessions_and_nobody_waits_for_them_after_a_kill(tmp_path, monkeypatch):
+    def check(bootstrap):
+        cluster = Cluster(ClientSettings(bootstrap=bootstrap))
+        settings = {x.name: x.value for x in describe_settings(cluster, ResourceKind.GROUP, "shop")}
+        assert settings["consumer.session.timeout.ms"] == "60000"
+        assert {one.state for one in list_groups(cluster)} == {"empty"}
+
+    monkeypatch.chdir(tmp_path)
+    Path("in.txt").write_text("a\n")
+    Path("app.py").write_text(KILLED_RUN)
+    assert subprocess.run([sys.executable, "app.py"], check=False).returncode == 9
+    with data_folder.open_for_run(shutil.copytree("data", "run")) as opened:
+        check(opened.holder.bootstrap)
+    with data_folder.open_for_command(shutil.copytree("data", "command"), pytest.fail) as opened:
+        check(opened.holder.bootstrap)
+    with DevSession(port=0, data_dir=Path("data")) as session:
+        check(session.bootstrap)

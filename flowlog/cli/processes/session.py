@@ -18,7 +18,7 @@ from flowlog.base.ports import free_port, free_ports
 from flowlog.base.text_files import data_path
 from flowlog.cli.common.http_options import http_arguments
 from flowlog.errors import FlowlogError
-from flowlog.running.data_folder import DataFolder, FolderLock, Holder
+from flowlog.running.data_folder import DataFolder, FolderLock, Holder, end_sessions_of_last_run
 
 from .children import STOP_SECONDS, Child, ChildExited, ChildLine, Event, Events, StopRequested
 from .dev_link import UNDER_DEV, ChildLink, Role
@@ -97,6 +97,7 @@ class DevSession:
                 self._lock.take("dev")
             self._start_brokers()
             if self._lock is not None:
+                end_sessions_of_last_run(DataFolder.named(self.data_dir), self.bootstrap)
                 self._lock.announce(Holder("dev", os.getpid(), self.bootstrap, self.http))
         except BaseException:
             self.close()
