@@ -40,6 +40,24 @@ def numbers(position: int | None) -> Iterator[tuple[int, int]]:
     yield from ((number, number + 1) for number in range(position or 0, 3))
 
 numbers.to(fl.io.sql("sqlite:///shop.db", table="numbers"))
+numbers.to(fl.io.csv("numbers.csv", key=()))
+"""
+INTERRUPTED = """
+import os, signal, sys
+import flowlog as fl
+
+app = fl.App("numbers", partitions=1)
+numbers = app.source("numbers", fl.io.files("in/*.jsonl", value=int, settle="0s"))
+
+@app.stream(numbers)
+def scaled(number: int) -> int:
+    is_worker = "flowlog.running.trial" not in sys.modules
+    if is_worker and os.path.exists("interrupt"):
+        signal.raise_signal(signal.SIGTERM)
+    return 10 * number
+
+scaled.to(fl.io.csv("out.csv"))
+scaled.to(fl.io.sql("sqlite:///shop.db", table="scaled"))
 """
 
 
@@ -103,4 +121,36 @@ def test_dev_replaces_the_rows_that_a_run_has_written_from_a_function(dev, tmp_p
     sql("update numbers set value = value + 10")
     running = dev("app.py", "--http", "127.0.0.1:0", cwd=tmp_path)
     wait_for("select value from numbers", [0, 1, 2])
+    assert running.end(signal.SIGINT) == 0
+    assert sorted(Path("numbers.csv").read_text().split()[1:]) == ["0", "1", "2"]
+
+
+def test_a_file_keeps_its_rows_until_a_recompute_has_ended(dev, tmp_path):
+    def values():
+        lines = Path("out.csv").read_text().split() if Path("out.csv").exists() else []
+        return [int(line.rpartition(",")[2]) for line in lines[1:]]
+
+    arguments = "app.py", "--data", "data", "--http", "127.0.0.1:0"
+    Path("app.py").write_text(INTERRUPTED)
+    Path("in/a.jsonl").write_text("1\n2\n")
+    flowlog("run", "app.py", "--data", "data")
+    Path("app.py").write_text(INTERRUPTED.replace("10 *", "100 *"))
+    Path("interrupt").touch()
+    running = dev(*arguments, cwd=tmp_path)
+    running.wait_line("worker stopped")
+    assert values() == [10, 20]
+    assert running.end(signal.SIGINT) == 0
+    running.wait_line("^warning: the recompute has not ended.* run this command again")
+    assert values() == [10, 20]
+
+    Path("interrupt").unlink()
+    running = dev(*arguments, cwd=tmp_path)
+    wait_until(lambda: values() != [10, 20], "the file is replaced")
+    assert values() == [100, 200]
+    Path("in/b.jsonl").write_text("3\n")
+    wait_until(lambda: values() == [100, 200, 300], "the sink goes on")
+    wait_for("select value from scaled", [100, 200, 300])
+    Path("in/b.jsonl").write_text("4\n")
+    running.wait_line("^in/b.jsonl was corrected: recomputed ")
+    assert values() == [100, 200, 400]
     assert running.end(signal.SIGINT) == 0

@@ -164,3 +164,11 @@ def test_without_a_terminal_progress_is_a_line(monkeypatch: pytest.MonkeyPatch) 
     with click.Context(click.Command("worker")):
         dev_worker._watch(link, app, admin, 5000, {})
     assert lines == ["recomputing: 1,200 of 5,000 records"]
+
+
+def test_a_recompute_counts_as_unfinished_from_its_reset_until_its_summary() -> None:
+    dev = Dev()
+    candidate = dev.save()
+    for kinds, is_recomputing in (["trial"], False), (["stop", "start"], True), (["done"], False):
+        dev.request(candidate, *kinds)
+        assert dev.reloader.is_recomputing == is_recomputing

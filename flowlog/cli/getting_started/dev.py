@@ -165,7 +165,19 @@ def _run(
         finally:
             _second_stop_kills(session)
         _say("stopping")
+        if reloader is not None:
+            _warn_of_unfinished_recompute(session, reloader)
     return exit_code
+
+
+def _warn_of_unfinished_recompute(session: DevSession, reloader: Reloader) -> None:
+    from flowlog.streams.control.commands.recompute.code_record import has_unfinished
+
+    if reloader.is_recomputing or has_unfinished(session.data_dir / "code"):
+        _say(
+            "warning: the recompute has not ended, so the outputs may be out of date or incomplete."
+            " To complete them, run this command again"
+        )
 
 
 def _serve_registry(bootstrap: str, stack: ExitStack) -> str:

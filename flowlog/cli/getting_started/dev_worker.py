@@ -23,6 +23,7 @@ from flowlog.errors import FlowlogError
 from flowlog.running.dev_targets import DevTargets
 from flowlog.running.following import Following
 from flowlog.running.read_files import ReadFiles
+from flowlog.streams.control.commands.recompute.code_record import RecordFile
 from flowlog.streams.control.commands.recompute.recompute import (
     Decision,
     Recompute,
@@ -189,7 +190,7 @@ def _report(
     line = summary(app.topology(), decision.reason, plan, trial.record_count, duration_s)
     if trial.failed_count:
         line += f"; {plural(trial.failed_count, 'record')} failed"
-    link.request("say", line)
+    link.request("done", line)
     for note in plan.notes:
         link.request("say", f"warning: {note}")
 
@@ -240,6 +241,9 @@ def _watch(link: DevLink, app: Any, admin: Admin, total: int, reread: dict[str, 
                 time.sleep(POLL_S / 4)
         with app.connect(admin.settings.bootstrap, settings=admin.settings.properties) as client:
             client.caught_up(timeout="7d", sinks=has_quick_sinks)
+        file = RecordFile(link.record_dir, name_and_version(topology.app)[0])
+        while (record := file.read()) and record.replacing:
+            time.sleep(POLL_S / 4)
 
     waiting, report_s = in_background(wait_for_worker, "flowlog-recompute"), time.monotonic()
     with progress("recomputing", lambda: done, total):

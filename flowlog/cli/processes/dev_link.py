@@ -24,13 +24,14 @@ REPLACED: Final = 75
 Role = Literal["start", "save", "switch", "follow"]
 """The first two compare the code with the state. After a "switch", the state is the result of the code.
 "follow" only runs the worker after a recompute."""
-Request = Literal["ask", "say", "trial", "stop", "start", "run", "busy", "reload", "watch"]
+Request = Literal["ask", "say", "trial", "stop", "start", "done", "run", "busy", "reload", "watch"]
 """What a child sends. It gets an answer to each.
 
 ask: put this question to the user. say: print this line.
 trial: it tries the code, so import it in another process meanwhile.
 stop: stop the earlier worker. From now on, the child must not be interrupted by a save.
 start: let that other process run the worker. If it cannot, print this line in place of a summary.
+done: the recompute has ended; print this summary.
 run: it is going to run the worker itself. A follower sends this first, and waits for its turn.
 busy: the import has failed, perhaps because the earlier worker holds a port or a lock.
 reload: from the worker. Its files have changed, so that its state may need a recompute.

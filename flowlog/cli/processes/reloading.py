@@ -71,6 +71,8 @@ class Reloader:
         self._session, self._app, self._keyboard = session, app, keyboard
         self._recomputes, self._say, self._ask = recomputes, say, ask
         self.files = NamedFiles()
+        self.is_recomputing = False
+        """Whether a recompute is known to be under way, or to have failed halfway."""
         self._candidate: Child | None = None
         self._follower: Child | None = None
         self._role: Role = "start"
@@ -89,7 +91,7 @@ class Reloader:
             self._has_later_save = True
         else:
             self._give_up()
-            self._has_later_save = False
+            self._has_later_save = self.is_recomputing = False
             self._role, self._candidate = role, self._session.start_linked(self._app, role)
 
     def on_request(self, request: ChildRequest) -> None:
@@ -152,6 +154,9 @@ class Reloader:
                 answer = "nobody"
             case "say":
                 self._say(request.text)
+            case "done":
+                self.is_recomputing = False
+                self._say(request.text)
             case "trial":
                 self._is_follower_waiting = False
                 self._follower = session.start_linked(self._app, "follow")
@@ -163,7 +168,7 @@ class Reloader:
                 self.load(self._role)
                 return
             case "start":
-                self._unwatched_line = request.text
+                self._unwatched_line, self.is_recomputing = request.text, bool(request.text)
                 (self._start_alone if self._follower is None else self._start_follower)()
             case "run":
                 session.worker, self._candidate, self._is_deleting = child, None, False
@@ -179,6 +184,7 @@ class Reloader:
 
     def _start_alone(self) -> None:
         """The follower's import has failed, perhaps because the candidate holds a port or a lock."""
+        self.is_recomputing = False
         self._give_up()
         self._session.stop_worker()
         self._session.worker = self._session.start_linked(self._app, "follow")

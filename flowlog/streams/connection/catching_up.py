@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Mapping
 from concurrent import futures
 from contextlib import closing
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from flowlog.base.background import in_background
@@ -74,7 +75,10 @@ class CatchUp:
         sinks: bool,
         sources: bool = True,
         closes_windows: bool = True,
+        follows_loops: bool = True,
     ) -> None:
+        """`follows_loops`: until they find nothing new, which steady input may prevent."""
+        self._follows_loops = follows_loops
         self.cancelled = threading.Event()
         self.waits_for = "the cluster to respond"
         self._connection = connection
@@ -138,7 +142,9 @@ class CatchUp:
         writes = self._writes()
         topics, passed = set(writes), Offsets()
         commands = {one.commands for one in self._topology.aggregate_topics()}
-        while topics and not self.cancelled.is_set():
+        rounds_left = inf if self._follows_loops else len(writes)
+        while topics and rounds_left and not self.cancelled.is_set():
+            rounds_left -= 1
             grown = self._pass_ends(topics, passed)
             if self._held_time():
                 self._until(self._held_time)

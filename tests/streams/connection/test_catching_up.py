@@ -54,3 +54,16 @@ def test_it_follows_the_results_of_windows_that_close_while_no_input_grows(round
     monkeypatch.setattr(CatchUp, "_let_time_settle", close_window)
     rounds.run(app, lambda _: None)
     assert rounds.committed == {results: 1}
+
+
+@pytest.mark.parametrize(("follows_loops", "offset"), [(True, 5), (False, 1)])
+def test_it_can_leave_a_loop_that_keeps_growing(rounds, follows_loops, offset):
+    def grow(topic):
+        rounds.ends[topic] = min(5, rounds.ends[topic] + 1)
+
+    app = fl.App("shop")
+    numbers = app.topic("numbers", value=int)
+    numbers.filter(lambda number: number > 0).to(numbers)
+    grow("numbers")
+    rounds.run(app, grow, follows_loops=follows_loops)
+    assert rounds.committed == {"numbers": offset}

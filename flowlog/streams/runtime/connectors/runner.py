@@ -70,6 +70,7 @@ class Connectors:
         self._stop = threading.Event()
         self._transport: Transport | None = None
         self._is_flushing = False
+        self._failure: ConnectorError | None = None
         self._running: dict[str, Background] = {}
         self.endpoints = [one.endpoint for one in self._loops if one.endpoint.path]
         """What the worker's HTTP port has to serve."""
@@ -87,13 +88,14 @@ class Connectors:
                 work = loop.run(transport, member_client_id(app, address), self._stop)
                 self._running[name] = transport.start(f"flowlog-{name}", work)
         for loop in self._loops:
-            if loop.failure is not None:
-                raise loop.failure
+            if (failure := loop.failure or self._failure) is not None:
+                raise failure
 
     def set_hurry(self, *, is_handing_over: bool) -> None:
         """See `Turn.hurry`."""
         for loop in self._loops:
-            (loop.hurry.set if is_handing_over or self._is_flushing else loop.hurry.clear)()
+            is_urgent = is_handing_over or self._is_flushing or loop.draft is not None
+            (loop.hurry.set if is_urgent else loop.hurry.clear)()
 
     def set_waits(self, *, awaited: Collection[str], held: Collection[str]) -> None:
         """Before `follow`: name the sources as in `Snapshots.awaited` and `Snapshots.held`."""
@@ -120,16 +122,29 @@ class Connectors:
             if one.status.kind == "source" and one.orders.are_awaited
         )
 
-    def hold_sinks(self) -> None:
-        """Before they start: have the sinks open no target until `release_sinks`."""
+    def hold_sinks(self, names: Collection[str] | None = None) -> None:
+        """Have these sinks, or all, close their targets, and open none until `release_sinks`."""
         for loop in self._loops:
-            loop.may_open_target = loop.status.kind != "sink"
+            if loop.status.kind == "sink" and (names is None or loop.status.name in names):
+                loop.may_open_target = False
 
-    def release_sinks(self, drafts: Mapping[str, Sink] | None = None) -> None:
+    @property
+    def open_sinks(self) -> set[str]:
+        """Those that have their targets or their drafts open. For any thread."""
+        return {one.status.name for one in self._loops if one.is_open}
+
+    def fail(self, error: ConnectorError) -> None:
+        """Stop the worker, as a connector's own error does. Any thread may call it."""
+        self._failure = error
+
+    def release_sinks(
+        self, drafts: Mapping[str, Sink] | None = None, names: Collection[str] | None = None
+    ) -> None:
         """Any thread may call it. `drafts`: by name, what sinks write to in place of their targets."""
         for loop in self._loops:
-            loop.draft = (drafts or {}).get(loop.status.name)
-            loop.may_open_target = True
+            if names is None or loop.status.name in names:
+                loop.draft = (drafts or {}).get(loop.status.name)
+                loop.may_open_target = True
 
     def flush_sinks(self) -> None:
         """From now on the sinks wait for no full batch. Any thread may call it."""
@@ -165,7 +180,7 @@ class _ConnectorLoop:
         self.hurry = threading.Event()
         self.orders = Orders()
         self.is_awaited = self.is_held = False
-        self.may_open_target = True
+        self.may_open_target, self.is_open = True, False
         self.draft: Sink | None = None
         self._connector, self.fills_table = connector, fills_table
         self._pause_s, self._failed_s = RETRY_PAUSE_S.first, -inf
@@ -228,13 +243,21 @@ class _ConnectorLoop:
             self.orders.is_done |= status.kind == "sink" and turn.seat.rebalance_count > 0
             yield from turn.pause(inf)
         elif isinstance(connector, DeclaredSink):
-            self.orders.is_done = False
-            yield from run_sink(replace(connector, sink=self.draft or connector.sink), turn, status)
+            yield from self._run_sink(connector, turn)
         elif self.is_held:
             status.state, status.error = "running", ""
             yield from turn.pause(POLL_S)
         else:
             yield from run_source(connector, turn, status, self.endpoint)
+
+    def _run_sink(self, sink: DeclaredSink, turn: Turn) -> Work:
+        self.orders.is_done, self.is_open = False, True
+        turn.is_recalled = lambda: not self.may_open_target
+        try:
+            if self.may_open_target:  # Another thread may have held it before `is_open` was set.
+                yield from run_sink(replace(sink, sink=self.draft or sink.sink), turn, self.status)
+        finally:
+            self.is_open = False
 
     def _terms(self, admin: Admin, client_id: str) -> GroupTerms | None:
         connector, topics = self._connector, [self._connector.topic.name]

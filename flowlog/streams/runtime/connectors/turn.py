@@ -76,6 +76,8 @@ class Turn:
         """Whether the app makes a table of this source, with the source's keys."""
         self.is_awaited = False
         """Whether the steps wait for the first rows of this source; see `Snapshots`."""
+        self.is_recalled: Callable[[], bool] = lambda: False
+        """Whether a sink has to close its target."""
         self._rebalance_count = seat.rebalance_count if seat else 0
 
     @property
@@ -85,7 +87,7 @@ class Turn:
 
     @property
     def is_over(self) -> bool:
-        return self.stop.is_set() or self.is_revoked
+        return self.stop.is_set() or self.is_revoked or self.is_recalled()
 
     def pause(self, duration_s: float) -> Work:
         """Stay in the group for so long, or until the turn is over."""

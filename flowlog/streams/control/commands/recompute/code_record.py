@@ -6,12 +6,16 @@ It is a file in the data folder. Workers and commands neither read nor need it.
 from __future__ import annotations
 
 import os
+import threading
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
 from flowlog.streams.errors import StateError
 from flowlog.streams.stored.kept_results import KeptResults
+
+_UPDATING: Final = threading.Lock()
 
 
 class CodeRecord(msgspec.Struct, frozen=True):
@@ -63,7 +67,9 @@ class RecordFile:
             return None
 
     def update(self, **fields: object) -> None:
-        self.write(msgspec.structs.replace(self.read() or CodeRecord(), **fields))
+        """Any thread may call it."""
+        with _UPDATING:
+            self.write(msgspec.structs.replace(self.read() or CodeRecord(), **fields))
 
     def write(self, record: CodeRecord) -> None:
         self._path.parent.mkdir(parents=True, exist_ok=True)
@@ -73,6 +79,12 @@ class RecordFile:
             file.flush()
             os.fsync(file.fileno())
         draft.replace(self._path)
+
+
+def has_unfinished(folder: Path) -> bool:
+    """Whether a record shows a recompute that has not ended."""
+    records = (RecordFile(folder, one.stem).read() for one in folder.glob("*.json"))
+    return any(one and (one.begun or one.replacing) for one in records)
 
 
 def refuse_unfinished(folder: Path) -> None:

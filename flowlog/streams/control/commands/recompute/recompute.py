@@ -56,6 +56,7 @@ from .recompute_plan import (
     plan_recompute,
     rewritten_topics,
     sinks_of,
+    writes_one_file,
 )
 from .rereading import Reread, reread
 
@@ -235,16 +236,22 @@ class Recompute:
 
     def _note_finished_recompute(self) -> None:
         """The earlier worker may have ended one since the record was read."""
-        kept = (self._file.read() or self.edit.record).kept
-        self.edit = replace(self.edit, record=structs.replace(self.edit.record, kept=kept))
+        record = self.edit.record
+        now = self._file.read() or record
+        replacing = dict(record.replacing.items() & now.replacing.items())
+        record = structs.replace(record, kept=now.kept, replacing=replacing)
+        self.edit = replace(self.edit, record=record)
 
     def _finish(self, record: CodeRecord) -> None:
-        """A run replaces the targets itself, at its end."""
+        """A run replaces the targets itself, at its end. So does `flowlog dev` with single files."""
         self._file.write(record)
         if record.replacing and not self._is_run:
-            for sink in (one for one in sinks_of(self._topology) if one.name in record.replacing):
-                self._clear(sink)
-            self._file.update(replacing={})
+            left = dict(record.replacing)
+            for sink in sinks_of(self._topology):
+                if sink.name in left and not writes_one_file(sink):
+                    self._clear(sink)
+                    del left[sink.name]
+            self._file.update(replacing=left)
 
     def _plan_reset(self, plan: RecomputePlan) -> ResetPlan:
         facts = self._facts_without_workers(plan)

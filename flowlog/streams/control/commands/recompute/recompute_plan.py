@@ -268,6 +268,11 @@ def sinks_of(topology: Topology) -> list[DeclaredSink]:
     return [one for one in topology.connectors if isinstance(one, DeclaredSink)]
 
 
+def writes_one_file(sink: DeclaredSink) -> bool:
+    """Under `flowlog dev`, only these have drafts. MySQL's could not give a table other columns."""
+    return isinstance(sink.sink, ClearableSink) and sink.info.kind in ("csv", "jsonl")
+
+
 def written_topics(topology: Topology) -> tuple[set[str | None], set[str | None]]:
     """The output topics that get their results again after a reset, and those that do not.
 
