@@ -37,6 +37,7 @@ from flowlog.streams.control.commands.recompute.recompute_plan import (
 )
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.names import name_and_version
+from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
@@ -217,7 +218,8 @@ def summary(
     topology: Topology, reason: str, plan: RecomputePlan, record_count: int, duration_s: float
 ) -> str:
     """The line that says what a recompute has done."""
-    tables = listed([node.name for _, node in topology.tables()] or [topology.app])
+    names = ViewNames(topology).shown(node.name for _, node in topology.tables())
+    tables = listed(names or [topology.app])
     line = (
         f"{reason}: recomputed {tables} from {plural(record_count, 'record')} in {duration_s:.1f} s"
     )

@@ -569,3 +569,9 @@ def test_a_removed_view_is_named_without_its_parts(
     dev.start(f'{SHOP}app.view("big", "{query}"){sink}', sends=False)
     dev.save(SHOP)
     assert dev.decision.reason == reason
+
+
+def test_the_summary_names_a_view_without_its_parts(dev: Dev) -> None:
+    view = 'app.view("big", "select 2 * sum(value) as n from orders group by value % 2")'
+    topology, plan = dev.load(SHOP + view).app.topology(), Mock(outputs=(), cleared=())
+    assert "recomputed spent and big from" in dev_worker.summary(topology, "", plan, 0, 0)
