@@ -23,6 +23,7 @@ from flowlog.errors import FlowlogError
 from flowlog.running.dev_targets import DevTargets
 from flowlog.running.following import Following
 from flowlog.running.read_files import ReadFiles
+from flowlog.streams.control.commands.recompute.code_record import RecordFile
 from flowlog.streams.control.commands.recompute.recompute import (
     Decision,
     Recompute,
@@ -36,6 +37,7 @@ from flowlog.streams.control.commands.recompute.recompute_plan import (
 )
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.names import name_and_version
+from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.transports.direct.transport import admin_of
 
@@ -189,7 +191,7 @@ def _report(
     line = summary(app.topology(), decision.reason, plan, trial.record_count, duration_s)
     if trial.failed_count:
         line += f"; {plural(trial.failed_count, 'record')} failed"
-    link.request("say", line)
+    link.request("done", line)
     for note in plan.notes:
         link.request("say", f"warning: {note}")
 
@@ -216,7 +218,8 @@ def summary(
     topology: Topology, reason: str, plan: RecomputePlan, record_count: int, duration_s: float
 ) -> str:
     """The line that says what a recompute has done."""
-    tables = listed([node.name for _, node in topology.tables()] or [topology.app])
+    names = ViewNames(topology).shown(node.name for _, node in topology.tables())
+    tables = listed(names or [topology.app])
     line = (
         f"{reason}: recomputed {tables} from {plural(record_count, 'record')} in {duration_s:.1f} s"
     )
@@ -240,6 +243,9 @@ def _watch(link: DevLink, app: Any, admin: Admin, total: int, reread: dict[str, 
                 time.sleep(POLL_S / 4)
         with app.connect(admin.settings.bootstrap, settings=admin.settings.properties) as client:
             client.caught_up(timeout="7d", sinks=has_quick_sinks)
+        file = RecordFile(link.record_dir, name_and_version(topology.app)[0])
+        while (record := file.read()) and record.replacing:
+            time.sleep(POLL_S / 4)
 
     waiting, report_s = in_background(wait_for_worker, "flowlog-recompute"), time.monotonic()
     with progress("recomputing", lambda: done, total):

@@ -41,6 +41,7 @@ from flowlog.streams.stored.kept_results import KeptResults
 from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
 from flowlog.streams.topology.graph.names import application_id, name_and_version
 from flowlog.streams.topology.identity.step_digests import StepDigests, parts_of
+from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.build_scope import steps_left_out
 
@@ -55,6 +56,7 @@ from .recompute_plan import (
     plan_recompute,
     rewritten_topics,
     sinks_of,
+    writes_one_file,
 )
 from .rereading import Reread, reread
 
@@ -202,6 +204,7 @@ class Recompute:
             digests={**edit.digests, **dict.fromkeys(edit.differing, "")},
             wall_clock=tuple(sorted({*record.wall_clock, *computed.wall_clock})),
             sinks={**record.sinks, **computed.sinks},
+            views={**record.views, **computed.views},
             sink_ids=edit.sink_ids,
             begun=record.begun,
             lineages={name: one.lineage for name, one in self._unchanged().items()},
@@ -233,16 +236,22 @@ class Recompute:
 
     def _note_finished_recompute(self) -> None:
         """The earlier worker may have ended one since the record was read."""
-        kept = (self._file.read() or self.edit.record).kept
-        self.edit = replace(self.edit, record=structs.replace(self.edit.record, kept=kept))
+        record = self.edit.record
+        now = self._file.read() or record
+        replacing = dict(record.replacing.items() & now.replacing.items())
+        record = structs.replace(record, kept=now.kept, replacing=replacing)
+        self.edit = replace(self.edit, record=record)
 
     def _finish(self, record: CodeRecord) -> None:
-        """A run replaces the targets itself, at its end."""
+        """A run replaces the targets itself, at its end. So does `flowlog dev` with single files."""
         self._file.write(record)
         if record.replacing and not self._is_run:
-            for sink in (one for one in sinks_of(self._topology) if one.name in record.replacing):
-                self._clear(sink)
-            self._file.update(replacing={})
+            left = dict(record.replacing)
+            for sink in sinks_of(self._topology):
+                if sink.name in left and not writes_one_file(sink):
+                    self._clear(sink)
+                    del left[sink.name]
+            self._file.update(replacing=left)
 
     def _plan_reset(self, plan: RecomputePlan) -> ResetPlan:
         facts = self._facts_without_workers(plan)
@@ -261,6 +270,7 @@ class Recompute:
 
     def _as_computed(self, record: CodeRecord, digests: Mapping[str, str]) -> CodeRecord:
         """The record of state that is the result of this code."""
+        views, steps = ViewNames(self._topology), (one.removeprefix("step ") for one in digests)
         return CodeRecord(
             dict(digests),
             tuple(node.name for _, node in self._topology.stores() if node.time.uses_wall_clock),
@@ -271,6 +281,7 @@ class Recompute:
             lineages={name: one.lineage for name, one in self._outlets.items()},
             kept=record.kept,
             replacing=record.replacing,
+            views={x: view for x in steps if (view := views.view_of(x))},
         )
 
     def _unchanged(self) -> dict[str, Outlet]:
