@@ -26,7 +26,10 @@ HARMLESS = {
 }
 """Differences that break no program, with the reason."""
 
-_LATE_WARNING = {"test_late_records_are_not_dropped_in_silence": "asserts a warning's arguments"}
+_REWORDED = {
+    "test_late_records_are_not_dropped_in_silence": "asserts a warning's arguments",
+    "(as_of_joins and test_options_that_do_not_fit and not options0)": "asserts an error's words",
+}
 OUTDATED_TESTS = {
     "f987fd9": {
         "test_a_topic_is_a_table_of_its_latest_values": "asserts that there is no changelog",
@@ -34,7 +37,7 @@ OUTDATED_TESTS = {
         "test_dead_letters_say_what_where_and_why": "retention deleted dead letters with old times",
     },
     "b95a1ce7": {
-        **_LATE_WARNING,
+        **_REWORDED,
         "(test_async_functions_keep_the_order and partition)": "its calls overlapped; see the changelog",
         "(test_idle_close_does_not_move_the_time_of_steps_beside_it and other1)": "asserts a refusal",
         "test_a_fold_of_rows_without_undo_is_refused": "it is refused at its first row",
@@ -43,9 +46,19 @@ OUTDATED_TESTS = {
         "(test_a_key_that_is_spelled_differently and UUID and key1)": "asserts a warning's words",
         "test_a_computed_table_has_no_history": "asserts a refusal",
     },
-    "02b56778": {"test_a_computed_table_has_no_history": "asserts a refusal", **_LATE_WARNING},
-    "2c315a43": {"test_a_computed_table_has_no_history": "asserts a refusal", **_LATE_WARNING},
-    "c0eaebdb": _LATE_WARNING,
+    "02b56778": {"test_a_computed_table_has_no_history": "asserts a refusal", **_REWORDED},
+    "2c315a43": {
+        **_REWORDED,
+        "test_a_computed_table_has_no_history": "asserts a refusal",
+        "test_a_sum_of_rows_does_not_lose_small_floats": "patches an internal function",
+    },
+    "c0eaebdb": {
+        **_REWORDED,
+        "test_a_sum_of_rows_does_not_lose_small_floats": "patches an internal function",
+        "test_a_global_table_does_not_wait": "asserts an error's words",
+        "test_a_list_is_not_read_from_its_start_again": "asserts the size of an internal cache",
+        "(test_mistakes_are_refused_at_the_declaration and takes and fl.agg)": "asserts a refusal",
+    },
 }
 """Tests of a release that assert something that no program can rely on, with the reason."""
 
