@@ -20,7 +20,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, Literal
 
@@ -38,8 +38,8 @@ MEMBERS_WAIT_S: Final = 15.0
 POLL_S: Final = 0.05
 _TEMPORARY_BROKER: Final = {"log.retention.ms": "-1"}
 """Results have the times of their records, which may be years old."""
-_RUN_CLIENTS: Final = {"session.timeout.ms": "60000"}
-"""No other worker could take over, and the threads of many sinks may delay the broker's heartbeat replies."""
+_RUN_CLIENTS: Final = {"session.timeout.ms": "60000", "socket.timeout.ms": "60000"}
+"""No other worker or broker could take over, and the threads of many sinks may delay the broker's replies."""
 _COMMAND_BROKER: Final = {"log.retention.check.interval.ms": str(2**31 - 1)}
 """A look at the data deletes none of it, also if `flowlog dev -X` has kept it beyond the default."""
 
@@ -109,7 +109,9 @@ class OpenFolder:
 
     @property
     def settings(self) -> ClientSettings:
-        return ClientSettings(bootstrap=self.holder.bootstrap, properties=self.properties)
+        settings = ClientSettings(bootstrap=self.holder.bootstrap, properties=self.properties)
+        timeout_ms = settings.number("socket.timeout.ms", round(1000 * settings.timeout_s))
+        return replace(settings, timeout_s=timeout_ms / 1000)
 
     @property
     def is_stopped(self) -> bool:

@@ -60,6 +60,8 @@ WAITING_BYTES_MAX: Final = 64 << 20
 CHECK_S: Final = 60.0
 """How often it compares the target's positions with its own, and trims its topic."""
 REBALANCE_WAIT_S: Final = 3.0
+FINISHED_PAUSE_MAX_S: Final = 5.0
+"""In a run, a finished sink polls ever less often, or dozens of them would starve the broker's thread."""
 _MESSAGE_BYTES: Final = 300
 _VALUE: Final = methodcaller("value")
 COMMIT_WAIT_S: Final = 10.0
@@ -205,6 +207,7 @@ class _SinkFeeder:
 
     def _write_until_over(self, reader: BoundedReader) -> Work:
         turn, info, check_s = self._turn, self._sink.info, self._turn.clock.monotonic_s() + CHECK_S
+        busy_s = turn.clock.monotonic_s()
         while not turn.is_over:
             polled = reader.poll(POLL_S, limit=min(POLL_RECORDS, info.batch_records))
             yield from turn.pause(0)
@@ -237,6 +240,10 @@ class _SinkFeeder:
             turn.orders.is_done = not self._behind
             if turn.is_revoked:
                 return
+            if polled.batches or self._behind:
+                busy_s = now_s
+            elif turn.orders.is_once:
+                yield min((now_s - busy_s) / 2, FINISHED_PAUSE_MAX_S)
             if now_s > check_s:
                 check_s = now_s + CHECK_S
                 if self._is_restored():
