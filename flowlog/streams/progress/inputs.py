@@ -20,7 +20,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from math import inf
-from operator import methodcaller
+from operator import attrgetter, methodcaller
 from typing import Any, ClassVar, Final, Protocol
 
 from .input_progress import AllInputs, InputProgress
@@ -31,6 +31,8 @@ TimeOf = Callable[[Any], int]
 Allowed = Callable[[str, int], int]
 """Returns how many of a topic's next messages may be taken, at most the given number."""
 
+_head_of: Final = attrgetter("head_ms")
+_is_loading: Final = attrgetter("progress.is_loading")
 _offset_of: Final = methodcaller("offset")
 
 FEW_MESSAGES: Final = 8
@@ -143,7 +145,8 @@ class InputTopic:
     @property
     def head_ms(self) -> int:
         """The time of the next message. One that is too far ahead does not hold up those after it."""
-        head_ms, limit = self._next_times(1)[0], self.time_limit
+        at, times, limit = self._at, self._times, self.time_limit
+        head_ms = times[at] if at < len(times) else self._next_times(1)[0]
         if limit is None or head_ms <= limit.limit_ms or not limit.is_beyond(head_ms):
             return head_ms
         return next((ms for ms in self._next_times(SOME_MESSAGES) if ms <= limit.limit_ms), head_ms)
@@ -155,7 +158,8 @@ class InputTopic:
     @property
     def last_ms(self) -> int:
         """The time of the message that was taken last."""
-        return self.time_of(self._messages[self._at - 1])
+        at, times = self._at - 1, self._times
+        return times[at] if 0 <= at < len(times) else self.time_of(self._messages[at])
 
     @property
     def believed_last_ms(self) -> int | None:
@@ -187,7 +191,8 @@ class InputTopic:
 
     def count_written_by(self, time_s: float) -> int:
         """How many of the next messages had been written by one of the `written_times`."""
-        end_offset = self.progress.ends.end_at(time_s)
+        if (end_offset := self.progress.ends.end_at(time_s)) > self._messages[-1].offset():
+            return len(self._messages) - self._at
         return bisect_left(self._messages, end_offset, self._at, key=_offset_of) - self._at
 
     @property
@@ -228,6 +233,8 @@ class InputTopic:
 
     def take_until(self, end_ms: int, limit: int) -> Sequence[Any]:
         """The next message, and those after it up to the first whose time is `end_ms` or later."""
+        if self._at + 1 < len(self._times) and self._times[self._at + 1] >= end_ms:
+            return self.take(1)
         count = FEW_MESSAGES  # mostly the turn ends soon
         while max(times := self._next_times(min(count, limit))) < end_ms:
             if len(times) < count:
@@ -297,7 +304,7 @@ class Inputs:
     @property
     def is_loading(self) -> bool:
         """Whether any table is still loading."""
-        return any(topic.progress.is_loading for topic in self.topics)
+        return any(map(_is_loading, self.topics))
 
     @property
     def loading(self) -> tuple[str, ...]:
@@ -317,11 +324,14 @@ class Inputs:
         if (only := self._only) is not None and not only.is_sorted:
             limit = limit if allowed is None else allowed(only.name, limit)
             return self._taken(only, only.take(limit)) if only and limit else None
-        if any(not topic and topic.progress.has_more for topic in self.topics):
-            return None
-        waiting = [topic for topic in self.topics if topic]
+        waiting = []
+        for topic in self.topics:
+            if topic:
+                waiting.append(topic)
+            elif topic.progress.has_more:
+                return None
         if len(waiting) > 1:
-            waiting.sort(key=lambda topic: topic.head_ms)
+            waiting.sort(key=_head_of)
         for at, topic in enumerate(waiting):
             if not (most := limit if allowed is None else allowed(topic.name, limit)):
                 return None
@@ -343,7 +353,7 @@ class Inputs:
         """`earlier`: the topics whose next messages have earlier times, and have to wait."""
         for written_s in topic.written_times():
             due_s = written_s + self._arrival_s
-            if not all(one.has_taken(due_s) for one in earlier):
+            if earlier and not all(one.has_taken(due_s) for one in earlier):
                 continue
             end_ms, awaited = self._end_of_turn_ms(topic, earlier, due_s)
             if end_ms <= -EVERYTHING + 1 or (end_ms < EVERYTHING and topic.head_ms >= end_ms):

@@ -15,7 +15,9 @@ from bisect import bisect_right
 from collections.abc import Callable, Collection, Mapping
 from math import inf
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from .inputs import InputTopic
 from .marks import EVERYTHING
@@ -30,7 +32,7 @@ ProcessedAt = Callable[[str, int], float]
 results of all input that was written before this moment."""
 
 
-class _Reached(NamedTuple):
+class _Reached(Struct, gc=False):
     """A `latest_ms` from input that was written by a moment, and when time may follow it."""
 
     written_s: float
@@ -137,7 +139,7 @@ class StreamTime:
     def end_batch(self, written_s: float) -> int:
         """All input so far was written by this time; return the stream time."""
         for one in self, *self._parts:
-            if any(writers.has_busy for writers in one._streams):
+            if one._streams and any(writers.has_busy for writers in one._streams):
                 one._note_input(written_s)
             one._note_latest(written_s)
         return self.advance()
@@ -170,7 +172,8 @@ class StreamTime:
             return
         if history and written_s <= history[-1].written_s:
             written_s = history.pop().written_s
-        del history[: bisect_right(history, self.now_ms, key=attrgetter("latest_ms"))]
+        if history:
+            del history[: bisect_right(history, self.now_ms, key=attrgetter("latest_ms"))]
         if len(history) >= HISTORY_MAX:
             del history[::2]
         history.append(_Reached(written_s, self._due_s(written_s), latest_ms))
@@ -218,7 +221,10 @@ class StreamTime:
         for writers in self._writers.values():
             if writers.passed:
                 return True
-        return any(one is not besides and one.progress.is_silent for one in self._clocks.values())
+        for clock in self._clocks.values():
+            if clock is not besides and clock.progress.is_silent:
+                return True
+        return False
 
     def _silent_s(self, besides: InputClock | None = None) -> float:
         """The latest moment at which the partitions that time passes are known to have been silent."""

@@ -50,10 +50,6 @@ class TableInput(InputTopic):
     def may_get_earlier(self) -> bool:
         return len(self) < LOOK_AHEAD * self.scale
 
-    @property
-    def last_ms(self) -> int:
-        return self._times[self._at - 1] if self._at <= len(self._times) else super().last_ms
-
     def note_passed(self, other: InputTopic) -> None:
         if not self.may_get_earlier and self.progress.is_behind:
             self._passed_ms = max(self._passed_ms, other.last_ms)
@@ -63,6 +59,8 @@ class TableInput(InputTopic):
         if self.progress.is_at_end or messages[0].offset() >= self._backlog_end:
             self._passed_ms = -1
         super().add(messages)
+        if self._times:  # The new rows may make those before them due earlier.
+            self._next_times(0)
 
     def _next_times(self, limit: int) -> Sequence[int]:
         times = self._times

@@ -217,9 +217,10 @@ class JoinBuffer:
                 for timestamp_ms, sequence, key, _ in batch.rows:
                     self._deletes[self._row_key(key, timestamp_ms, sequence)] = timestamp_ms
             count += 1
-        self._drop_batches(count)
-        if len(self._dropped) * 4 > len(self._batches):
-            self._forget_dropped()
+        if count:
+            self._drop_batches(count)
+            if len(self._dropped) * 4 > len(self._batches):
+                self._forget_dropped()
 
     def _free_slot(self, batch: _Batch) -> None:
         assert batch.slot is not None, "it is a pack"

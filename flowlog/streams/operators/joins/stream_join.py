@@ -181,7 +181,8 @@ class StreamJoin(Operator):
 
         To be called after every run and before a flush, with the stream time of its last row.
         """
-        results = self._first_step(self._unmatched(stream_time_ms))
+        is_due = self._may_be_alone[LEFT] and self._heads_due(stream_time_ms)
+        results = self._first_step(self._unmatched(stream_time_ms)) if is_due else []
         if self.due is not None:
             return results + self._take_overdue()
         self._settled_ms = stream_time_ms

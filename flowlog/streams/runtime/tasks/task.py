@@ -194,6 +194,12 @@ class Task:
             while count < limit and (more := self._take_turn(limit - count)):
                 count += more
             self.pipeline.process_stages()
+        elif count and len(self.inputs.topics) > 1 and not self.calls.stages:
+            # Where the times of two topics alternate, a turn has a single message.
+            while count < limit and not self.shares.holds_input and not self.wall_timers.may_be_due:
+                if not (more := self._take_turn(limit - count)):
+                    break
+                count += more
         return count
 
     def _take_turn(self, limit: int) -> int:

@@ -26,6 +26,26 @@ def test_input_that_waits_is_forgotten_and_counts_once_when_it_comes_again() -> 
     sandbox.close()
 
 
+def test_two_topics_whose_times_alternate_fill_a_batch_in_order() -> None:
+    app, seen = fl.App("app"), []
+    orders, payments = app.topic("orders", value=int), app.topic("payments", value=int)
+
+    @app.join(orders, payments, within=1, to="paid")
+    def paid(order: int, payment: int) -> int:
+        seen.append(max(order, payment))
+        return order
+
+    sandbox = Sandbox(app.topology(), partitions=1, now_ms=0)
+    sandbox.start()
+    [task] = sandbox.running().values()
+    for n in range(20):
+        sandbox.write("payments" if n % 2 else "orders", (b"k", b"%d" % n, n, None, None))
+    sandbox.deliver()
+    assert task.process(limit=9) == 9
+    assert seen == list(range(1, 9))
+    sandbox.close()
+
+
 def test_a_task_with_input_left_is_not_idle() -> None:
     app = fl.App("app")
     app.topic("lines", value=str).count(name="lines-seen")
