@@ -17,8 +17,8 @@ _LONG_TRANSACTION: Final = (
     "results have waited %d s for %s: is a transaction open there? See flowlog txn list"
 )
 _LONG_WAIT: Final = (
-    "the records of task %s have waited %d s for %s. Is a worker missing or stuck, or a transaction"
-    " open in that input?"
+    "the records of task %s have waited %d s for %s. Is a worker behind, missing or stuck, or a"
+    " transaction open in that input?"
 )
 _STALLED: Final = "windows and timers of task %s wait for %s. %s"
 _HINTS: Final = {

@@ -245,7 +245,7 @@ def check_time(activity: AppActivity) -> Iterator[Finding]:
             hint = "an earlier step holds results until it gets more input: give it idle_close="
             yield Finding("time", "warning", message, hint)
         else:
-            hint = "nothing is lost, but windows close late. Do its producers lag, or is their clock wrong?"
+            hint = "nothing is lost, but windows close late. Do the workers or the producers lag, or is a clock wrong?"
             command = f"flowlog app top {activity.app}"
             yield Finding("time", "warning", message, hint, command)
 

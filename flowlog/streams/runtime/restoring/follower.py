@@ -91,7 +91,7 @@ class Follower:
         elif held.end < position.changelog_offset:
             self._start_over(_COMMITS_LOST, now_ms, logging.WARNING)
         elif self._is_stale(now_ms) or first > position.changelog_offset:
-            self._start_over("is too old to update", now_ms)
+            self._start_over("is too far behind to update", now_ms)
         position = store.position()
         offset = max(position.changelog_offset, first)
         if held.start > offset:
