@@ -25,6 +25,7 @@ from benchmarks.streams.topics import (
 from benchmarks.streams.usage import Usage, compiler_usage
 
 _IDLE_S = 0.3
+_SURELY_IDLE_S = 10.0
 _IDLE_CORES = 0.3
 _ANSWERS_WITHIN_S = 30.0
 
@@ -85,7 +86,11 @@ def drain(
         wait_committed(programs[0], bootstrap, name, source.topic, source.total, deadline_s)
         # Work goes on behind a repartition topic, and a check would take CPU time from it.
         programs[0].wait_until(lambda: _is_idle(used), "become idle", deadline_s)
-        _wait_right(framework, job, source, output)
+        try:
+            _wait_right(framework, job, source, output)
+        except WrongAnswersError:  # A worker that shares its core can look idle for a moment.
+            programs[0].wait_until(lambda: _is_idle(used, _SURELY_IDLE_S), "finish", deadline_s)
+            _wait_right(framework, job, source, output)
         first_s = min(first[0] for program in programs if (first := program.report("first")))
     delete_topics(bootstrap, name)
     last_s = output.appended_s
@@ -108,9 +113,9 @@ def wait_committed(
         )
 
 
-def _is_idle(used: Usage) -> bool:
+def _is_idle(used: Usage, span_s: float = _IDLE_S) -> bool:
     now_s = time.time()
-    return used.cpu_s(now_s - _IDLE_S, now_s) < _IDLE_S * _IDLE_CORES
+    return used.cpu_s(now_s - span_s, now_s) < span_s * _IDLE_CORES
 
 
 def _wait_right(framework: Framework, job: str, source: Input, output: Output) -> None:
