@@ -57,7 +57,7 @@ from flowlog.broker.peers import (
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import AppendOrigin, PartitionLog
 from flowlog.errors import FlowlogError, KafkaError, StorageError
-from flowlog.records.batch import RecordBatchView, iter_batches
+from flowlog.records.batch import LEADER_EPOCH_POSITION, RecordBatchView, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire.fetch import FetchPartition, FetchPartitionResult, FetchRequest
@@ -802,12 +802,25 @@ class Quorum:
                 return row
             has_more = wanted.fetch_offset < self.log.log_end_offset
             if has_more:
-                row.records = self.log.reader.read(wanted.fetch_offset, max_bytes=FETCH_BYTES)
+                row.records = self._read_for_follower(wanted.fetch_offset)
                 return row
             left_ms = deadline_ms - self._now_ms()
             if row.high_watermark > wanted.high_watermark or left_ms <= 0:
                 return row
             await self.wait_changed(left_ms / 1000)
+
+    def _read_for_follower(self, offset: int) -> bytes:
+        """Read batches, and give them the epochs by which the follower's next fetch is judged.
+
+        No checksum covers a stored epoch. With a damaged one, the follower would seem to diverge.
+        """
+        stored = self.log.reader.read(offset, max_bytes=FETCH_BYTES)
+        batches = bytearray(stored)
+        for batch in iter_batches(stored):
+            if (epoch := self.log.epochs.epoch_for_offset(batch.base_offset)) >= 0:
+                position = batch.position + LEADER_EPOCH_POSITION
+                batches[position : position + 4] = epoch.to_bytes(4)
+        return bytes(batches)
 
     def _needs_snapshot(self, position: Position) -> bool:
         """Whether a follower needs the snapshot: this log cannot continue from its position."""

@@ -25,6 +25,7 @@ from flowlog.broker.raft.machine import BeginEpoch
 from flowlog.broker.raft.quorum import ReplicaProgress
 from flowlog.broker.raft.quorum_state import StateFile
 from flowlog.errors import FlowlogError, KafkaError, StorageError
+from flowlog.records.batch import LEADER_EPOCH_POSITION
 from flowlog.wire.fetch import FetchPartition, FetchPartitionResult, FetchRequest
 from tests.broker.raft.network import Network, Node, address, simulated, voter
 
@@ -62,6 +63,23 @@ async def test_a_write_reaches_all_nodes_without_waiting_for_a_timer(network: Ne
     network.requests.clear()
     await sleep(1.1)
     assert len(network.requests) == 4, "an idle follower fetches twice a second"
+
+
+@simulated
+async def test_a_damaged_epoch_in_the_leaders_file_keeps_no_node_out(network: Network) -> None:
+    leader, follower, _ = await network.start_three()
+    segment = leader.quorum.log.segments.active
+    position = segment.size_bytes + LEADER_EPOCH_POSITION
+    await leader.append(7, 8)
+    await sleep(MOMENT_S)
+    segment.log.pwrite((leader.quorum.leader_epoch + 4).to_bytes(4), position)
+    await network.crash(follower)
+    emptied = network.start(follower.id)
+    await sleep(3)
+    await leader.append(9)
+    await sleep(MOMENT_S)
+    assert emptied.numbers == [7, 8, 9]
+    assert emptied.quorum.log.epochs.entries == leader.quorum.log.epochs.entries
 
 
 @simulated
