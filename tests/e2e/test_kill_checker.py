@@ -56,6 +56,15 @@ def _log(records: list[tuple[int, int]]) -> Outcome:
     return replace(_outcome(), log={**_outcome().log, 0: records})
 
 
+def test_an_acknowledgement_may_lack_its_offset_only_if_a_later_one_implies_it() -> None:
+    history = _history()
+    history.acknowledged[0][2] = None
+    assert broken_promises(history, _outcome()) == []
+    assert "lost" in broken_promises(history, _log([(0, 0), (2, 4)]))[0]
+    history.acknowledged[0][4] = None
+    assert "moved" in broken_promises(history, _outcome())[0]
+
+
 def _topics(**topics: TopicFacts) -> Outcome:
     return replace(_outcome(), topics=topics)
 

@@ -197,7 +197,8 @@ class Store:
         offsets: list[int] = []
 
         def note(error: Any, message: Any) -> None:
-            if error is None:
+            # A record that a later batch's acknowledgement has confirmed comes without an offset.
+            if error is None and message.offset() is not None:
                 offsets.append(message.offset())
 
         producer.begin_transaction()

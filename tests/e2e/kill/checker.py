@@ -34,9 +34,12 @@ def broken_promises(history: History, outcome: Outcome) -> list[str]:
 def _lost_or_moved(history: History, outcome: Outcome) -> Iterator[str]:
     for partition, acknowledged in history.acknowledged.items():
         offsets = {number: offset for offset, number in outcome.log.get(partition, [])}
+        last_placed = max((n for n, at in acknowledged.items() if at is not None), default=-1)
         for number, offset in acknowledged.items():
             if number not in offsets:
                 yield f"lost: record {number}, acknowledged at {partition}@{offset}"
+            elif offset is None and number < last_placed:
+                continue  # librdkafka took a later batch's acknowledgement for this one's too.
             elif offsets[number] != offset:
                 yield (
                     f"moved: record {number}, acknowledged at {partition}@{offset}, "

@@ -68,7 +68,7 @@ class History:
     # By partition: the numbers handed to the producer, in order.
     sent: dict[int, list[int]] = field(default_factory=dict)
     # By partition: number -> offset in its acknowledgement.
-    acknowledged: dict[int, dict[int, int]] = field(default_factory=dict)
+    acknowledged: dict[int, dict[int, int | None]] = field(default_factory=dict)
     # By partition: numbers whose delivery failed; they may be in the log or not.
     failed: dict[int, set[int]] = field(default_factory=dict)
     # What a consumer saw, at any time: (partition, offset) -> number.
