@@ -411,10 +411,11 @@ def test_a_worker_outlasts_a_broker_that_is_away_for_longer_than_its_transaction
             words.send(100)
             broker.kill()
             # It depends on whether the reader or the sender notices first.
-            signs = "cannot initialize transactions yet", "; trying again"
+            signs = "cannot initialize transactions yet", "; trying again", "could be fetched"
             wait_until(
                 lambda: any(sign in caplog.text for sign in signs) or worker.error is not None,
                 what="without a broker for long",
+                deadline_s=60,  # A worker with nothing to commit warns after 30 s.
             )
             assert worker.error is None, worker.error
             broker.start()
