@@ -197,7 +197,7 @@ class Store:
         offsets: list[int] = []
 
         def note(error: Any, message: Any) -> None:
-            # A record that a later batch's acknowledgement has confirmed comes without an offset.
+            # librdkafka gives no offset if only a later batch was acknowledged.
             if error is None and message.offset() is not None:
                 offsets.append(message.offset())
 

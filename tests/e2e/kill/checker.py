@@ -39,7 +39,7 @@ def _lost_or_moved(history: History, outcome: Outcome) -> Iterator[str]:
             if number not in offsets:
                 yield f"lost: record {number}, acknowledged at {partition}@{offset}"
             elif offset is None and number < last_placed:
-                continue  # librdkafka took a later batch's acknowledgement for this one's too.
+                continue  # A later batch's acknowledgement implies this record's.
             elif offsets[number] != offset:
                 yield (
                     f"moved: record {number}, acknowledged at {partition}@{offset}, "

@@ -123,7 +123,7 @@ def compare(
     ]
     _wait_for_totals(workers, expected)
     found = Results(totals={"the workers": _totals(workers)})
-    # The others may have done all the work while a worker still starts, and handles no signal yet.
+    # A restarted worker may still be starting, and SIGTERM would then kill it.
     _wait(lambda: all(one.ask("/v1/tasks") is not None for one in workers), "up", workers)
     for worker in workers:
         worker.stop()
