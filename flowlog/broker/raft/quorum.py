@@ -57,9 +57,10 @@ from flowlog.broker.peers import (
 from flowlog.broker.storage.group_commit import GroupCommit
 from flowlog.broker.storage.partition_log import AppendOrigin, PartitionLog
 from flowlog.errors import FlowlogError, KafkaError, StorageError
-from flowlog.records.batch import LEADER_EPOCH_POSITION, RecordBatchView, iter_batches
+from flowlog.records.batch import Buffer, RecordBatchView, iter_batches
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
+from flowlog.records.rewriting import assign_offset
 from flowlog.wire.fetch import FetchPartition, FetchPartitionResult, FetchRequest
 
 from .machine import (
@@ -810,17 +811,17 @@ class Quorum:
             await self.wait_changed(left_ms / 1000)
 
     def _read_for_follower(self, offset: int) -> bytes:
-        """Read batches, and give them the epochs by which the follower's next fetch is judged.
+        """Read batches, and set their leader epochs from the log's epoch cache.
 
         No checksum covers a stored epoch. With a damaged one, the follower would seem to diverge.
         """
-        stored = self.log.reader.read(offset, max_bytes=FETCH_BYTES)
-        batches = bytearray(stored)
-        for batch in iter_batches(stored):
-            if (epoch := self.log.epochs.epoch_for_offset(batch.base_offset)) >= 0:
-                position = batch.position + LEADER_EPOCH_POSITION
-                batches[position : position + 4] = epoch.to_bytes(4)
-        return bytes(batches)
+        buffers: list[Buffer] = []
+        for stored in iter_batches(self.log.reader.read(offset, max_bytes=FETCH_BYTES)):
+            batch = RecordBatchView(stored.encoded)
+            known = self.log.epochs.epoch_for_offset(batch.base_offset)
+            epoch = known if known >= 0 else batch.leader_epoch
+            buffers += assign_offset(batch, base_offset=batch.base_offset, leader_epoch=epoch)
+        return b"".join(buffers)
 
     def _needs_snapshot(self, position: Position) -> bool:
         """Whether a follower needs the snapshot: this log cannot continue from its position."""
