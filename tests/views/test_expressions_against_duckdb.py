@@ -24,6 +24,7 @@ from flowlog.views.expressions import (
     compile_filter,
     compile_value,
     functions,
+    numbers,
     operators,
     syntax,
 )
@@ -91,6 +92,14 @@ def unsigned(value: Any) -> str:
     return re.sub("-+nan", "nan", str(value))
 
 
+def reads_the_text_of_a_nan(expr: Expr, row: tuple[Any, ...]) -> bool:
+    """A function that cuts or rewrites such a text carries the sign to where `unsigned` misses it."""
+    parts = [one for one in expr.walk() if isinstance(one, Call)][1:]
+    printed = [arg for one in parts if one.type.kind == "varchar" for arg in one.args]
+    computed = [outcome(compile_value(one, ROW), row) for one in printed if isinstance(one, Call)]
+    return any(value != value for value in computed)
+
+
 def has_failing_part(expr: Expr, row: tuple[Any, ...]) -> bool:
     """SQL does not say whether an argument is computed if the result is known without it."""
     parts = [one for one in expr.walk() if isinstance(one, Call)][1:]
@@ -116,7 +125,8 @@ def differences(sql: str, expr: Expr, rows: list[Any], answer: tuple[Any, ...]) 
         if their is None and lacks_a_common_decimal(expr, ours):
             continue
         has_failed = their is None or isinstance(ours, SqlValueError)
-        if not is_same(expr, ours, their) and not (has_failed and has_failing_part(expr, row)):
+        is_undefined = has_failing_part if has_failed else reads_the_text_of_a_nan
+        if not is_same(expr, ours, their) and not is_undefined(expr, row):
             read = {one.name: row[COLUMNS.index(one)] for one in expr.columns()}
             return f"{sql}: {ours!r}, and not {their}, for {read}"
         if expr.type.kind == "boolean" and not has_failed:
@@ -141,6 +151,14 @@ def compare(seed: int, nested: int) -> list[tuple[str, Expr]]:
             found.append(differences(sql, expr, rows, answer))
     assert not any(found), "\n".join(filter(None, found))
     return cases
+
+
+def test_a_float_has_duckdbs_text() -> None:
+    rng = random.Random(0)
+    values = array("f", [0.0, -0.0, *(10 ** rng.uniform(-12, 20) for _ in range(3000))])
+    query = "select unnest(string_split(?, ' '))::double::float::varchar"
+    theirs = connect().execute(query, [" ".join(map(repr, values))]).fetchall()
+    assert [(numbers.single_as_text(value),) for value in values] == theirs
 
 
 @pytest.mark.thorough

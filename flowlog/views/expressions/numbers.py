@@ -221,9 +221,14 @@ def parse_single(text: str) -> float:
 
 
 def single_as_text(x: float) -> str:
-    """With the fewest digits that give it back."""
-    shortened = (float(f"{x:.{digits}g}") for digits in range(1, 10))
-    return str(next((one for one in shortened if single(one) == x), x))
+    """With the fewest digits that give `x` back. If either rounding is a tie, with a double's digits."""
+    for digits in range(9):
+        short = float(f"{x:.{digits}e}")
+        below, above = (single(math.nextafter(short, end)) for end in (-inf, inf))
+        if x in (below, above):
+            dropped = Decimal.from_float(x).normalize(EXACT).as_tuple().digits[digits + 1 :]
+            return str(x if dropped == (5,) or below != above else short)
+    return str(x)
 
 
 def round_single(x: float, digits: int = 0) -> float:
@@ -231,7 +236,9 @@ def round_single(x: float, digits: int = 0) -> float:
     return rounded if isfinite(rounded) else x
 
 
-def extreme(choose: Callable[..., Any], *, of_floats: bool) -> Callable[..., Any]:
+def extreme(choose: Callable[..., Any], kind: SqlType) -> Callable[..., Any]:
     """greatest or least, which skip NULL. NaN is the greatest double."""
-    key = (lambda x: (x != x, x)) if of_floats else None
+    key = (lambda x: (x != x, x)) if kind.is_floating else None
+    if kind.kind == "float":  # DuckDB drops the sign of a zero, but only in single precision.
+        return lambda *xs: choose([x + 0.0 for x in xs if x is not None], key=key, default=None)
     return lambda *values: choose([x for x in values if x is not None], key=key, default=None)

@@ -144,7 +144,7 @@ def _extreme(name: str, args: Args) -> Expr | None:
     kind = common_type(args)
     if kind.kind == "interval":  # DuckDB takes 1 day to be greater than 100 hours here.
         raise UnsupportedSqlError(f"views have no {name} of intervals", hint="use CASE")
-    code = numbers.extreme(max if name == "greatest" else min, of_floats=kind.is_floating)
+    code = numbers.extreme(max if name == "greatest" else min, kind)
     function = Function(name, code, nulls="all", takes_nulls=True)
     return function.of(unified(args), kind) if kind.is_ordered else None
 
