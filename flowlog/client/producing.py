@@ -25,6 +25,7 @@ class Delivery:
     topic: str
     partition: int
     offset: int
+    """-1 after an error, and if only a later record's acknowledgement has confirmed this record."""
     error: ClientError | None = None
 
 
@@ -144,7 +145,8 @@ class RecordWriter:
             failure = writing_error(cause or error, self._topic)
             self._note(Delivery(self._topic, message.partition(), -1, failure))
         else:
-            self._note(Delivery(self._topic, message.partition(), message.offset()))
+            offset = message.offset()
+            self._note(Delivery(self._topic, message.partition(), -1 if offset is None else offset))
 
     def _note(self, delivery: Delivery) -> None:
         if delivery.error is None:
