@@ -147,6 +147,9 @@ def abort_command(topic: str, partition: int, start_offset: int, yes: bool, forc
 
     If its coordinator knows the transaction, --force is required: it will end by itself, and may
     still be committed in other partitions. It is also required if ACLs may hide the transaction.
+
+    A hanging transaction may have been committed, and only lack its marker in this partition.
+    Aborting it then hides records that their producer will not write again.
     """
     chosen = options.current()
     admin = _admin(chosen)
