@@ -27,7 +27,7 @@ EDITS: list[tuple[str, str, dict[str, str]]] = [
     ("a comment", "cafe.py", {"@dataclass\n": "# One row of a file.\n\n@dataclass\n"}),
     ("rename a table", "cafe.py", {"def revenue": "def income", "revenue.to": "income.to"}),
     ("a window's size", "cafe.py", {'"1h"': '"30m"'}),
-    ("a window's grace", "cafe.py", {'grace="10m"': 'grace="1m"'}),
+    ("a window's grace", "cafe.py", {'grace="10m"': 'grace="20m"'}),
     (
         "a state's type",
         "cafe.py",
@@ -69,7 +69,7 @@ EDITS: list[tuple[str, str, dict[str, str]]] = [
         },
     ),
     ("a sink's column", "cafe.py", {'table="revenue", key="shop"': 'table="revenue", key="item"'}),
-    ("remove a window", "cafe.py", {', window=fl.hopping("1h", every="30m", grace="1m")': ""}),
+    ("remove a window", "cafe.py", {', window=fl.hopping("1h", every="30m", grace="20m")': ""}),
 ]
 
 

@@ -71,7 +71,7 @@ class Cafe:
             self.folder, folder, ignore=shutil.ignore_patterns("data", "*.db*", "__py*")
         )
         fresh = Cafe(self._start, folder)
-        fresh.start("--keep-state", "--no-reload")
+        fresh.start("--no-reload")
         found = fresh.caught_up()
         assert fresh.dev.end(signal.SIGINT) == 0
         return found
