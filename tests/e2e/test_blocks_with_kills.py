@@ -13,7 +13,7 @@ import pytest
 from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import end_offsets, partitions_of
 from flowlog.client.settings import ClientSettings
-from flowlog.client.topics import NewTopic, create_topic
+from flowlog.client.topics import NewTopic, create_topic, with_new_topic
 from tests.e2e.running_worker import producing, read_committed
 from tests.e2e.streams_chaos.rounds import DEADLINE_S, WORKER
 from tests.e2e.test_recipes_with_kills import bootstrap  # noqa: F401
@@ -83,7 +83,8 @@ def test_windows_and_sessions_of_blocks_through_kills(bootstrap, tmp_path, monke
         return {x: sorted(tuple(json.loads(y.value()).values()) for y in found[x]) for x in found}
 
     def written(topic):
-        return sum(end_offsets(cluster, partitions_of(cluster, topic)).values())
+        partitions = with_new_topic(cluster, lambda: partitions_of(cluster, topic))
+        return sum(end_offsets(cluster, partitions).values())
 
     with ExitStack() as stack:
         workers = [WorkerProcess("app.py:app", bootstrap, tmp_path, name, WORKER) for name in "ab"]
