@@ -37,7 +37,7 @@ EDITS: list[tuple[str, str, dict[str, str]]] = [
             "2 * sale.price": "int(100 * sale.price)",
         },
     ),
-    ("a table's key", "cafe.py", {"lambda sale: sale.item": "lambda sale: sale.item[0]"}),
+    ("a table's key", "cafe.py", {'by="item"': "by=lambda sale: sale.item[0]"}),
     ("add a table", "cafe.py", {"database = ": f"{COUNT}\n\ndatabase = "}),
     ("a source's key", "cafe.py", {'value=Sale, key="shop"': 'value=Sale, key="item"'}),
     ("remove a table", "cafe.py", {COUNT: ""}),
