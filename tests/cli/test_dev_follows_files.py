@@ -130,6 +130,12 @@ def test_a_file_keeps_its_rows_until_a_recompute_has_ended(dev, tmp_path):
         lines = Path("out.csv").read_text().split() if Path("out.csv").exists() else []
         return [int(line.rpartition(",")[2]) for line in lines[1:]]
 
+    def warns_without_the_app():
+        broker = dev(*arguments[1:], cwd=tmp_path)
+        broker.wait_line("  kafka ")
+        assert broker.end(signal.SIGINT) == 0
+        return any("could write results twice" in line for line in broker.seen)
+
     arguments = "app.py", "--data", "data", "--http", "127.0.0.1:0"
     Path("app.py").write_text(INTERRUPTED)
     Path("in/a.jsonl").write_text("1\n2\n")
@@ -142,6 +148,7 @@ def test_a_file_keeps_its_rows_until_a_recompute_has_ended(dev, tmp_path):
     assert running.end(signal.SIGINT) == 0
     running.wait_line("^warning: the recompute has not ended.* run this command again")
     assert values() == [10, 20]
+    assert warns_without_the_app()
 
     Path("interrupt").unlink()
     running = dev(*arguments, cwd=tmp_path)
@@ -154,3 +161,4 @@ def test_a_file_keeps_its_rows_until_a_recompute_has_ended(dev, tmp_path):
     running.wait_line("^in/b.jsonl was corrected: recomputed ")
     assert values() == [100, 200, 400]
     assert running.end(signal.SIGINT) == 0
+    assert not warns_without_the_app()

@@ -115,10 +115,8 @@ def command(
             raise click.UsageError(f"use {flag} in place of -X {name}")
     if remote_storage is not None:
         settings[STORE_URL] = remote_storage
-    if keep_state and data_dir is not None:
-        from flowlog.streams.control.commands.recompute.code_record import refuse_unfinished
-
-        refuse_unfinished(Path(data_dir) / "code")
+    if data_dir is not None and (keep_state or app is None):
+        _check_last_recompute(Path(data_dir), keep_state=keep_state)
     session = DevSession(
         port=port,
         data_dir=None if data_dir is None else Path(data_dir),
@@ -129,6 +127,25 @@ def command(
     session.http = "" if http is None else _free_address(http)
     with stop_signals(session.events):
         return _run(session, app, target, reload=not no_reload, recomputes=not keep_state)
+
+
+def _check_last_recompute(data_dir: Path, *, keep_state: bool) -> None:
+    """For a session that will not finish a recompute. Without an app, it may only be read from."""
+    from flowlog.streams.control.commands.recompute.code_record import unsafe_for_workers
+    from flowlog.streams.errors import StateError
+
+    for app in unsafe_for_workers(data_dir / "code"):
+        problem = f"the last recompute of {app} has not ended"
+        if keep_state:
+            raise StateError(
+                f"{problem}, so its state cannot be kept",
+                code="CONFIRMATION_NEEDED",
+                hint="start it once without --keep-state",
+            )
+        _say(
+            f"warning: {problem}, so flowlog worker could write results twice."
+            " First run this command once with the app"
+        )
 
 
 def _free_address(http: str) -> str:

@@ -12,7 +12,6 @@ from typing import Final
 
 import msgspec
 
-from flowlog.streams.errors import StateError
 from flowlog.streams.stored.kept_results import KeptResults
 
 _UPDATING: Final = threading.Lock()
@@ -87,12 +86,7 @@ def has_unfinished(folder: Path) -> bool:
     return any(one and (one.begun or one.replacing) for one in records)
 
 
-def refuse_unfinished(folder: Path) -> None:
-    """For a worker that does not read the records: it would write earlier results a second time."""
-    for app in (one.stem for one in folder.glob("*.json")):
-        if (record := RecordFile(folder, app).read()) and (record.kept or record.replacing):
-            raise StateError(
-                f"the last recompute of {app} has not ended, so its state cannot be kept",
-                code="CONFIRMATION_NEEDED",
-                hint="start it once without --keep-state",
-            )
+def unsafe_for_workers(folder: Path) -> list[str]:
+    """The apps whose earlier results a worker that does not read the records would write again."""
+    records = {one.stem: RecordFile(folder, one.stem).read() for one in folder.glob("*.json")}
+    return [app for app, one in records.items() if one and (one.kept or one.replacing)]
