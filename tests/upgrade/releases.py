@@ -14,8 +14,8 @@ import pytest
 from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 
-RELEASES = "f987fd9", "b95a1ce7", "02b56778", "2c315a43", "c0eaebdb"
-FIRST, SECOND, THIRD, FOURTH, FIFTH = RELEASES
+RELEASES = "f987fd9", "b95a1ce7", "02b56778", "2c315a43", "c0eaebdb", "591d001a"
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES
 LAST, TREE = RELEASES[-1], "tree"
 WAIT_S = 120
 QUICK = {

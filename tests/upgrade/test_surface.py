@@ -59,6 +59,7 @@ OUTDATED_TESTS = {
         "test_a_list_is_not_read_from_its_start_again": "asserts the size of an internal cache",
         "(test_mistakes_are_refused_at_the_declaration and takes and fl.agg)": "asserts a refusal",
     },
+    "591d001a": {},
 }
 """Tests of a release that assert something that no program can rely on, with the reason."""
 
