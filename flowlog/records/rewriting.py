@@ -118,6 +118,26 @@ def assign_offset(
     return (buffer,)
 
 
+def with_epochs(batches: bytes, epoch_for_offset: Callable[[int], int]) -> bytes:
+    """Whole batches, each with the leader epoch of its offset, unless that is unknown (-1).
+
+    Nothing is copied if all have that epoch already.
+    """
+    corrected = None
+    position = 0
+    while position + HEADER_BYTES <= len(batches):
+        base_offset, length, stored_epoch = _START.unpack_from(batches, position)
+        if length <= 0:
+            break  # Whoever reads the batch reports the damage.
+        epoch = epoch_for_offset(base_offset)
+        if epoch != stored_epoch and epoch >= 0:
+            if corrected is None:
+                corrected = bytearray(batches)
+            _EPOCH.pack_into(corrected, position + LEADER_EPOCH_POSITION, epoch)
+        position += LENGTH_PREFIX_BYTES + length
+    return batches if corrected is None else bytes(corrected)
+
+
 def with_append_time(batch: RecordBatchView, now_ms: int) -> RecordBatchView:
     """The batch with the broker's time in place of the records' own, and a checksum to match."""
     encoded = bytearray(batch.encoded)

@@ -37,7 +37,7 @@ from flowlog.broker.storage.log_config import LogConfig
 from flowlog.broker.storage.log_manager import LogManager
 from flowlog.broker.storage.partition_log import Cut, Keep, PartitionLog, RemotePart
 from flowlog.errors import KafkaError, StorageError
-from flowlog.records.batch import Buffer, CorruptBatchError, iter_batches
+from flowlog.records.batch import Buffer, CorruptBatchError, end_offset_of, iter_batches
 
 from .last_copy import may_be_acknowledged, proven_committed
 from .partition import Partition
@@ -204,7 +204,28 @@ def _begin_epoch(log: PartitionLog, image: PartitionImage) -> None:
     An Apache Kafka broker that led an epoch without writing queries that epoch's end offset, which
     would otherwise be unknown.
     """
+    if log.epochs.latest_epoch > image.leader_epoch:
+        _correct_last_epoch(log, image.leader_epoch)
     log.epochs.assign(image.leader_epoch, log.log_end_offset)
+
+
+def _correct_last_epoch(log: PartitionLog, leader_epoch: int) -> None:
+    """Forget an epoch that no leader has had yet, if only the log's last batch has it.
+
+    No checksum covers an epoch, and recovery has no later batch to compare the last one with.
+    Followers would refuse that batch, and the cache would ignore all real epochs after it.
+    """
+    epoch, start_offset = log.epochs.entries[-1]
+    try:
+        batch = log.reader.read(start_offset, max_bytes=0)
+    except (KafkaError, StorageError):
+        return  # The next reader reports it.
+    if not batch or end_offset_of(batch) != log.log_end_offset:
+        return
+    logger.warning("storage.epochs: the last batch of %s has the damaged epoch %d", log.name, epoch)
+    log.epochs.truncate_from_end(start_offset)
+    if not log.epochs.entries:
+        log.epochs.assign(leader_epoch, start_offset)
 
 
 class Partitions:

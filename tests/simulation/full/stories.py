@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, Final
 from unittest.mock import patch
 
 from kio.schema.errors import ErrorCode
 
 from flowlog.broker.peers import Address, Peer, PeerError
+from flowlog.broker.storage.partition_log import PartitionLog
+from flowlog.records.batch import LEADER_EPOCH_POSITION
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages
@@ -174,7 +176,46 @@ def a_broker_that_becomes_controller_creates_the_topic_that_it_asked_for() -> No
         site.result_of(ask(others))
 
 
+def _log_of(broker: SimulatedBroker) -> PartitionLog:
+    assert broker.node is not None
+    log = broker.node.partitions.replica_log(TOPIC, 0)
+    assert log is not None
+    return log
+
+
+def _flip_last_epoch(broker: SimulatedBroker) -> None:
+    """Flip a bit on the disk, in the leader epoch of the last batch."""
+    log = _log_of(broker)
+    *_, last = log.reader.batches(0)
+    segment = log.segments.active
+    position = segment.size_bytes - last.size_bytes + LEADER_EPOCH_POSITION
+    with closing(broker.files.open(segment.log.path)) as file:
+        file.pwrite((last.leader_epoch ^ 256).to_bytes(4, "big"), position)
+
+
+def a_follower_rejoins_after_a_bit_flips_in_an_epoch() -> None:
+    for case in "on the follower", "on the leader", "on a leader that crashes":
+        with site_of(properties={"min.insync.replicas": "1"}) as site:
+            site.start(*site.brokers)
+            _, leader, follower = _controller_first(site)
+            site.create_topic(leader.node_id, follower.node_id)
+            site.write()
+            if case == "on the follower":
+                _flip_last_epoch(follower)
+            follower.kill()
+            site.world.run(LONG_S)
+            site.write()
+            if case != "on the follower":
+                _flip_last_epoch(leader)
+            if case == "on a leader that crashes":
+                leader.kill()
+            site.check()
+            assert _log_of(follower).log_end_offset == _log_of(leader).log_end_offset, case
+            assert _log_of(follower).epochs.entries == _log_of(leader).epochs.entries, case
+
+
 STORIES: Final = (
+    a_follower_rejoins_after_a_bit_flips_in_an_epoch,
     a_broker_that_becomes_controller_creates_the_topic_that_it_asked_for,
     a_broker_keeps_what_the_others_lost_to_an_old_folder,
     a_restarted_broker_does_not_name_its_predecessor_as_leader,

@@ -25,6 +25,7 @@ from flowlog.broker.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from flowlog.broker.replication.follower_sessions import FollowerSession, Row, SessionPartition
 from flowlog.broker.replication.partition import Partition
 from flowlog.errors import KafkaError
+from flowlog.records.rewriting import with_epochs
 from flowlog.wire.fetch import (
     FetchPartition,
     FetchPartitionResult,
@@ -236,6 +237,10 @@ def _read_records(
     except OSError as error:
         logger.error("%s: cannot read: %s", partition.log.name, error, extra=RARELY)
         raise KafkaError(ErrorCode.kafka_storage_error) from error
+    if isinstance(records, bytes):
+        # These come from the disk, and no checksum covers their epochs. The follower builds its
+        # epoch cache from them, and `note_fetch` compares that with ours.
+        records = with_epochs(records, partition.log.epochs.epoch_for_offset)
     if is_throttled:
         throttle.record(_size_of(records))
     return records
