@@ -14,7 +14,7 @@ from .direct.brokers import GROUP, CoordinatorOf
 from .direct.connection import Range
 from .direct.groups.classic import assigned_parts
 from .direct.groups.consumer import LEAVING, VERSIONS
-from .direct.offset_commit import OffsetEntry, commit_request
+from .direct.offset_commit import OffsetEntry, commit_request, split_commit
 from .errors import GROUP_NOT_FOUND, UNSUPPORTED, ClientError, group_not_found
 from .offsets import Partition
 from .permissions import Permission
@@ -147,9 +147,11 @@ def alter_offsets(
     """
     notes = metadata or {}
     entries = [OffsetEntry(p.topic, p.number, at, notes.get(p, "")) for p, at in offsets.items()]
-    request = commit_request(entries, (group_id, "", -1, None))
+    entries.sort(key=lambda entry: entry.partition)
     try:
-        ask_group(cluster, group_id, request, (2, 9), "reset the offsets of", "Read")
+        for requested in split_commit(entries):
+            request = commit_request(requested, (group_id, "", -1, None))
+            ask_group(cluster, group_id, request, (2, 9), "reset the offsets of", "Read")
     except ClientError as error:
         raise _as_group_not_empty(error, group_id) from None
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, NamedTuple
+from itertools import groupby
+from typing import Any, Final, NamedTuple
 
 from flowlog.client.permissions import Permission
 from flowlog.client.polling import TopicPart
@@ -29,6 +30,38 @@ class OffsetEntry(NamedTuple):
 
 
 Offsets = Sequence[OffsetEntry]
+
+COMMIT_BYTES_MAX: Final = 500_000
+"""Half of Kafka's default for `message.max.bytes`."""
+_ENTRY_OVERHEAD_BYTES: Final = 300
+"""Room for the group's name and the numbers that a coordinator stores with each offset."""
+
+
+def split_commit(offsets: Iterable[OffsetEntry]) -> list[list[OffsetEntry]]:
+    """Split the offsets of a commit into those of each request.
+
+    Apache Kafka stores a request as one batch, and refuses it if that exceeds `message.max.bytes`.
+    The requests of a transaction still take effect together. For commits outside a transaction,
+    neighbours with the same partition number stay in one request if they fit: they are a task's.
+    """
+    requests: list[list[OffsetEntry]] = []
+    room_bytes = 0
+    for _, neighbours in groupby(offsets, key=lambda entry: entry.partition):
+        entries = list(neighbours)
+        if sum(map(_stored_bytes, entries)) > room_bytes:
+            room_bytes = 0
+        for entry in entries:
+            size_bytes = _stored_bytes(entry)
+            if size_bytes > room_bytes:
+                requests.append([])
+                room_bytes = COMMIT_BYTES_MAX
+            requests[-1].append(entry)
+            room_bytes -= size_bytes
+    return requests
+
+
+def _stored_bytes(entry: OffsetEntry) -> int:
+    return _ENTRY_OVERHEAD_BYTES + len(entry.topic) + len(entry.metadata or "")
 
 
 def commit_offsets(brokers: Brokers, offsets: Offsets, member: Membership) -> Call:

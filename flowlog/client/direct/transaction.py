@@ -24,7 +24,7 @@ from flowlog.wire import messages
 from .brokers import GROUP, TRANSACTION, Brokers, CoordinatorOf
 from .call import Call
 from .connection import Range
-from .offset_commit import Membership, Offsets, commit_check, rows_by_topic
+from .offset_commit import Membership, Offsets, commit_check, rows_by_topic, split_commit
 from .producer import DeliveryError, GiveUp, Producer
 from .rows import checking, raise_worst, topic_rows
 
@@ -78,7 +78,7 @@ class TransactionalProducer(Producer):
 
     def send_offsets(self, offsets: Offsets, member: Membership, give_up: GiveUp) -> bool:
         """Add offsets to the transaction. Returns and raises as `initialize`; it may be repeated."""
-        group, member_id, generation, instance_id = member
+        group = member[0]
         self.is_open = True
         if self.protocol_version < 2:
             adding = messages.add_offsets_to_txn.AddOffsetsToTxnRequest(
@@ -88,6 +88,10 @@ class TransactionalProducer(Producer):
             call = self._to_coordinator(adding, (0, 3), "commit", needs)
             if not self._complete_within(call, give_up):
                 return False
+        return all(self._add_offsets(entries, member, give_up) for entries in split_commit(offsets))
+
+    def _add_offsets(self, offsets: Offsets, member: Membership, give_up: GiveUp) -> bool:
+        group, member_id, generation, instance_id = member
         kinds = messages.txn_offset_commit
         request = kinds.TxnOffsetCommitRequest(
             group_id=group,

@@ -460,3 +460,16 @@ def test_only_a_group_without_members_is_changed(site):
     assert admin.commits(site.name) == [Committed(*site.first, 0, "note")]
     admin.delete_group(site.name)
     assert admin.commits(site.name) == []
+
+
+@pytest.mark.parametrize("is_transactional", [True, False])
+def test_offsets_that_exceed_a_brokers_largest_batch_are_committed(site, is_transactional):
+    member = site.join()
+    # Repeated entries make the commit as large as hundreds of partitions would.
+    offsets = [
+        Committed(*part, offset, "x" * 4000)
+        for part in (site.first, site.second)
+        for offset in range(1, 151)
+    ]
+    member.commit(site.output(is_transactional=is_transactional), *offsets)
+    eventually(lambda: [entry.offset for entry in site.view.commits(site.name)] == [150, 150])

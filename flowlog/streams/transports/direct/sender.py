@@ -19,7 +19,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.direct.brokers import Brokers
-from flowlog.client.direct.offset_commit import Membership, Offsets, commit_offsets
+from flowlog.client.direct.offset_commit import Membership, Offsets, commit_offsets, split_commit
 from flowlog.client.direct.producer import DeliveryError, Producer, missing_partition
 from flowlog.client.direct.transaction import CommitInDoubtError, TransactionalProducer
 from flowlog.client.errors import (
@@ -319,8 +319,11 @@ class DirectSender:
                     raise
 
     def _send_offsets(self, offsets: Offsets, membership: Membership, give_up: GiveUp) -> bool:
-        call = commit_offsets(self._producer.brokers, offsets, membership)
-        return self._producer.complete(call, give_up) is not None
+        for entries in split_commit(offsets):
+            call = commit_offsets(self._producer.brokers, entries, membership)
+            if self._producer.complete(call, give_up) is None:
+                return False
+        return True
 
     def _note_refusal(self, error: ClientError) -> None:
         """Raises `MetadataTooLargeError`, or `ClientError` if no later commit would fare better."""

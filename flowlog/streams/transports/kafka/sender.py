@@ -21,6 +21,7 @@ from uuid import uuid4
 
 from flowlog.base.background import in_background
 from flowlog.client.cluster import Cluster, check_bootstrap
+from flowlog.client.direct.offset_commit import OffsetEntry, split_commit
 from flowlog.client.errors import (
     CANNOT_CONNECT,
     NOT_ALLOWED,
@@ -258,8 +259,10 @@ class KafkaSender:
         from confluent_kafka import KafkaException
 
         self._throttle.wait()
+        committed = []
         try:
-            committed = consumer.commit(offsets=to_client(offsets), asynchronous=False)
+            for entries in commit_requests(offsets):
+                committed += consumer.commit(offsets=entries, asynchronous=False)
         except KafkaException as error:
             return error.args[0]
         problem = next((part.error for part in committed if part.error), None)
@@ -407,8 +410,9 @@ class TransactionalSender(KafkaSender):
         self._begin()
         if not self._flush(give_up):
             return False
-        if offsets and not self._call(lambda: self._send_offsets(offsets, member), give_up):
-            return False
+        for entries in commit_requests(offsets):
+            if not self._call(partial(self._send_offsets, entries, member), give_up):
+                return False
         if not self._call(lambda: self._producer.commit_transaction(_CALL_S), give_up):
             return False
         self._end()
@@ -419,7 +423,7 @@ class TransactionalSender(KafkaSender):
         self._ration.note_transaction(used_share, was_throttled=bool(self._throttles))
         self._throttles.clear()
 
-    def _send_offsets(self, offsets: Sequence[Committed], member: Any) -> None:
+    def _send_offsets(self, entries: list[Any], member: Any) -> None:
         """Add the offsets to the transaction, in a thread that can be abandoned.
 
         librdkafka 2.16 ignores the timeout while it looks for the group's coordinator, and may stop
@@ -428,7 +432,7 @@ class TransactionalSender(KafkaSender):
         self._throttle.wait()
         send = partial(
             self._producer.send_offsets_to_transaction,
-            to_client(offsets),
+            entries,
             member.membership,
             _CALL_S,
         )
@@ -536,11 +540,20 @@ def end_transaction_of(settings: ClientSettings, transactional_id: str) -> None:
     _transactional_producer(settings, transactional_id, {})
 
 
-def to_client(offsets: Sequence[Committed]) -> list[Any]:
-    """The offsets as confluent-kafka takes them."""
+def commit_requests(offsets: Sequence[Committed]) -> list[list[Any]]:
+    """The offsets for each request of a commit, as confluent-kafka takes them."""
     from confluent_kafka import TopicPartition
 
-    return [TopicPartition(one.topic, one.partition, one.offset, one.metadata) for one in offsets]
+    requests = split_commit(
+        OffsetEntry(entry.topic, entry.partition, entry.offset, entry.metadata) for entry in offsets
+    )
+    return [
+        [
+            TopicPartition(entry.topic, entry.partition, entry.offset, entry.metadata)
+            for entry in entries
+        ]
+        for entries in requests
+    ]
 
 
 def new_transactional_id(app: str) -> str:

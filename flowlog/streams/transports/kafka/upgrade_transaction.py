@@ -10,7 +10,9 @@ from flowlog.client.cluster import Cluster, check_bootstrap
 from flowlog.client.errors import ClientError, client_error
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import new_client
-from flowlog.streams.ports import INTERRUPTED, OutRow
+from flowlog.streams.ports import INTERRUPTED, Committed, OutRow
+
+from .sender import commit_requests
 
 CALL_S: Final = 30.0
 TIMEOUT_MS: Final = 900_000
@@ -56,10 +58,8 @@ class Transaction:
 
     def commit(self, offsets: Mapping[Partition, tuple[int, str]]) -> None:
         """Commit the records, and the group's offsets with their metadata."""
-        from confluent_kafka import TopicPartition
-
-        entries = [TopicPartition(p.topic, p.number, *entry) for p, entry in offsets.items()]
-        if entries:
+        commits = [Committed(part.topic, part.number, *entry) for part, entry in offsets.items()]
+        for entries in commit_requests(commits):
             self._producer.send_offsets_to_transaction(entries, self._group, CALL_S)
         self._producer.commit_transaction(CALL_S)
         self._producer.begin_transaction()
