@@ -19,6 +19,10 @@ ESSENTIAL: Final = ("cleanup.policy", "retention.ms", "message.timestamp.type")
 _REFUSALS: Final = ("INVALID_CONFIG", "POLICY_VIOLATION", "INVALID_REQUEST")
 SAFE_REPLICAS: Final = 3
 APPEAR_WAIT_S: Final = 30.0
+QUIET_WAIT_S: Final = 5.0
+SLOW_TOPIC_HINT: Final = (
+    "busy brokers can take minutes to set up many new partitions: check their logs, and try again"
+)
 RECHECK_AFTER_S: Final = 1.0
 """A broker may not know of a new or a deleted topic yet, and is asked again after this time."""
 
@@ -64,7 +68,7 @@ def _create_with_fewer(admin: Admin, topic: NewTopic, needed: Mapping[str, str])
         if name not in needed and _allows(admin, replace(topic, settings={**allowed, name: value})):
             allowed[name] = value
     admin.create_topic(replace(topic, settings=allowed))
-    # Brokers before Kafka 3.6 lack the settings of `ANY_TIME`; `time_limits` reports what matters.
+    # Brokers before Kafka 3.6 lack the settings of `ANY_TIME`; `own_settings` reports what matters.
     if left_out := {k: v for k, v in topic.settings.items() if k not in (*allowed, *ANY_TIME)}:
         log.warning(
             "the cluster refuses %s, so %s has the cluster's default instead",
@@ -106,13 +110,21 @@ def warn_of_single_replicas(admin: Admin, names: Collection[str]) -> None:
 
 def on_new_topic(admin: Admin, call: Callable[[], T]) -> T:
     """Call again after TOPIC_NOT_FOUND, for a while: only some brokers may know the topic yet."""
-    deadline_s = admin.clock.monotonic_s() + APPEAR_WAIT_S
+    started_s = admin.clock.monotonic_s()
+    is_logged = False
     while True:
         try:
             return call()
         except ClientError as error:
-            if error.code != TOPIC_NOT_FOUND or admin.clock.monotonic_s() > deadline_s:
+            if error.code != TOPIC_NOT_FOUND:
                 raise
+            waited_s = admin.clock.monotonic_s() - started_s
+            if waited_s > APPEAR_WAIT_S:
+                error.hint = SLOW_TOPIC_HINT
+                raise
+            if waited_s > QUIET_WAIT_S and not is_logged:
+                is_logged = True
+                log.info("waiting for the brokers to set up a new topic: %s", error)
         admin.clock.sleep(0.05)  # Clients are not notified of new metadata.
 
 

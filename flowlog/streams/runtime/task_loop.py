@@ -93,6 +93,7 @@ class TaskLoop:
         self._steps.watchdog.note_poll()
         links.guard.poll()
         links.topics.maybe_check()
+        links.topics.maybe_trim()
         if links.topics.take_growth():
             links.input.rejoin()
         self._membership.start_restored()

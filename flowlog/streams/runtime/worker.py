@@ -19,13 +19,21 @@ from flowlog.base import open_files
 from flowlog.base.own_process import rare_garbage_collection, undone_in_children
 from flowlog.base.text_files import data_path
 from flowlog.client.choice import Choice, choose_transport
-from flowlog.client.errors import AUTH_FAILED, NOT_ALLOWED, UNSUPPORTED, ClientError, is_transient
+from flowlog.client.errors import (
+    AUTH_FAILED,
+    NOT_ALLOWED,
+    TOPIC_NOT_FOUND,
+    UNSUPPORTED,
+    ClientError,
+    is_transient,
+)
 from flowlog.client.permissions import grant_app_command
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import load_config
 from flowlog.config.sections import HttpSettings, http_settings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
+from flowlog.streams.control.creating import SLOW_TOPIC_HINT
 from flowlog.streams.control.logs.matches import may_pass
 from flowlog.streams.errors import StateError
 from flowlog.streams.queries.owners import Owners
@@ -56,6 +64,7 @@ log: Final = logging.getLogger("flowlog.streams.worker")
 
 DEFAULT_STATE_DIR: Final = Path("flowlog-state")
 START_WAIT_S: Final = 60.0
+NEW_TOPICS_WAIT_S: Final = 600.0
 RESTART_PAUSE_S: Final = 1.0
 
 
@@ -198,7 +207,8 @@ class Worker(ServedWorker):
     def _keep_running(self, stop: threading.Event) -> None:
         """Run sessions until `stop` is set. Only the first start gives up on transient errors."""
         clock = self._transport.clock
-        give_up_s = clock.monotonic_s() + START_WAIT_S
+        started_s = clock.monotonic_s()
+        give_up_s = started_s + START_WAIT_S
         while True:
             self._fall_back()
             try:
@@ -225,6 +235,13 @@ class Worker(ServedWorker):
                     self._logins.note_refusal()
                 elif error.code == UNSUPPORTED and self._fall_back():
                     pass
+                elif error.code == TOPIC_NOT_FOUND and not self.has_started:
+                    # A worker creates the topics that it lacks, so the brokers are only behind.
+                    give_up_s = started_s + NEW_TOPICS_WAIT_S
+                    if clock.monotonic_s() > give_up_s:
+                        error.hint = SLOW_TOPIC_HINT
+                        raise
+                    log.warning("%s: waiting for the brokers to set up its topics", self._name)
                 elif not (may_pass(error) if self.has_started else is_early):
                     raise
                 log.warning("%s: %s; starting again", self._name, error)

@@ -40,7 +40,12 @@ ANY_TIME: Final = dict.fromkeys(
 )
 """Settings for topics whose timestamps are event times, which may lie far from now."""
 EVENT_TIMES: Final = {"message.timestamp.type": "CreateTime", **ANY_TIME}
-REPARTITION_CONFIG: Final = {"cleanup.policy": "delete", "retention.ms": "-1", **EVENT_TIMES}
+REPARTITION_CONFIG: Final = {
+    "cleanup.policy": "delete",
+    "retention.ms": "-1",
+    "retention.bytes": "-1",
+    **EVENT_TIMES,
+}
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -312,6 +317,11 @@ class Topology:
     def table_topics(self) -> set[str]:
         """The topics that its tasks read as tables."""
         return {node.name for _, node in self.stores() if node.mirrors_topic}
+
+    def compactable_topics(self) -> set[str]:
+        """The topics of its tables, and those of its global tables that are no streams too."""
+        of_global_tables = {table.topic.name for table in self.global_tables}
+        return self.table_topics() | (of_global_tables - set(self.source_topics()))
 
     def aggregates(self) -> dict[str, DeciderNode]:
         """The aggregates of event sourcing, by name."""

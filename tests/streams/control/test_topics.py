@@ -248,12 +248,12 @@ def test_an_input_without_state_may_grow(has_readers):
 def test_a_repartition_topic_is_trimmed_now_and_then():
     admin, topics = watching(rekeying())
     trim, counts = spy(admin, "delete_records"), []
-    offsets = [Committed("in", 0, 4, ""), Committed(KEYED, 0, 1, ""), Committed(KEYED, 1, 0, "")]
-    for after_s in app_topics.TRIM_S - 1, 1, app_topics.TRIM_S - 1, 1:
+    others = [Committed("in", 0, 4, ""), Committed(KEYED, 1, 0, "")]
+    for offset, after_s in enumerate([app_topics.TRIM_S - 1, 1, app_topics.TRIM_S - 1, 1]):
         admin.clock.advance(after_s)
-        topics.maybe_trim(offsets)
+        topics.maybe_trim([*others, Committed(KEYED, 0, offset, "")])
         counts.append(trim.call_count)
-    assert (counts, trim.call_args.args) == ([0, 1, 1, 2], ({Partition(KEYED, 0): 1},))
+    assert (counts, trim.call_args.args) == ([0, 1, 1, 2], ({Partition(KEYED, 0): 3},))
 
 
 @pytest.mark.parametrize(("code", "count"), [("NOT_ALLOWED", 1), ("TIMED_OUT", 0)])
@@ -381,3 +381,25 @@ def test_topics_without_a_count_get_the_brokers_default():
     prepare_topics(admin, counting(on_error=fl.dlq()).topology())
     counts = {call.args[0].name: call.args[0].partition_count for call in made.call_args_list}
     assert counts == {"in": -1, "app-dlq": -1, "app-seen-changelog": 1}
+
+
+def test_a_trim_covers_all_commits_since_the_last_one_and_is_repeated_only_after_a_failure():
+    admin, topics = watching(rekeying())
+    admin.delete_records = Mock(side_effect=[error(), None])
+    topics.maybe_trim([Committed(KEYED, 0, 5, "")])
+    topics.maybe_trim([Committed(KEYED, 1, 6, "")])
+    for _ in range(3):
+        admin.clock.advance(app_topics.TRIM_S)
+        topics.maybe_trim([Committed("in", 0, 4, "")])
+    assert admin.delete_records.call_count == 2
+    admin.delete_records.assert_called_with({Partition(KEYED, 0): 5, Partition(KEYED, 1): 6})
+
+
+def test_a_worker_that_was_frozen_during_a_reset_does_not_trim_the_new_topic():
+    admin, topics = watching(rekeying())
+    trim = spy(admin, "delete_records")
+    topics.maybe_trim([Committed(KEYED, 0, 5, "")])
+    admin.cluster.create_topic(KEYED, 2)
+    admin.clock.advance(app_topics.TRIM_S)
+    topics.maybe_trim([])
+    trim.assert_not_called()

@@ -6,8 +6,15 @@ import pytest
 
 import flowlog as fl
 from flowlog.client.errors import ClientError
+from flowlog.client.offsets import Partition
+from flowlog.streams.control.watches.app_topics import TRIM_S
 from flowlog.streams.errors import StateError, TopologyError
-from flowlog.streams.ports import OFFSET_UNKNOWN, CommitRefusedError, MetadataTooLargeError
+from flowlog.streams.ports import (
+    OFFSET_UNKNOWN,
+    CommitRefusedError,
+    Committed,
+    MetadataTooLargeError,
+)
 from flowlog.streams.runtime import committer, step_runner
 from flowlog.streams.runtime.commit_check import CommitsLostError
 from flowlog.streams.runtime.watchdog import BatchEndedError
@@ -219,6 +226,18 @@ def test_a_commit_offers_its_offsets_for_the_trimming_of_repartition_topics(star
     run.tasks[TaskId(1, 0)].progress.needs_commit = True
     run.session.committer.commit()
     assert [(one.topic, one.partition) for one in trim.call_args.args[0]] == [part]
+
+
+def test_an_idle_worker_trims_what_it_has_committed_earlier(start):
+    part = "app-keyed-repartition", 0
+    run = start(rekeying(), part)
+    links = run.session.links
+    trim = spy(links.admin, "delete_records")
+    links.topics.maybe_trim([Committed(*part, 7, "")])
+    run.now_s += TRIM_S
+    run.input.keep_alive()
+    run.step()
+    trim.assert_called_once_with({Partition(*part): 7})
 
 
 def test_a_task_is_announced_once(start):

@@ -14,12 +14,12 @@ from flowlog.streams.control.creating import (
     on_new_topic,
     warn_of_single_replicas,
 )
+from flowlog.streams.control.own_settings import correct_settings, own_settings
 from flowlog.streams.control.segment_sizes import fit_segment_sizes
-from flowlog.streams.control.time_limits import lift_time_limits
 from flowlog.streams.errors import TopologyError
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.names import ROUTED_SUFFIX
-from flowlog.streams.topology.topology import ANY_TIME, InternalTopic, Topology
+from flowlog.streams.topology.topology import InternalTopic, Topology
 
 from .start_checks import check_partition_counts
 
@@ -54,7 +54,7 @@ def prepare_topics(
     counts = wait_for_partitions(admin, dict.fromkeys([*names, *wanted], 1))
     _warn_of_ignored_count(topology, counts, partitions)
     fit_segment_sizes(admin, [topic.name for topic in topology.internal_topics])
-    lift_time_limits(admin, topology)
+    correct_settings(admin, topology)
     warn_of_single_replicas(admin, [topic.name for topic in topology.internal_topics])
     return counts | topology.matched_counts()
 
@@ -65,19 +65,19 @@ def prepare_declared_topics(
     """The part of `prepare_topics` that a client does too. Returns the counts of all existing topics."""
     existing = admin.partition_counts()
     tables = topology.table_topics() | {table.topic.name for table in topology.global_tables}
-    streams = set(topology.source_topics()) - topology.table_topics()
+    compactable = topology.compactable_topics()
+    needed = own_settings(topology)
     lags_ms = dict.fromkeys(topology.joined_table_topics(), 0)
     histories_ms = {x.topic.name: x.history_ms for x in topology.global_tables if x.history_ms}
     lags_ms |= histories_ms
     for topic in topology.external_topics:
         if topic.name not in existing:
-            is_table = topic.name in tables - streams
+            is_table = topic.name in compactable
             config = _TABLE_CONFIG if is_table else {}
             if is_table and topic.name in lags_ms:
                 lag_ms = lags_ms[topic.name] + int(_DOWN_MS)
                 config = {**config, "min.compaction.lag.ms": str(lag_ms)}
-            if topic.name in topology.topics_of_any_time():
-                config = {**config, **ANY_TIME}
+            config = {**config, **needed.get(topic.name, {})}
             count = (
                 topic.partitions
                 or _joined_count(topology, topic.name, existing)
@@ -87,7 +87,7 @@ def prepare_declared_topics(
             create(admin, topic.name, count, {**config, **topic.config}, declared=topic.config)
     for name in sorted(topology.dead_letter_topics):
         if name not in existing:
-            create(admin, name, partitions or -1, {})
+            create(admin, name, partitions or -1, needed[name])
     names = [topic.name for topic in topology.external_topics]
     existing = wait_for_partitions(admin, dict.fromkeys(names, 1))
     for name in tables:

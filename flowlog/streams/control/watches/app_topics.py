@@ -115,6 +115,9 @@ class AppTopics:
         self._pending: Future[Found] | None = None
         self._next_s = self._clock.monotonic_s() + WATCH_S
         self._next_trim_s = self._clock.monotonic_s() + TRIM_S
+        self._processed: dict[Partition, int] = {}
+        """The last offset that this worker has committed in each partition of a repartition topic."""
+        self._trimmed: dict[Partition, int] = {}
         self._missing = ""
         self.has_new_writers = False
         """Whether more tasks write a repartition topic now. All tasks then need new plans."""
@@ -168,17 +171,33 @@ class AppTopics:
                 found = self._asked.result(COUNTS_WAIT_S).items()
                 self._take_counts({t: max(one.partition_count, self.counts[t]) for t, one in found})
 
-    def maybe_trim(self, committed: Sequence[Committed]) -> None:
-        """Periodically delete the consumed records of repartition topics, without waiting."""
-        if self._repartitions and self._clock.monotonic_s() >= self._next_trim_s:
-            self._next_trim_s = self._clock.monotonic_s() + TRIM_S
-            own = [one for one in committed if one.topic in self._repartitions and one.offset > 0]
-            if before := {Partition(one.topic, one.partition): one.offset for one in own}:
-                self._admin.in_background(lambda: self._trim(before))
+    def maybe_trim(self, committed: Sequence[Committed] = ()) -> None:
+        """Periodically delete the processed records of repartition topics, without waiting.
+
+        Call it with the offsets of each commit, and also between commits: an idle app makes none.
+        """
+        for entry in committed:
+            if entry.topic in self._repartitions:
+                self._processed[Partition(entry.topic, entry.partition)] = entry.offset
+        if not self._processed or self._clock.monotonic_s() < self._next_trim_s:
+            return
+        self._next_trim_s = self._clock.monotonic_s() + TRIM_S
+        before = {
+            part: offset
+            for part, offset in self._processed.items()
+            if offset > self._trimmed.get(part, 0)
+        }
+        if before:
+            self._admin.in_background(lambda: self._trim(before))
 
     def _trim(self, before: Mapping[Partition, int]) -> None:
         try:
+            # If the worker was frozen since its commit, a reset may have replaced the topics.
+            found = self._admin.describe_topics({part.topic for part in before})
+            if any(ids_differ(topic.topic_id, self.ids[name]) for name, topic in found.items()):
+                return
             self._admin.delete_records(before)
+            self._trimmed.update(before)
         except ClientError as error:
             if not may_pass(error) and not self._is_trim_refused:
                 self._is_trim_refused = True
