@@ -6,13 +6,16 @@ It leaves a change unread that needs a recompute, and tells its owner, who then 
 from __future__ import annotations
 
 import logging
+import shlex
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from flowlog.base.text_values import listed
 from flowlog.streams.connectors.corrections import SourceChange
 from flowlog.streams.control.commands.recompute.code_record import CodeRecord, RecordFile
 from flowlog.streams.control.commands.recompute.input_changes import shown_path
+from flowlog.streams.control.commands.recompute.withdrawals import Withdrawals
 from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Admin
 from flowlog.streams.runtime.jobs.job import Backlog
@@ -29,24 +32,36 @@ _OUT_OF_ORDER: Final = (
     "%s comes after files that sort later. Its rows count, but in the order in which they came: a"
     " recompute would lose the rows of the files that were moved away"
 )
+_STILL_COUNTED: Final = (
+    "the results still count the rows of %s, which source %s no longer finds. To count only the files"
+    " that are there, run: flowlog source resync APP %s --data %s"
+)
 
 
 class Following:
     """For one worker. Make it after `Recompute.apply`, and give the worker its `backlog`.
 
     deferred_count: how many changes the sources have left unread so far.
+    has_files_back: the missing files are back for whose sake the state was kept.
     """
 
     def __init__(
         self, admin: Admin, topology: Topology, record_dir: Path, *, keeps_state: bool = False
     ) -> None:
         """`keeps_state`: no recompute will follow, so the worker goes on as on a cluster."""
-        self.record_file = RecordFile(record_dir, name_and_version(topology.app)[0])
+        app = name_and_version(topology.app)[0]
+        self.record_file = RecordFile(record_dir, app)
+        self._data_argument = shlex.quote(shown_path(str(record_dir.parent)))
+        self._withdrawals = Withdrawals(record_dir, app)
+        self._withdrawn_at_start = self._withdrawals.read()
         record = self.record_file.read() or CodeRecord()
         self._inputs, self._keeps_state = FileInputs(topology), keeps_state
         self._accepted = {(source, x) for source, names in record.accepted.items() for x in names}
         self._is_fresh = not any(one.offset > 0 for one in admin.positions(topology.app).values())
         self.deferred_count = 0
+        self.has_files_back = False
+        self._lacking_files = record.lacking_files
+        self._missing: dict[str, set[str]] = {}
         self.backlog = Backlog(
             record.kept,
             partial(self.record_file.update, kept=None),
@@ -56,8 +71,30 @@ class Following:
 
     def follow(self, worker: Worker) -> None:
         """Call it before the worker starts."""
-        for name in () if self._keeps_state else self._inputs.sources:
-            worker.connectors.orders[name].defers = partial(self._defers, worker, name)
+        if self._keeps_state:
+            return
+        for name in self._inputs.sources:
+            orders = worker.connectors.orders[name]
+            orders.defers = partial(self._defers, worker, name)
+            orders.report_missing = partial(self._note_missing, name)
+
+    def has_new_withdrawals(self) -> bool:
+        """Whether files were withdrawn since the worker has started."""
+        withdrawn = self._withdrawals.read()
+        return bool(withdrawn) and withdrawn != self._withdrawn_at_start
+
+    def _note_missing(self, source: str, names: list[str]) -> None:
+        if not self._missing.get(source, set()).issuperset(names):
+            log.warning(
+                _STILL_COUNTED,
+                listed([*map(shown_path, names)]),
+                source,
+                source,
+                self._data_argument,
+            )
+        self._missing[source] = set(names)
+        if not names and source in self._lacking_files:
+            self.has_files_back = True
 
     def _defers(self, worker: Worker, source: str, change: SourceChange) -> bool:
         inputs, name = self._inputs, shown_path(change.name)

@@ -24,6 +24,10 @@ _CONNECTORS: Final = (
     f"{_OWN_FOLDER}streams/connectors/",
     f"{_OWN_FOLDER}streams/runtime/connectors/",
 )
+_VOLATILE_FOLDERS: Final = "/proc/", "/sys/", "/dev/fd/", "/run/secrets/", "/var/run/"
+"""Their files, such as counters and tokens, change by themselves."""
+_SETTINGS_FOLDERS: Final = "/etc/", "/usr/", os.path.expanduser("~/.")
+"""Where libraries look for their own settings, credentials and caches."""
 _WRITING: Final = os.O_WRONLY | os.O_RDWR
 _WRITTEN: Final = "written"
 """It is stored in place of a digest."""
@@ -34,7 +38,7 @@ _WATCHING: Final[list[ReadFiles]] = []
 
 
 class ReadFiles:
-    """Those in the current folder, or beside the code. A file that the code also writes does not count."""
+    """The files that the code reads and does not write, with their digests as of the stored state."""
 
     def __init__(self, *, owns_process: bool = True) -> None:
         """In another program's process, only the code that flowlog has called counts."""
@@ -44,6 +48,8 @@ class ReadFiles:
         self._paths: dict[str, bool] = {}
         """For each, whether the import has read it."""
         self._written: set[str] = set()
+        self._stored_names: dict[str, str] = {}
+        """By absolute path. A name that the code gives as relative is stored so, and moves with it."""
         self._is_importing = False
         self._record: Path | None = None
 
@@ -91,9 +97,12 @@ class ReadFiles:
             else:
                 is_read = as_current or path not in stored
                 now[path] = (is_read and _digest(path)) or stored.get(path, "")
-        if self._record is not None and now != stored:
+        named = {
+            self._stored_names.get(path, path): digest for path, digest in now.items() if digest
+        }
+        if self._record is not None and named != self._read_record():
             draft = self._record.with_suffix(f".{os.getpid()}")
-            draft.write_bytes(msgspec.json.encode({x: one for x, one in now.items() if one}))
+            draft.write_bytes(msgspec.json.encode(named))
             draft.replace(self._record)
 
     def _known(self, stored: Mapping[str, str]) -> list[str]:
@@ -103,6 +112,15 @@ class ReadFiles:
         return path in self._written or stored.get(path) == _WRITTEN
 
     def _stored(self) -> dict[str, str]:
+        """The stored digests, by absolute path."""
+        digests = {}
+        for name, digest in self._read_record().items():
+            path = os.path.abspath(name)
+            self._stored_names.setdefault(path, name)
+            digests[path] = digest
+        return digests
+
+    def _read_record(self) -> dict[str, str]:
         with suppress(OSError, msgspec.DecodeError):
             if self._record is not None:
                 return msgspec.json.decode(self._record.read_bytes(), type=dict[str, str])
@@ -114,10 +132,10 @@ class ReadFiles:
         if (folder := _folder_of_caller(frame, self._owns_process)) is None:
             return
         self._is_written[name], path = is_written, os.path.abspath(name)
-        is_near = path.startswith((folder + os.sep, os.getcwd() + os.sep)) and path.isprintable()
         if is_written:
             self._written.add(path)
-        elif is_near and not _is_library(path) and os.path.isfile(path):
+        elif _is_app_file(path, folder, frame):
+            self._stored_names[path] = name
             self._paths.setdefault(path, self._is_importing)
 
 
@@ -150,6 +168,18 @@ def _folder_of_caller(frame: FrameType | None, is_called: bool) -> str | None:
             folder = os.path.dirname(os.path.abspath(file))
         frame = frame.f_back
     return folder if is_called else None
+
+
+def _is_app_file(path: str, code_folder: str, frame: FrameType) -> bool:
+    """Whether a file that is opened in this frame is the app's, and not the system's or a library's."""
+    if _is_library(path) or not path.isprintable() or not os.path.isfile(path):
+        return False
+    if path.startswith((code_folder + os.sep, os.getcwd() + os.sep)):
+        return True
+    if path.startswith(_SETTINGS_FOLDERS):
+        opener = frame.f_code.co_filename
+        return not _is_library(opener) or "pathlib" in opener
+    return not path.startswith(_VOLATILE_FOLDERS)
 
 
 def _is_library(path: str) -> bool:

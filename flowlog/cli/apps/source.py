@@ -6,7 +6,13 @@ import click
 
 from flowlog.cli.common import options
 from flowlog.cli.common.commands import Group
+from flowlog.running.data_folder import DataFolder
+from flowlog.streams.connectors.corrections import CorrectedSource
+from flowlog.streams.control.commands.recompute.input_changes import shown_path
+from flowlog.streams.control.commands.recompute.withdrawals import prepare_withdrawal
 from flowlog.streams.control.commands.source_resync import prepare_source_resync
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.graph.connectors import DeclaredSource
 from flowlog.streams.transports.direct.transport import admin_of
 
 from .planned import carry_out, load_connector, plan_options, remove_connector, show_steps
@@ -34,9 +40,15 @@ def resync_command(
 
     APP is the app's code (module:attr or file.py[:attr]). A worker does the work, and the command
     waits for it if one is running. The app's tables keep their rows meanwhile.
+
+    For a source of files, on the data of flowlog dev or flowlog run, it withdraws the files that are
+    missing. The results are then recomputed from the files that are there.
     """
     (topology, source), chosen = load_connector(app, "source", name), options.current()
     admin = admin_of(chosen.cluster())
+    if chosen.data_dir and isinstance(source.source, CorrectedSource) and not accept_gap:
+        _withdraw_missing_files(admin, app, source, yes=yes, dry_run=dry_run)
+        return
     asked = {"accepts_gap": accept_gap, "is_erased_at_source": erased_at_source}
     resync = prepare_source_resync(admin, topology, source, chosen.note, **asked)
     show_steps(resync.plan.steps)
@@ -47,6 +59,21 @@ def resync_command(
         has_no_end = source.info.is_endless or source.info.has_snapshot  # A run refuses it.
         worker = "dev" if chosen.data_dir and has_no_end else "worker"
         chosen.note(f"the next worker {work}: {chosen.completed(f'flowlog {worker} {app}')}")
+
+
+def _withdraw_missing_files(
+    admin: Admin, app: str, source: DeclaredSource, *, yes: bool, dry_run: bool
+) -> None:
+    chosen = options.current()
+    withdrawal = prepare_withdrawal(admin, source, DataFolder.named(chosen.data_dir).path / "code")
+    if not withdrawal.plan:
+        chosen.note(f"source {source.name} finds all files that it has read, so nothing changes")
+        return
+    show_steps(("withdraw", f"the rows of {shown_path(name)}") for name in withdrawal.plan)
+    warning = "this takes these rows out of all results"
+    carry_out(withdrawal, source.name, warning, yes=yes, dry_run=dry_run)
+    next_run = chosen.completed(f"flowlog run {app}")
+    chosen.note(f"a running flowlog dev now recomputes the results; otherwise, run: {next_run}")
 
 
 @command.command("remove")

@@ -47,12 +47,20 @@ class DevFollowing:
                 self._files.remember()
 
     def _report(self, ended: threading.Event) -> None:
-        watched, reported = None, (0, False)
+        following = self._following
+        watched = None
+        reported = (0, False, False, False)
         while not ended.is_set():
             if (paths := self._files.paths()) != watched:
                 self._files.remember()
                 self._link.request("watch", json.dumps(watched := paths))
-            if (outdated := (self._following.deferred_count, self.backlog.has_late)) != reported:
+            outdated = (
+                following.deferred_count,
+                self.backlog.has_late,
+                following.has_files_back,
+                following.has_new_withdrawals(),
+            )
+            if outdated != reported:
                 reported = outdated
                 self._link.request("reload")
             ended.wait(POLL_S)

@@ -92,13 +92,12 @@ class DevSession:
         if self._settings.get("remote.log.storage.system.enable") != "false":
             self._settings.setdefault(STORE_URL, str(self.data_dir / "remote-storage"))
         try:
-            if self._chosen_dir is not None:
-                self._lock = FolderLock(DataFolder.named(self._chosen_dir))
-                self._lock.take("dev")
+            self._lock = FolderLock(DataFolder.named(self._chosen_dir or self.data_dir))
+            self._lock.take("dev")
             self._start_brokers()
-            if self._lock is not None:
+            if not self.is_temporary:
                 end_sessions_of_last_run(DataFolder.named(self.data_dir), self.bootstrap)
-                self._lock.announce(Holder("dev", os.getpid(), self.bootstrap, self.http))
+            self._lock.announce(Holder("dev", os.getpid(), self.bootstrap, self.http))
         except BaseException:
             self.close()
             raise

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import typing
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -15,7 +16,7 @@ from flowlog.base.text_values import parse_duration
 from flowlog.errors import ConfigError
 from flowlog.io.reading.csv.options import CsvOptions
 from flowlog.io.reading.decimals import finite_decoder
-from flowlog.io.reading.file_pattern import FilePattern
+from flowlog.io.reading.file_pattern import FilePattern, path_text
 from flowlog.io.reading.text_rows import with_lines
 from flowlog.schema.annotations import describe, field_annotations
 from flowlog.schema.model import DataType
@@ -126,11 +127,15 @@ def files(
         raise ConfigError(
             "fl.io.files needs value= for files of rows", hint=class_hint(os.fspath(pattern))
         )
-    return _FileSource(FilePattern(pattern), value or str, key, options)
+    code_file = sys._getframe(1).f_globals.get("__file__") or ""  # A notebook has none.
+    code_folder = path_text(os.path.realpath(os.path.dirname(code_file)))
+    return _FileSource(FilePattern(pattern), value or str, key, options, code_folder)
 
 
 class _FileSource:
-    def __init__(self, pattern: FilePattern, value: Any, key: Any, options: FileOptions) -> None:
+    def __init__(
+        self, pattern: FilePattern, value: Any, key: Any, options: FileOptions, code_folder: str
+    ) -> None:
         value_type = value.type if isinstance(value, Serde) else value
         decode = finite_decoder(json_serde(value_type))
         key_type, key_of = _key_reader(key, value_type)
@@ -187,6 +192,7 @@ class _FileSource:
             record_of=with_lines(record_of, key_of) if is_text else record_of,
             settle_s=_seconds(options.get("settle", "2s")),
             on_change=on_change,
+            code_folder=code_folder,
         )
 
     def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:

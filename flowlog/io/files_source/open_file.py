@@ -42,6 +42,9 @@ class Reading:
     record_of: Callable[[bytes], Any]
     settle_s: float
     on_change: str | None
+    code_folder: str
+
+    undigested_fields = ("code_folder",)  # Moving a project is no edit.
 
     def format_of(self, name: str) -> Format:
         form = self.format or format_of(name)
@@ -131,7 +134,14 @@ class OpenFile:
                 hint="if a column has changed, change the value's class; else correct or remove the file",
             )
         digest = self._digest.hexdigest()
-        position = Position(self.stamp, self._count, digest, is_done, is_open=self.is_open)
+        position = Position(
+            self.stamp,
+            self._count,
+            digest,
+            is_done,
+            is_open=self.is_open,
+            code_folder=self._reading.code_folder,
+        )
         return records, bad_rows, position
 
     def _convert(self, taken: range, records: list[Any], bad_rows: list[BadRow]) -> None:

@@ -39,6 +39,7 @@ class Position(msgspec.Struct, frozen=True):
     digest: SHA-256 of the rows that were read, each with an LF. gone_ms: since when the file is missing.
     damaged: the file's stamp when its damage was reported as a bad row.
     is_open: whether its last line had no line break; None if a release up to 0.3.0 has read it.
+    code_folder: where the code was that has read it; None for a release up to 0.4.0. See `moves`.
     """
 
     stamp: Stamp
@@ -48,6 +49,7 @@ class Position(msgspec.Struct, frozen=True):
     gone_ms: int | None = None
     damaged: Stamp | None = None
     is_open: bool | None = None
+    code_folder: str | None = None
 
 
 def unread_files(pattern: FilePattern, positions: Mapping[str, Any]) -> list[str]:

@@ -21,10 +21,11 @@ from flowlog.io.reading.file_problems import (
     log,
     noting_problem,
 )
-from flowlog.streams.connectors.corrections import SourceChange
+from flowlog.streams.connectors.corrections import SourceChange, missing_names
 from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError, Diagnosis, SourceRun
 from flowlog.streams.losses import note_loss
 
+from .moves import may_have_moved, positions_after_move
 from .open_file import (
     STILL_OPEN,
     FileChangedError,
@@ -83,13 +84,18 @@ class FolderReader:
         """Read new and changed files in the order of their names, for ever unless the run `is_once`."""
         while True:
             problems: Problems = {}
-            missing = self._list(problems)
+            if moves := self._list(problems):
+                yield Chunk(positions=moves, has_more=True)
+            missing = self._missing(problems)
             yield from self._read_due(missing, problems)
             if self._rewritten:
                 yield from self._rewrite_table(problems)
             self._warnings.update(unreadable := self._content_problems() | problems)
             ends_backlog = not self._has_ended_backlog and self._maybe_end_backlog(unreadable)
-            if self._run.is_once and not any(self._waits(name, problems) for name in self._found):
+            has_unread = any(self._waits(name, problems) for name in self._found)
+            if not has_unread:  # Until then, a missing file may turn out to be renamed.
+                self._report_missing()
+            if self._run.is_once and not has_unread:
                 yield Chunk(positions=self._note_missing(missing))
                 return
             has_all = (
@@ -111,12 +117,16 @@ class FolderReader:
 
         at_once = dataclasses.replace(reading, settle_s=0)
         reader = cls(at_once, dataclasses.replace(run, defers=note), is_quiet=True)
-        for _ in reader._read_due(reader._list({}), {}):
+        problems: Problems = {}
+        reader._list(problems)
+        for _ in reader._read_due(reader._missing(problems), {}):
             pass
-        known, there = reader._positions, {x for x, (_, one) in reader._found.items() if one.size}
-        gone = [SourceChange(x, "gone") for x in known if known[x].rows and x not in there]
-        renamed = [SourceChange(name, "renamed") for name in run.positions if name not in known]
-        return [*(one._replace(is_whole=not gone) for one in found), *gone, *renamed]
+        gone = reader._gone()
+        is_whole = not missing_names(gone)
+        renamed = [
+            SourceChange(name, "renamed") for name in run.positions if name not in reader._positions
+        ]
+        return [*(change._replace(is_whole=is_whole) for change in found), *gone, *renamed]
 
     def diagnose(self) -> Iterator[Diagnosis]:
         """Open each file, and try the first rows of the next files that are to be read."""
@@ -146,17 +156,38 @@ class FolderReader:
 
     # What the folder has
 
-    def _list(self, problems: Problems) -> list[str]:
-        """Look at the files; return the names of those that have a position, and are missing."""
+    def _list(self, problems: Problems) -> dict[str, Any]:
+        """Look at the files. Return the positions to store because their project has moved."""
         listed = self._reading.pattern.find(problems)
         self._found = {path_text(x): (x, Stamp.of(listed[x])) for x in in_reading_order(listed)}
+        moves = self._stored(
+            positions_after_move(self._positions, self._found, self._reading.code_folder)
+        )
         self._note_stamps({name: stamp for name, (_, stamp) in self._found.items()})
         if self._backlog is None:
             self._backlog = {name for name in self._found if not self._is_read(name)}
         self._note_order()
+        return moves
+
+    def _missing(self, problems: Problems) -> list[str]:
+        """The names of the files that have a position, and that the last listing lacks."""
         hidden = tuple(path_text(path) + os.sep for path in problems)
         absent = (name for name in self._positions if name not in self._found)
         return [x for x in absent if x != EARLIER_FILES and not (x + os.sep).startswith(hidden)]
+
+    def _gone(self) -> list[SourceChange]:
+        """The files that were read, and that are missing or empty now."""
+        return [
+            SourceChange(name, "gone", position.rows)
+            for name, position in self._positions.items()
+            if name not in self._found or not self._found[name][1].size
+        ]
+
+    def _report_missing(self) -> None:
+        """Report the files whose rows cannot be read again, unless one may just be being saved."""
+        names = missing_names(self._gone())
+        if self._run.is_once or all(map(self._has_settled, self._seen.keys() & names)):
+            self._run.report_missing(names)
 
     def _is_read(self, name: str) -> bool:
         known = self._positions.get(name)
@@ -366,7 +397,10 @@ class FolderReader:
                     renamed = replace(old, damaged=file.stamp, gone_ms=None)
                     yield Chunk(positions=self._stored({old_name: None, name: renamed}))
                     return
-                if _may_be_renamed(old_name, old.stamp, file) and (yield from file.skip(old)):
+                may_be_same = _may_be_renamed(old_name, old.stamp, file) or may_have_moved(
+                    old_name, old, name, self._reading.code_folder
+                )
+                if may_be_same and (yield from file.skip(old)):
                     log.info("%s was read as %s", name, old_name)
                     moved.remove(old_name)
                     changes[old_name], start = None, old

@@ -103,7 +103,7 @@ class _ParquetSink:
     place: str
     s3: Mapping[str, str] = field(repr=False)
 
-    secret_fields = ("s3",)
+    undigested_fields = ("s3",)
     """New credentials change no result; see `StepDigests`."""
 
     @contextmanager

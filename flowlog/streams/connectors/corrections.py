@@ -14,15 +14,21 @@ class SourceChange(NamedTuple):
 
     kind: "added" if it has new rows; "earlier" if a fresh start would read these before others that
         were read; "corrected" if rows that were read have changed; "gone" if they cannot be read again;
-        "renamed" if they are now in a file of another name.
+        "withdrawn" if they are gone and are not to count; "renamed" if they are now in a file of
+        another name.
     row_count: how many of its rows were read.
     is_whole: all other rows that the source has read can be read again.
     """
 
     name: str
-    kind: Literal["added", "earlier", "corrected", "gone", "renamed"]
+    kind: Literal["added", "earlier", "corrected", "gone", "withdrawn", "renamed"]
     row_count: int = 0
     is_whole: bool = True
+
+
+def missing_names(changes: Iterable[SourceChange]) -> list[str]:
+    """The names of the files whose rows still count, but cannot be read again."""
+    return sorted(change.name for change in changes if change.kind == "gone" and change.row_count)
 
 
 @runtime_checkable

@@ -166,6 +166,7 @@ class SourceRun:
         that is committed.
     defers, table: for `fl.io.files`. It leaves a change unread for which `defers` is true. `table` is
         None unless the app makes a table of the source.
+    report_missing: for `fl.io.files`, which calls it with the files that it has read and no longer finds.
     """
 
     app: str
@@ -181,6 +182,7 @@ class SourceRun:
     is_awaited: bool = False
     defers: Callable[[SourceChange], bool] | None = None
     table: SourceTable | None = None
+    report_missing: Callable[[list[str]], object] = lambda names: None
 
 
 @runtime_checkable

@@ -124,7 +124,8 @@ def plan_source_repair(
             f"source {source.name} cannot take a snapshot",
             "add --accept-gap to go on without what it has missed"
             if facts.is_removed
-            else f"to read all again, stop the workers and delete the topic {source.positions_topic}",
+            else f"to compute the results from only what it gives now, stop the workers, delete the"
+            f" topics {source.name} and {source.positions_topic}, and run flowlog app reset APP",
         )
     if accepts_gap:
         raise _cannot_resync(

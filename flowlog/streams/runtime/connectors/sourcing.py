@@ -158,6 +158,7 @@ class _SourceWriter:
             is_awaited=self._has_open_backlog,
             defers=turn.orders.defers,
             table=self._table,
+            report_missing=turn.orders.report_missing,
         )
         types = SourceTypePublisher(turn.admin, source)
         with closing(source.source.read(run)) as chunks:

@@ -42,7 +42,7 @@ class Orders:
     """What `flowlog dev` and `flowlog run` ask of one connector, and what it tells them.
 
     is_once: see `SourceRun`.
-    defers: see `SourceRun`.
+    defers, report_missing: see `SourceRun`.
     counts_rows: see `SinkRun`.
     is_done: a source has read its backlog; a sink has written all that its topic had.
     repeated_count: how many rows of a source's table had the key of an earlier one, in a single run.
@@ -50,6 +50,7 @@ class Orders:
 
     is_once: bool = False
     defers: Callable[[SourceChange], bool] | None = None
+    report_missing: Callable[[list[str]], object] = lambda names: None
     counts_rows: bool = False
     is_done: bool = False
     repeated_count: int = 0

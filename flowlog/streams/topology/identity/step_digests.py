@@ -186,7 +186,7 @@ class _StepDigest(CodeDigest):
         if is_ours or not _is_installed(cls.__module__):
             slots = [x for base in cls.__mro__ for x in getattr(base, "__slots__", ())]
             names = {*getattr(value, "__dict__", ()), *slots} - {"__dict__", "__weakref__"}
-            names -= {*getattr(cls, "secret_fields", ())}
+            names -= {*getattr(cls, "undigested_fields", ())}
             return self._text((cls, *((x, getattr(value, x, None)) for x in sorted(names))))
         if (wrapped := getattr(value, "__dict__", {}).get("__wrapped__")) is not None:
             return self._text(wrapped)

@@ -41,6 +41,8 @@ class FileInputs:
         """Whether the source would give other results than a fresh run if it only went on reading."""
         if change.kind in ("gone", "renamed"):
             return False
+        if change.kind == "withdrawn":
+            return True
         if source in self.looked_up or not self.can_apply(source, change):
             return True
         if change.kind == "earlier":

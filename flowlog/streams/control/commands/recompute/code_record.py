@@ -33,6 +33,7 @@ class CodeRecord(msgspec.Struct, frozen=True):
     replacing: by sink, the target that still has the results from before a recompute.
     accepted: by source, the changed files that the next worker may read.
     accepts_late: the state was kept although rows had come late, so more of them start no recompute.
+    lacking_files: the sources whose missing files were a reason to keep the state.
     views: by step, the view that it is a part of.
     """
 
@@ -50,6 +51,7 @@ class CodeRecord(msgspec.Struct, frozen=True):
     accepted: dict[str, list[str]] = {}
     accepts_late: bool = False
     views: dict[str, str] = {}
+    lacking_files: tuple[str, ...] = ()
 
 
 class RecordFile:

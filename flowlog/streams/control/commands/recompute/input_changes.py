@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from flowlog.base.text_values import listed
-from flowlog.streams.connectors.corrections import CorrectedSource, SourceChange
+from flowlog.streams.connectors.corrections import CorrectedSource, SourceChange, missing_names
 from flowlog.streams.control.resources.connector_runs import outside_errors, source_run
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.nodes import Node
@@ -37,6 +37,8 @@ class InputChanges:
         """Why the state is not that of a fresh run; "" if it is."""
         if names := self._names("corrected"):
             return f"{listed(names)} {'were' if names[1:] else 'was'} corrected"
+        if names := self._names("withdrawn"):
+            return f"the rows of {listed(names)} were withdrawn"
         if names := [*map(shown_path, self.code_files)]:
             return f"{listed(names)} {'have' if names[1:] else 'has'} changed"
         if names := self._names("earlier"):
@@ -53,13 +55,26 @@ class InputChanges:
     @property
     def has_corrections(self) -> bool:
         """Whether input that has counted is no longer there. Any other change only adds input."""
-        return bool(self._names("corrected") or self.code_files)
+        return bool(self._names("corrected") or self._names("withdrawn") or self.code_files)
+
+    def lacks_files(self, source: str) -> bool:
+        """Whether rows of a source count that cannot be read again."""
+        return bool(missing_names(self.found.get(source, ())))
+
+    def takes_rows_back(self, source: str) -> bool:
+        """Whether rows that a source has given are corrected or withdrawn."""
+        changes = self.pressing.get(source, ())
+        return any(change.kind in ("corrected", "withdrawn") for change in changes)
 
     @property
     def unread_names(self) -> dict[str, list[str]]:
         """The files that have something to read."""
         return {
-            source: [one.name for one in changes if one.kind not in ("gone", "renamed")]
+            source: [
+                change.name
+                for change in changes
+                if change.kind in ("added", "earlier", "corrected")
+            ]
             for source, changes in self.found.items()
         }
 
@@ -72,20 +87,32 @@ class InputChanges:
     def needs_reread(self, source: str) -> bool:
         """Whether its topic has other rows than its files, or in another order that can be put right."""
         changes = self.pressing.get(source, ())
-        return any(x.kind == "corrected" or (x.kind == "earlier" and x.is_whole) for x in changes)
+        return self.takes_rows_back(source) or any(
+            change.kind == "earlier" and change.is_whole for change in changes
+        )
 
     def _names(self, kind: str) -> list[str]:
         return [shown_path(x.name) for one in self.pressing.values() for x in one if x.kind == kind]
 
 
-def survey_changes(admin: Admin, topology: Topology, code_files: Sequence[str]) -> InputChanges:
-    """Nothing changes. Raises ConnectorError as the sources would."""
+def survey_changes(
+    admin: Admin,
+    topology: Topology,
+    code_files: Sequence[str],
+    withdrawn: Mapping[str, Collection[str]],
+) -> InputChanges:
+    """Ask the sources what has changed, without changing anything. Raises ConnectorError as they would.
+
+    `withdrawn`: see `Withdrawals`.
+    """
     inputs, found, positions = FileInputs(topology), {}, admin.positions(topology.app)
     for name, source in inputs.sources.items():
         assert isinstance(source.source, CorrectedSource), name
         if (run := source_run(admin, source)).positions or positions:
             with outside_errors(source):
-                found[name] = source.source.changes(run)
+                found[name] = _with_withdrawals(
+                    source.source.changes(run), set(withdrawn.get(name, ()))
+                )
     has_run = any(one.offset > 0 for one in positions.values())
     pressing = {
         name: some
@@ -94,6 +121,18 @@ def survey_changes(admin: Admin, topology: Topology, code_files: Sequence[str]) 
         if has_run or any(one.kind != "added" for one in some)
     }
     return InputChanges(found, pressing, late_steps(admin, topology), code_files, inputs.tables)
+
+
+def _with_withdrawals(
+    changes: Sequence[SourceChange], withdrawn: Collection[str]
+) -> list[SourceChange]:
+    """Mark the withdrawn files among those that are gone. One that is back counts as before."""
+    return [
+        change._replace(kind="withdrawn")
+        if change.kind == "gone" and change.name in withdrawn
+        else change
+        for change in changes
+    ]
 
 
 def late_steps(admin: Admin, topology: Topology) -> list[Node]:

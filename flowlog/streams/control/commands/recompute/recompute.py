@@ -59,6 +59,7 @@ from .recompute_plan import (
     writes_one_file,
 )
 from .rereading import Reread, reread
+from .withdrawals import Withdrawals
 
 LEAVE_S: Final = 60.0
 """A worker that was killed stays in its group until its session has timed out."""
@@ -111,6 +112,8 @@ class Recompute:
         self._outlets = outlets_of(topology, digests)
         name = name_and_version(code.app)[0]
         self._file = RecordFile(record_dir, name)
+        self._withdrawals = Withdrawals(record_dir, name)
+        self._withdrawn = self._withdrawals.read()
         versions = VersionLog(admin, name).refresh()
         self._live = application_id(name, versions.live)
         self._is_switching = bool(versions.next)
@@ -127,7 +130,7 @@ class Recompute:
         )
         change, is_comparable = survey_change(admin, topology), record.digested_by == _VERSIONS
         edit = Edit(topology, digests.parts, record, change, {}, self._sink_ids)
-        inputs = survey_changes(admin, topology, code_files(bool(edit.differing)))
+        inputs = survey_changes(admin, topology, code_files(bool(edit.differing)), self._withdrawn)
         self.edit = replace(edit, inputs=inputs, is_comparable=is_comparable)
 
     def decide(
@@ -153,7 +156,7 @@ class Recompute:
         if not edit.reason or self._is_switching:
             return Decision("restart")
         is_declined = is_save and edit.record.declined == edit.code_id and edit.change.can_start
-        if is_declined and not (inputs.reason or self._is_run):
+        if is_declined and not (inputs.reason or self._is_run or edit.record.lacking_files):
             return Decision("keep", edit.reason)
         facts = self._survey()
         plan = plan_recompute(facts)
@@ -217,7 +220,10 @@ class Recompute:
                 lineages=mixed.lineages,
                 accepted=edit.inputs.unread_names,
                 accepts_late=bool(edit.inputs.late_steps),
+                lacking_files=tuple(filter(edit.inputs.lacks_files, decision.rereads or ())),
             )
+            if decision.action == "restart":  # Any withdrawn files are back.
+                self._withdrawals.remove(self._withdrawn)
             self._finish(written)
             return
         plan = decision.plan
@@ -230,6 +236,7 @@ class Recompute:
         steps.append(partial(self._drop_letters, started_over))
         self._file.write(structs.replace(mixed, begun=edit.code_id, **pending))
         apply_reset(self._admin, reset, steps)
+        self._withdrawals.remove(self._withdrawn)
         emptied = (one.info.description for one in plan.cleared)
         outputs = record.outputs | dict.fromkeys(emptied, True)
         self._finish(structs.replace(computed, outputs=outputs, **pending))
@@ -346,7 +353,7 @@ class Recompute:
         """Whether it has to start over, because its topic lacks what it would give now."""
         edit = self.edit
         if reset.erased_count:  # That would bring erased keys back.
-            if any(x.kind == "corrected" for x in edit.inputs.pressing.get(source.name, ())):
+            if edit.inputs.takes_rows_back(source.name):
                 raise StateError(
                     f"{edit.inputs.reason}, but reading the files of {source.name} again would bring"
                     " erased keys back",

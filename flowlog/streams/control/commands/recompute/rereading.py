@@ -45,7 +45,12 @@ def reread(
     rows, count, gone = list[OutRow](), 0, set(run.positions)
     if not gone:
         return Reread(rows, 0, [], held_count)
-    gone -= {one.name for one in changes if one.kind == "renamed"}
+    for change in changes:
+        had_no_rows = change.kind == "gone" and not change.row_count
+        if had_no_rows or change.kind in ("renamed", "withdrawn"):
+            gone.discard(change.name)
+    if any(change.kind == "withdrawn" for change in changes):
+        held_count = 0  # The user has asked for only the rows that the files have now.
     run = replace(run, positions={}, is_once=True)
     with outside_errors(source), closing(source.source.read(run)) as chunks:
         for chunk in chunks:
