@@ -6,6 +6,7 @@ Damage that shows only while it is read is noted in a file beside it. Another fi
 
 from __future__ import annotations
 
+import errno
 import json
 import logging
 import os
@@ -283,7 +284,7 @@ def _open(path: Path, options: Any, lock_wait_s: float) -> Any:
                 log.warning("store %s is damaged and will be recreated: %s", path.parent, error)
                 damaged.touch()
                 continue
-            if "lock" not in str(error).lower():
+            if not is_held(error):
                 raise StateError(f"store {path.parent} cannot be opened: {error}") from error
             if time.monotonic() >= deadline:
                 raise StateError(
@@ -293,10 +294,21 @@ def _open(path: Path, options: Any, lock_wait_s: float) -> Any:
         time.sleep(0.05)
 
 
+def is_held(error: Exception) -> bool:
+    """Whether the error means that this process or another has the database open.
+
+    Only the ends of the message count, because the store's path is between them.
+    """
+    text = str(error)
+    if text.startswith("IO error: While lock file"):
+        return text.endswith((os.strerror(errno.EAGAIN), os.strerror(errno.EACCES)))
+    return text.startswith("IO error: lock hold by current process")
+
+
 def _is_damage(error: Exception) -> bool:
     """Whether the error means corruption, rather than no space, permission or descriptor."""
     text = str(error)
-    return "Corruption" in text or "No such file or directory" in text
+    return "Corruption: " in text or "No such file or directory" in text
 
 
 def owner_text(path: Path) -> str:

@@ -23,7 +23,7 @@ from flowlog.streams.errors import StateError
 
 from .budget import StateMemory
 from .rocks import RocksStore
-from .rocks_database import DATABASE_FOLDER, Database, owner_text
+from .rocks_database import DATABASE_FOLDER, Database, is_held, owner_text
 from .rocks_snapshot import HOST_SPACE, guest_space
 
 COPIED_BYTES_MAX: Final = 1 << 20
@@ -115,6 +115,8 @@ def delete_stores(folder: Path) -> None:
         try:
             Rdict.destroy(str(database), Options(raw_mode=True))
         except Exception as error:
+            if not is_held(error):
+                raise StateError(f"store {database.parent} cannot be deleted: {error}") from error
             raise StateError(
                 f"store {database.parent} is held by another process{owner_text(database.parent)}",
                 hint="stop it, or name another --state-dir",

@@ -20,7 +20,7 @@ from flowlog.streams.state.budget import StateMemory
 from flowlog.streams.state.entry import StoreCache
 from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.rocks import RocksStore
-from flowlog.streams.state.rocks_folders import StoreFolders
+from flowlog.streams.state.rocks_folders import StoreFolders, delete_stores
 from flowlog.streams.state.store import Store, StorePosition, prefix_end
 
 MakeStore = Callable[[], Store]
@@ -312,3 +312,23 @@ def test_a_snapshot_does_not_keep_a_closed_store_locked(tmp_path: Path) -> None:
         next(rows)
     with pytest.raises(StoreClosedError):
         store.snapshot()
+
+
+def test_a_disk_error_is_not_taken_for_another_process(tmp_path: Path) -> None:
+    (tmp_path / "clock" / "db" / "LOCK").mkdir(parents=True)
+    with pytest.raises(StateError, match=r"cannot be opened: .*Is a directory"):
+        RocksStore(tmp_path / "clock", lock_wait_s=0)
+    with pytest.raises(StateError, match=r"cannot be deleted: .*Is a directory"):
+        delete_stores(tmp_path)
+
+
+def test_a_store_is_not_damaged_by_its_name(tmp_path: Path) -> None:
+    folder = tmp_path / "Corruption"
+    with closing(RocksStore(folder)) as store:
+        store.write([(b"k", b"v")], StorePosition(1))
+        with pytest.raises(StateError, match="is held by"):
+            RocksStore(folder, lock_wait_s=0)
+        with pytest.raises(StateError, match="is held by"):
+            delete_stores(folder)
+    with closing(RocksStore(folder)) as store:
+        assert store.get(b"k") == b"v"
