@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from flowlog.streams.operators.operator import Table
-from flowlog.streams.operators.rows import LEFT, How, Lookup, OnFailure
+from flowlog.streams.operators.rows import LEFT, RIGHT, How, Lookup, OnFailure
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import (
@@ -47,10 +47,15 @@ class TableJoin(Table):
         *,
         how: How = "inner",
         on_failure: OnFailure,
+        is_excused: Callable[[int, Any, int], bool] = lambda side, row, time_ms: False,
         cache_entries: int = CACHE_ENTRIES,
     ) -> None:
-        """`join` gives the result; None or `Tombstone`: there is none."""
+        """`join` gives the result; None or `Tombstone`: there is none.
+
+        `is_excused` says whether a side's row counts as absent if `join` fails with it.
+        """
         super().__init__(cache_entries)
+        self._is_excused = is_excused
         self._results = StoreCache(store)
         self._serde = serde
         self._join = join
@@ -70,7 +75,17 @@ class TableJoin(Table):
         """The result for a key as both tables are now, and its timestamp; see `Lookup`."""
         left, left_ms = self._left(key)
         right, right_ms = self._right(key)
-        return joined_row(self._join, self._how, left, right), max(left_ms, right_ms)
+        try:
+            result = joined_row(self._join, self._how, left, right)
+        except Exception:
+            lacks_left = left is not None and self._is_excused(LEFT, left, left_ms)
+            lacks_right = right is not None and self._is_excused(RIGHT, right, right_ms)
+            if not (lacks_left or lacks_right):
+                raise
+            result = joined_row(
+                self._join, self._how, None if lacks_left else left, None if lacks_right else right
+            )
+        return result, max(left_ms, right_ms)
 
     def dirty_count(self) -> int:
         return len(self._changed)

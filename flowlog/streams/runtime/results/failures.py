@@ -33,7 +33,8 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.stored.dead_letters import BACKFILL_ROLE, INPUT_HEADER, PREFIX, StepInput
 from flowlog.streams.stored.failures import DeferredError, skip_note
 from flowlog.streams.topology.graph.names import dlq_topic, failure_topic
-from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.graph.nodes import MapNode, Node, StoreNode
+from flowlog.streams.topology.graph.nodes.empty_totals import excuses_failure, follows_total
 from flowlog.streams.topology.segment import Given
 from flowlog.streams.topology.upkeep.failed_rows import readable_row
 
@@ -76,6 +77,8 @@ class Failures:
         """See `OldRecords.is_old_failure`."""
         self.hold: Callable[[Exception, Node, Given], bool] = lambda *_: False
         """See `Unreported.hold`."""
+        self.look_up: Callable[[StoreNode, bytes], tuple[Any, int]] = lambda *_: (None, -1)
+        """Returns a key's row in a table of the task, and its time."""
 
     def expect_replay(self, step: Node, message: Any, topic: str) -> None:
         """If this message fails in this step it becomes a letter again, whatever the step's policy."""
@@ -119,6 +122,8 @@ class Failures:
             raise error
         if may_wait and step and isinstance(given, Given) and self.hold(error, step, given):
             return
+        if step and isinstance(given, Given) and self._is_due_to_empty_total(step, given):
+            return
         key = given.key if isinstance(given, Given) else None
         if policy != STOP and self.is_erased(step, key, message):
             self._tally.steps["?" if step is None else step.name]["dropped"] += 1
@@ -158,6 +163,22 @@ class Failures:
             raise ProcessingError(text, place=line_of_user(error)) from error
         self._tally.steps[name][outcome] += 1
         self._tally.errors[name].append(_report(error, name, outcome, message, row, serde))
+
+    def _is_due_to_empty_total(self, step: Node, given: Given) -> bool:
+        """Whether the step would not have been called if totals had no row before their input."""
+        if any(
+            excuses_failure(step, parent, given.value, given.time_ms) for parent in step.parents
+        ):
+            return True
+        if not (isinstance(step, MapNode) and step.table and step.is_inner and given.key):
+            return False
+        if not follows_total(step.table):
+            return False
+        try:
+            row, time_ms = self.look_up(step.table, given.key)
+        except Exception:  # The lookup itself is what has failed.
+            return False
+        return row is not None and excuses_failure(step, step.table, row, time_ms)
 
     def strictest(self, steps: Iterable[Node]) -> Node | None:
         """The step whose policy is least willing to lose a record."""

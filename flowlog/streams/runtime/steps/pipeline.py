@@ -10,6 +10,7 @@ from typing import Any, Final
 from msgspec import structs
 
 from flowlog.streams.functions.context import Ctx
+from flowlog.streams.operators.operator import Table
 from flowlog.streams.operators.steps.cron_clock import CronClock
 from flowlog.streams.operators.steps.frame_step import FrameStep
 from flowlog.streams.progress.waits import Lateness
@@ -94,6 +95,7 @@ class Pipeline:
             stores_on, lambda node: self.stage_of(node).operator, self.writer.failures
         )
         self.writer.failures.hold = self.unreported.hold
+        self.writer.failures.look_up = self._look_up
         self._ids = self.writer.inputs.ids
         self._drops = Drops(self.tally)
         self._newer_rows = NewerRows(topology, self.tally, around.joined_newer_rows)
@@ -390,6 +392,11 @@ class Pipeline:
     def stage_of(self, node: OperatorNode) -> OperatorStage:
         """The stage of a step, or of one of its side stores."""
         return self._operators.of(node)
+
+    def _look_up(self, table: OperatorNode, key: bytes) -> tuple[Any, int]:
+        operator = self.stage_of(table).operator
+        assert isinstance(operator, Table), table.name
+        return operator.value_of(key)
 
     def new_ctx(self, step: Node, key_serde: Serde[Any]) -> Ctx:
         """A context for a step that runs on the task thread."""

@@ -32,6 +32,7 @@ from flowlog.streams.windows.kinds import WindowKind
 from flowlog.streams.windows.layout import rows_layout
 
 from .base import FunctionNode, Node, OperatorNode, StoreNode
+from .empty_totals import excuses_failure
 from .facts import CodeFacts, PairingFacts, TimeFacts
 from .folds import without_expired_rows
 from .sources import key_origins, source_topics
@@ -215,6 +216,9 @@ class TableJoinNode(StoreNode):
             right,
             how=self.how,
             on_failure=context.on_failure,
+            is_excused=lambda side, row, time_ms: excuses_failure(
+                self, self.tables[side], row, time_ms
+            ),
             cache_entries=context.cache_entries,
         )
         return without_expired_rows(self, join, context)
