@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -398,23 +398,30 @@ class Query:
         self.watch.warnings.pop("stored", None)
         raise self._explained(failure) from None
 
-    def widen(self) -> bool:
-        """Take the columns from more rows, if that is cheap. Returns whether any were left out."""
+    def widen(self, selecting: Callable[[TopicSource], Iterable[str]] | None = None) -> bool:
+        """Take the columns from more rows, if that is cheap. Returns whether any were left out.
+
+        Args:
+            selecting: replaces `selecting_statements` for a statement that has no text yet.
+        """
         if self.catalog.sample_both_ends() or self.catalog.read_whole_tables():
             return True
         sampled = [one for one in self.catalog.topics if one.is_sampled]
         if not self._is_small():
-            return self._search_selected_records(sampled)
+            selecting = selecting or partial(selecting_statements, self._connection, self._tree)
+            return self._search_selected_records(sampled, selecting)
         for topic in sampled:
             topic.learn_all()
         return bool(sampled)
 
-    def _search_selected_records(self, topics: list[TopicSource]) -> bool:
+    def _search_selected_records(
+        self, topics: list[TopicSource], selecting: Callable[[TopicSource], Iterable[str]]
+    ) -> bool:
         """Once for each topic. It reads no more than the statement would."""
         new = [one for one in topics if one.name not in self._searched]
         self._searched.update(one.name for one in new)
         for topic in new:
-            for text in selecting_statements(self._connection, self._tree, topic):
+            for text in selecting(topic):
                 views = Views(self._connection, {(MAIN, topic.name): topic})
                 with self._session.transaction(views):
                     scans = views.plan(text).scans.get((MAIN, topic.name.lower()))

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final
 
 import duckdb
 import pyarrow as pa
+from sqlglot import exp
 
 from flowlog.errors import FlowlogError
 from flowlog.frames.layout import is_json
+from flowlog.frames.topics import TopicSource
 
 from ...catalog import MAIN, Place, quoted
 from ...result_cells import json_text
@@ -102,7 +104,7 @@ class TranslatedStatement:
                 found = self._translation()
             except PgError as error:
                 is_misfit = error.state in _MISFITS or isinstance(error, UnsupportedTypesError)
-                if is_misfit and self._query.widen():
+                if is_misfit and self._query.widen(self._selecting_statements):
                     continue
                 if is_misfit:
                     check_odd_values(self._query.catalog.sources.values(), self._text)
@@ -118,6 +120,34 @@ class TranslatedStatement:
                 return found
             for topic in sampled:  # The name may be that of a rare field of the inner topic.
                 topic.learn_all()
+
+    def _selecting_statements(self, topic: TopicSource) -> Iterator[str]:
+        """For each SELECT from the topic, a translation with the conditions that its columns allow.
+
+        The whole statement has no translation while a field is missing. These say where to search.
+        """
+        for table in parse(self._text).find_all(exp.Table):
+            select = table.parent_select
+            if table.name.lower() != topic.name.lower() or not (
+                select and select.args.get("where")
+            ):
+                continue
+            alone = table.copy()
+            alone.set("joins", None)
+            alone.set("db", None)
+            selection = exp.select("*").from_(alone)
+            sql = ""
+            for condition in _parts_of_and(select.args["where"].this):
+                if condition.find(exp.Select):
+                    continue
+                narrower = selection.where(condition)
+                try:
+                    sql, _ = Translator(self._table, self._parameters).query(narrower, Scope())
+                except PgError:  # It names a missing field, or a column of another table.
+                    continue
+                selection = narrower
+            if sql:
+                yield sql
 
     def _translation(self) -> Translation:
         found = _cache.pop(self._text, None)
@@ -150,6 +180,13 @@ class TranslatedStatement:
                 if [part.lower() for part in place] == wanted:
                     return _table_of(place, source.schema.serialize().to_pybytes())
             catalog.open(schema, name[1], self._text)
+
+
+def _parts_of_and(condition: Any) -> list[Any]:
+    condition = condition.unnest()
+    if not isinstance(condition, exp.And):
+        return [condition]
+    return [part for operand in condition.flatten() for part in _parts_of_and(operand)]
 
 
 @lru_cache(CACHED_MAX)
