@@ -252,3 +252,46 @@ def test_the_line_for_a_topic_names_its_format(
         app.topics[name].filter(seen.append, name="seen")
         app.run_once(flowlog_broker.bootstrap, state_dir=str(tmp_path / "state"))
     assert list(map(plain, seen)) == ["GET /" if form == "text" else ("a", 1)]
+
+
+@pytest.mark.parametrize(
+    "header",
+    [
+        "shop,price,price",
+        "Shop,Price,Price",
+        "shop,Unit Price,Unit Price",
+        "shop,Preis (€),Preis (€)",
+        "shop,Price,price",
+        "price_2,Price,Price",
+        "class,class,class",
+    ],
+)
+def test_a_header_may_repeat_a_name(infer, header):
+    _, _, rows = infer({"sales.csv": f"{header}\na,1,2\nb,3,4\n"})
+    assert rows == [("a", 1, 2), ("b", 3, 4)]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        pytest.param('"","shop","price"\n"1","a",2\n"2","b",4\n', id="write.csv"),
+        pytest.param('"shop","price"\n"1","a",2\n"7","b",4\n', id="write.table"),
+        pytest.param('"shop"\t"price"\n"x"\t"a"\t2\n"y"\t"b"\t4\n', id="named rows"),
+    ],
+)
+def test_the_row_names_of_r_are_left_out(infer, text):
+    _, warnings, rows = infer({"sales.csv": text})
+    assert rows == [("a", 2), ("b", 4)]
+    assert "column 1 has no name" in warnings
+
+
+@pytest.mark.parametrize("options", [(), ("--header-line", "1")])
+@pytest.mark.parametrize(
+    "text", ["id,price\n1,9,50\n2,3,20\n", '"id","price"\n"a",9,50\n"b",3,20\n']
+)
+def test_other_headers_that_lack_a_name_get_a_hint_that_works(infer, run, tmp_path, text, options):
+    (tmp_path / "sales.csv").write_text(text)
+    code, _, error = run("infer", "sales.csv", *options)
+    assert code != 0
+    assert "put ',' before the header" in error
+    assert infer({"sales.csv": "," + text})[2] == [(9, 50), (3, 20)]

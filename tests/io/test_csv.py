@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 import flowlog as fl
 from flowlog.errors import ConfigError
+from flowlog.io.reading.csv.header import unique_names
 from flowlog.io.reading.csv.options import CsvError, CsvOptions
 from flowlog.io.reading.csv.table import CsvTable
 from tests.io.driving import Driver
@@ -320,3 +321,27 @@ def test_an_option_settles_a_time_in_a_change_of_the_clocks(cells, zone, text, o
 def test_a_wrong_option_for_a_change_of_the_clocks_is_refused(options, problem):
     with pytest.raises(ConfigError, match=problem):
         fl.io.files("a.csv", value=Sale, **options)
+
+
+@pytest.mark.parametrize("separator", [",", ";"])
+@pytest.mark.parametrize(("limit", "end"), [(10_000, b""), (100_000, b"\n")])
+def test_a_file_of_one_endless_row_is_refused_at_a_limit(separator, limit, end):
+    data = separator.join(f"c{number}" for number in range(limit + 1)).encode() + end
+    with pytest.raises(CsvError, match=f"line 1: .* limit of {limit:,} cells"):
+        CsvTable(lambda: iter([data]), "sales.csv", CsvOptions())
+
+
+def test_a_row_with_too_many_cells_is_a_bad_row(read):
+    driver = read(PLAIN + "1," * 100_001 + "\n")
+    assert driver.values == SALES
+    assert "limit of 100,000 cells" in str(driver.bad_rows[0].error)
+
+
+def test_the_limit_does_not_count_other_separators_within_a_cell(read):
+    text = "1;" * 100_001
+    driver = read(f"{text}\t2\t2026-01-02\n", header=False)
+    assert driver.values == [Sale(text, 2, date(2026, 1, 2))]
+
+
+def test_a_name_may_be_repeated_in_very_many_columns():
+    assert unique_names(["a"] * 50_000)[-1] == "a_50000"

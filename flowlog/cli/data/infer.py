@@ -50,7 +50,7 @@ def command(paths: tuple[str, ...], topic: str | None, registry: str | None, **g
 
 
 def _for_files(pattern: str, given: Mapping[str, Any]) -> str:
-    from flowlog.io.reading.csv.table import places_of
+    from flowlog.io.reading.csv.table import column_finder
     from flowlog.schema.class_text import ClassWriter, field_names, literal
 
     from .infer_files import FileSurvey
@@ -61,7 +61,8 @@ def _for_files(pattern: str, given: Mapping[str, Any]) -> str:
         columns = [one.name for one in survey.type.fields]
         names = field_names(columns, keeps_case=False)
         value = writer.record(survey.type, survey.name, names)
-        if odd := [one for at, one in enumerate(columns) if places_of(names[one], columns) != [at]]:
+        places_of = column_finder(columns)
+        if odd := [one for at, one in enumerate(columns) if places_of(names[one]) != [at]]:
             more = {"columns": {names[one]: one for one in odd}, **more}
     else:
         value = writer.annotation(survey.type, survey.name)

@@ -23,8 +23,9 @@ from flowlog.errors import FlowlogError
 from flowlog.frames.json_values import from_json
 from flowlog.io.files_source.formats import format_of
 from flowlog.io.reading.csv.column_types import CsvKinds
+from flowlog.io.reading.csv.options import CsvError
 from flowlog.io.reading.csv.rows import CsvConverter, named_columns
-from flowlog.io.reading.csv.table import CsvTable, places_of
+from flowlog.io.reading.csv.table import CsvTable, missing_name_hint, places_of
 from flowlog.io.reading.file_pattern import FilePattern, path_text
 from flowlog.io.reading.file_rows import RowBlock, content_blocks
 from flowlog.io.reading.json_rows import array_rows, holds_array, line_rows
@@ -64,6 +65,8 @@ class FileSurvey:
         """Of the columns so far. As in the reader, `Order ID` and `order_id` are one."""
         self._warned: set[str] = set()
         self._has_arrays = False
+        self._misfit: CsvError | None = None
+        """The error to raise if no row of any CSV file fits its header."""
         self._lacks_header: set[bool] = set()
         by_format = self._by_format(pattern)
         with progress("reading", lambda: self._row_count, None):
@@ -136,6 +139,8 @@ class FileSurvey:
             with _opened(path) as file:
                 if (table := self._table(file, path)).names:
                     yield self._csv_type(table, kinds)
+        if self._misfit and not self._row_count:
+            raise self._misfit
 
     def _table(self, file: BinaryIO, path: str) -> CsvTable:
         return CsvTable(partial(content_blocks, file), path_text(path), self._csv)
@@ -151,6 +156,9 @@ class FileSurvey:
         converter, finders = CsvConverter(table, columns), {at: ClassFinder(1) for at in names}
         unnamed = set[int]()
         for block in table.blocks():
+            if block.problems and self._misfit is None:
+                message = f"no row of {table.name} fits: {block.problems[min(block.problems)]}"
+                self._misfit = CsvError(message, hint=missing_name_hint(table.separator))
             unnamed.update(
                 at for at, one in enumerate(block.columns) if at not in names and any(one.texts())
             )
@@ -175,16 +183,18 @@ class FileSurvey:
 
     def _columns(self, names: Sequence[str]) -> dict[int, str]:
         """By its place, the name under which each column of a file is known."""
-        others = [one for one in self._names if one not in names]
+        known = set(self._names)
+        in_file = set(names)
+        others = [name for name in self._names if name not in in_file]
         found = {}
         for at, name in enumerate(names):
-            is_new = name and name not in self._names
+            is_new = name and name not in known
             alike = [others[one] for one in places_of(name, others)] if is_new else []
             if len(alike) == 1 and places_of(alike[0], names) == [at]:
                 found[at] = alike[0]
             elif name:
                 found[at] = name
-        self._names += [one for one in found.values() if one not in self._names]
+        self._names += [name for name in found.values() if name not in known]
         return found
 
     # Parquet and JSON

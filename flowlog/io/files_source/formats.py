@@ -145,10 +145,11 @@ class RowReader:
         if not table.names:
             return
         # Columns of the same name are told apart only by a class that has `price_2` too.
-        is_numbered = set(table.names) <= {*table.written_names, *self._expected}
+        numbered = set(table.names) - set(table.written_names)
+        is_numbered = all(places_of(name, self._expected) for name in numbered)
         names = table.names if is_numbered else table.written_names
         columns = [declared_column(*one) for one in self._places(names, path)]
-        for warning in () if self._fields else table.warnings():
+        for warning in table.warnings() if table.has_row_names or not self._fields else ():
             if warning not in self._warned:
                 self._warned.add(warning)
                 log.warning("%s: %s", path, warning)

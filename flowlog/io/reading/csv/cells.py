@@ -6,7 +6,10 @@ import csv
 from collections import Counter, deque
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+CELLS_MAX: Final = 100_000
+TOO_MANY_CELLS: Final = f"the row has more than the limit of {CELLS_MAX:,} cells"
 
 
 class CsvRow(NamedTuple):
@@ -58,7 +61,9 @@ class RowParser:
                     skipinitialspace=self.skips_spaces,
                     strict=True,
                 ):
-                    if "".join(cells).strip():
+                    if len(cells) > CELLS_MAX:
+                        yield CsvRow(self.line, [], "".join(taken), TOO_MANY_CELLS)
+                    elif "".join(cells).strip():
                         yield CsvRow(self.line, cells, "".join(taken))
                     self.line += len(taken)
                     taken.clear()

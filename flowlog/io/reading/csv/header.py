@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import count, pairwise
 from typing import Final
 
 from flowlog.schema.spellings import MISSING, date_readings, number_readings
+
+from .cells import CsvRow
 
 Cells = Sequence[str]
 
@@ -70,13 +72,41 @@ def has_words_above_values(row: Cells, below: Sequence[Cells]) -> bool:
     return False
 
 
+def lacks_one_name(rows: Sequence[CsvRow]) -> bool:
+    """Whether all rows below the first have one cell more, and not only a separator at their end."""
+    below = [row for row in rows[1:] if not row.problem]
+    has_last_cells = any(row.cells[-1].strip() for row in below)
+    return has_last_cells and all(len(row.cells) == len(rows[0].cells) + 1 for row in below)
+
+
+def has_row_names(rows: Sequence[CsvRow], separator: str) -> bool:
+    """Whether the rows are as R's `write.table` writes them: the header lacks the first column.
+
+    R quotes the names of columns and rows, and each row has another name. Between commas only row
+    numbers count, because a decimal comma would also make one cell more.
+    """
+    if not lacks_one_name(rows) or len(rows[0].cells) < 2:  # A single cell may be a title.
+        return False
+    quoted_header = separator.join(f'"{name}"' for name in rows[0].cells)
+    if rows[0].text.strip() != quoted_header or not all(row.text.startswith('"') for row in rows):
+        return False
+    names = [row.cells[0] for row in rows[1:] if not row.problem]
+    if all(map(str.isdecimal, names)):
+        return len(set(names)) == len(names)
+    # Without a value in it, the second row may be the header, below a title.
+    has_value = any(map(is_value, rows[1].cells))
+    return separator != "," and has_value and len(set(names)) == len(names)
+
+
 def unique_names(names: Cells) -> list[str]:
     """The second `price` is `price_2`. A column without a name keeps "", and reserves `column_N`."""
     unique, taken = [], {f"column_{at + 1}" for at, name in enumerate(names) if not name}
     written = set(names)
+    next_numbers: dict[str, Iterator[int]] = {}
     for name in names:
         if name and name in taken:
-            numbered = (f"{name}_{number}" for number in count(2))
+            numbers = next_numbers.setdefault(name, count(2))
+            numbered = (f"{name}_{number}" for number in numbers)
             name = next(one for one in numbered if one not in taken and one not in written)
         taken.add(name)
         unique.append(name)

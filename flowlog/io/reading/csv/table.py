@@ -14,15 +14,19 @@ from flowlog.base.text_files import has_mark, line_blocks
 from flowlog.schema.spellings import number_readings
 
 from . import header as csv_header
-from .cells import CsvRow, RowParser, filled_count, lines_of, parse, usual_width
+from .cells import TOO_MANY_CELLS, CsvRow, RowParser, filled_count, lines_of, parse, usual_width
 from .options import CsvError, CsvOptions
 from .separator import Parsed, likely_separator, parse_each_way, refuse_other_reading
 from .text_columns import TextColumn
 
 BLOCK_BYTES: Final = 2**20
 _SHOWN_CHARACTERS: Final = 60
+_NAME_CHARACTERS_MAX: Final = 10_000
 _SAMPLE_LINES: Final = 200
 _SAMPLE_CHARACTERS: Final = 2**20
+_OUTLIER_CHARACTERS: Final = 2**23
+"""A line of this length ends the sample, so that it is not split with every separator."""
+_ONLY_LINE_CELLS_MAX: Final = 10_000
 _TOTAL: Final = re.compile(r"(grand )?(totals?|sum|summe|gesamt):?", re.IGNORECASE)
 
 
@@ -45,8 +49,18 @@ class CsvBlock(NamedTuple):
 
 def places_of(name: str, names: Sequence[str]) -> list[int]:
     """The columns with this name, or else those whose name differs only in case and spacing."""
-    exact = [at for at, one in enumerate(names) if one == name]
-    return exact or [at for at, one in enumerate(names) if _folded(one) == _folded(name)]
+    exact = [at for at, column in enumerate(names) if column == name]
+    return exact or column_finder(names)(name)
+
+
+def column_finder(names: Sequence[str]) -> Callable[[str], list[int]]:
+    """`places_of` for many searches among the same columns."""
+    exact: dict[str, list[int]] = {}
+    alike: dict[str, list[int]] = {}
+    for at, name in enumerate(names):
+        exact.setdefault(name, []).append(at)
+        alike.setdefault(_folded(name), []).append(at)
+    return lambda name: exact.get(name) or alike.get(_folded(name), [])
 
 
 def _folded(name: str) -> str:
@@ -79,8 +93,12 @@ class CsvTable:
         parsed = parse_each_way(sample, options.separator)
         self.lacks_header = options.header not in (True, None)
         self._may_be_data = False
+        self._refuse_endless_row(parsed)
+        with_row_names = self._complete_headers_of_r(parsed)
         self.separator, header = self._find_header(parsed, set(map(_folded, expected)))
         self.header_line = header.line
+        self.has_row_names = header in with_row_names
+        """Whether the header's first name is taken for that of the second column."""
         self.title_lines = [row.line for row in parsed[self.separator] if row.line < header.line]
         """The lines with text above the header."""
         if len(header.cells) > 1 and all(cell.startswith(" ") for cell in header.cells[1:]):
@@ -98,6 +116,11 @@ class CsvTable:
 
     def warnings(self, *, knows_names: bool = False) -> Iterator[str]:
         """What was assumed about the names. `knows_names`: the user has named one of the columns."""
+        if self.has_row_names:
+            yield (
+                "the header has one name too few, so the first column is taken for R's row names;"
+                " if another name is missing, add it"
+            )
         if self._may_be_data and self.names and not knows_names:
             yield (
                 f"line {self.header_line} is taken for the names of the columns"
@@ -179,6 +202,8 @@ class CsvTable:
         lines, size = [], 0
         every_line = (line for text, _ in self._texts() for line in lines_of(text))
         for line in islice(every_line, _SAMPLE_LINES + (self.options.header_line or 0)):
+            if len(line) > _OUTLIER_CHARACTERS and len(lines) > (self.options.header_line or 1):
+                break
             lines.append(line)
             if (size := size + len(line)) > _SAMPLE_CHARACTERS:
                 break
@@ -190,6 +215,33 @@ class CsvTable:
         if any(self.names[count:]) or filled_count(row.cells[width:]):
             return row._replace(problem=f"the row has {count} cells, and the header has {width}")
         return row._replace(cells=(row.cells + [""] * width)[:width])
+
+    def _refuse_endless_row(self, parsed: Parsed) -> None:
+        """Raises CsvError if each separator that splits the first row gives too many cells."""
+        first_rows = [rows[0] for rows in parsed.values() if rows]
+        split = [row for row in first_rows if len(row.cells) > 1 or row.problem == TOO_MANY_CELLS]
+        problems = [row.problem or self._lack_of_line_breaks(row) for row in split]
+        if problems and all(problems):
+            raise CsvError(
+                f"{self.name}, line {split[0].line}: {problems[0]}",
+                hint="write each row on a line of its own",
+            )
+
+    def _lack_of_line_breaks(self, first_row: CsvRow) -> str:
+        """The problem of a file that would be a very long header without rows; "" for other files."""
+        is_whole_file = not first_row.text.endswith(("\n", "\r"))
+        if is_whole_file and not self.lacks_header and len(first_row.cells) > _ONLY_LINE_CELLS_MAX:
+            return f"a file without line breaks has a limit of {_ONLY_LINE_CELLS_MAX:,} cells"
+        return ""
+
+    def _complete_headers_of_r(self, parsed: Parsed) -> list[CsvRow]:
+        """Give a header above row names an empty first name, in place. Returns the changed rows."""
+        changed = []
+        for separator, rows in parsed.items():
+            if not self.lacks_header and csv_header.has_row_names(rows, separator):
+                rows[0] = rows[0]._replace(cells=["", *rows[0].cells])
+                changed.append(rows[0])
+        return changed
 
     def _find_header(self, parsed: Parsed, names: set[str]) -> tuple[str, CsvRow]:
         if not any(parsed.values()):
@@ -204,7 +256,7 @@ class CsvTable:
             if not any(rows and rows[0].line == line for rows in parsed.values()):
                 raise CsvError(f"{self.name} has no header in line {line}")
         matches = [
-            (len(names.intersection(_folded(cell.strip(' "')) for cell in row.cells)), one, row)
+            (_count_of_names(row, names), one, row)
             for one, rows in parsed.items()
             for row in (rows[:1] if line else rows)
         ]
@@ -213,7 +265,12 @@ class CsvTable:
             return separator, header
         separator = likely_separator(parsed, self.name, self.options)
         rows = parsed[separator]
-        header = rows[0] if line or names else self._likely_header(rows)
+        try:
+            header = rows[0] if line or names else self._likely_header(rows)
+        except CsvError as error:
+            if csv_header.lacks_one_name(rows):
+                error.hint = f"{missing_name_hint(separator)}. Otherwise {error.hint}"
+            raise
         refuse_other_reading(parsed, separator, header, self.name, self.options)
         return separator, header
 
@@ -247,6 +304,17 @@ class CsvTable:
             hint=f"give the header's line, as in {self.options.spelled('header_line', row.line)},"
             f" or {self._no_header} if there is no header",
         )
+
+
+def missing_name_hint(separator: str) -> str:
+    """What to do about a header that has fewer cells than its rows."""
+    return f"if the first column has no name, put {separator!r} before the header"
+
+
+def _count_of_names(row: CsvRow, folded_names: set[str]) -> int:
+    """How many of the names a row has."""
+    cells = {cell.strip(' "') for cell in row.cells if len(cell) <= _NAME_CHARACTERS_MAX}
+    return len(folded_names.intersection(map(_folded, cells)))
 
 
 def _is_total(cells: list[str]) -> bool:
