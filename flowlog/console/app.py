@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import Final
 
 from starlette.applications import Starlette
@@ -62,6 +63,7 @@ class Console:
     def __init__(self, contexts: Contexts) -> None:
         self.contexts = contexts
         self._endpoints = Endpoints(contexts)
+        self._last_viewed_s: float | None = None
         routes = [
             GatedRoute("/", assets.serve, any_login),
             GatedRoute("/console/{name:path}", assets.serve, any_login),
@@ -78,7 +80,10 @@ class Console:
         await self._app(scope, receive, send_with_headers)
 
     async def _status(self, request: Request) -> Response:
-        """What every page shows. It never waits for the cluster."""
+        """What every page shows. It never waits for the cluster.
+
+        A visible page asks again and again. With `?unseen`, the request does not count as a page's.
+        """
         caller, settings = caller_of(request.scope), self.contexts.settings
         await caller.admit(any_login, {})
         try:
@@ -86,6 +91,9 @@ class Console:
             sample, error, late_s = sampler.peek(), sampler.error, sampler.late_s()
         except FlowlogError as refused:  # The page must still offer to log out.
             sample, error, late_s = None, refused, 0.0
+        if "unseen" not in request.query_params:
+            self._last_viewed_s = time.monotonic()
+        viewed_s = self._last_viewed_s
         status = {
             "version": flowlog.__version__,
             "bootstrap": settings.bootstrap,
@@ -94,6 +102,7 @@ class Console:
             "user": caller.user or None,
             "is_connected": sample is not None,
             "late_seconds": late_s,
+            "unseen_seconds": None if viewed_s is None else time.monotonic() - viewed_s,
             "failure": error and error_document(error),
         }
         return JSONResponse(status, headers={"cache-control": "no-store"})

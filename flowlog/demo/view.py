@@ -88,6 +88,8 @@ class ClosedRecords:
 
 
 TIMEOUT_S: Final = 5.0
+CONSOLE_CLOSED_S: Final = 60.0
+"""The console counts as closed once no browser has shown it for so long."""
 
 
 class Queries:
@@ -97,6 +99,15 @@ class Queries:
         """`http` is HOST:PORT, with or without a scheme."""
         self._access = access or HttpSettings()
         self._address = http
+
+    def is_serving(self) -> bool:
+        """Whether the worker's port responds."""
+        return self._get("/v1/tables") is not None
+
+    def is_console_open(self) -> bool:
+        """Whether a browser has shown the worker's console lately."""
+        unseen_s = (self._get("/api/v1/status?unseen") or {}).get("unseen_seconds")
+        return unseen_s is not None and unseen_s < CONSOLE_CLOSED_S
 
     def airport_departures(self, airports: Iterable[str]) -> dict[str, int] | None:
         """Departures by airport; airports without any are left out."""
@@ -134,6 +145,9 @@ class Queries:
         self, table: str, key: str, query: Mapping[str, str] | None = None
     ) -> dict[str, Any] | None:
         url = f"/v1/tables/{table}/{quote(key, safe='')}{'?' + urlencode(query) if query else ''}"
+        return self._get(url)
+
+    def _get(self, url: str) -> dict[str, Any] | None:
         try:
             with open_request(self._access, self._address, "GET", url, timeout_s=TIMEOUT_S) as got:
                 status, body = got.status, got.read()

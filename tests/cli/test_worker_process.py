@@ -164,3 +164,31 @@ def test_the_demo_shows_its_numbers_and_ends_in_time() -> None:
     assert done.returncode == 0, done.stderr
     assert "matches the batch answer" in done.stdout
     assert "console at http://127.0.0.1:" in done.stderr
+
+
+@pytest.mark.thorough
+def test_the_demos_address_answers_at_once_and_stays_while_the_console_is_open(run, monkeypatch):
+    from flowlog.demo import view
+
+    answers = []
+    is_console_open = view.Queries.is_console_open
+
+    def open_console(bootstrap, queries, **options):
+        monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+        assert not is_console_open(queries)
+        assert queries._get("/api/v1/status"), "the printed address does not answer"
+        return 0
+
+    def close_console_soon(queries):
+        if len(answers) == 2:
+            monkeypatch.setattr(view, "CONSOLE_CLOSED_S", 0)
+        answers.append(is_console_open(queries))
+        return answers[-1]
+
+    monkeypatch.setattr("signal.signal", lambda *arguments: None)
+    monkeypatch.setattr(view, "TIMEOUT_S", WAIT_S)
+    monkeypatch.setattr(view, "run", open_console)
+    monkeypatch.setattr(view.Queries, "is_console_open", close_console_soon)
+    code, _, err = run("demo")
+    assert (code, answers) == (0, [True, True, False]), err
+    assert "still serving" in err

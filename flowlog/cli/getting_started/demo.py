@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _thread
 import signal
+import sys
 import tempfile
 import threading
 import time
@@ -47,7 +48,8 @@ def command(seconds: float | None, speed: float | None, port: int, stay: bool) -
     """Watch a month of real flights being counted by a Python function.
 
     Starts a broker and a worker with temporary data, replays departures from New York and shows
-    the results live, in the terminal and in the web console. Ctrl-C stops it.
+    the results live, in the terminal and in the web console. Ctrl-C stops it. In a terminal and
+    without --for, it stays until no browser has shown the console for a minute.
     """
     from flowlog.demo import view
 
@@ -60,16 +62,23 @@ def command(seconds: float | None, speed: float | None, port: int, stay: bool) -
         session.start_worker(APP)
         note, access = options.current().note, options.current().http()
         url = f"{access.scheme}://{session.http}"
-        note(f"broker on {session.bootstrap}, queries on {url}/v1/tables")
-        if chosen_mode() != "off":
-            note(f"console at {url}/#/apps/flights{'' if stay else '  (--stay keeps it open)'}")
-        queries, exit_code = view.Queries(url, access), 0
+        queries = view.Queries(url, access)
+        exit_code = 0
         try:
+            view.wait_for(queries.is_serving, "the worker to start", note)
+            note(f"broker on {session.bootstrap}, queries on {url}/v1/tables")
+            if chosen_mode() != "off":
+                note(f"console at {url}/#/apps/flights{'' if stay else '  (--stay keeps it open)'}")
             exit_code = view.run(session.bootstrap, queries, seconds=seconds, speed=speed)
-            if stay:
+            waits_for_console = sys.stdout.isatty() and seconds is None
+
+            def is_wanted() -> bool:
+                return stay or (waits_for_console and queries.is_console_open())
+
+            if is_wanted():
                 note(f"still serving {url}; Ctrl-C ends the demo")
-            while stay:
-                time.sleep(0.2)  # The guard's interrupt does not end a wait.
+            while is_wanted():
+                time.sleep(0.5)  # The guard's interrupt does not end a wait.
         except KeyboardInterrupt:
             if guard.ended is not None:
                 raise _child_failed(guard.ended, log) from None
