@@ -188,13 +188,15 @@ class TransactionAdmin:
             return state
         owner = self._of_producer(state.producer_id)
         if owner is None:
-            hint = "ask as a user who may; --force aborts it even if its producer is at work"
+            hint = (
+                "ask as a user who may; txn abort --force aborts it even if its producer is at work"
+            )
             self._require_whole_list(state, hint=hint)
         elif state.partition in owner.partitions:
             raise ClientError(
                 f"the transaction does not hang: {owner.transactional_id!r} is {owner.state}",
                 code="TRANSACTION_NOT_HANGING",
-                hint="wait for its timeout, or add --force",
+                hint="wait for its timeout, or use txn abort --force",
                 try_command=f"flowlog txn describe {owner.transactional_id}",
             )
         self._open_at(partition, start_offset)  # It may have ended meanwhile.
@@ -259,18 +261,26 @@ class TransactionAdmin:
 
     def abort(self, open_transaction: ProducerState) -> None:
         """Have the partition's leader write an abort marker, bypassing the coordinator."""
+        self._write_marker(open_transaction, is_commit=False)
+
+    def commit(self, open_transaction: ProducerState) -> None:
+        """Have the partition's leader write the commit marker that a committed transaction lacks."""
+        self._write_marker(open_transaction, is_commit=True)
+
+    def _write_marker(self, open_transaction: ProducerState, *, is_commit: bool) -> None:
         m = messages.write_txn_markers
         topic, index = key = open_transaction.partition
         marker = m.WritableTxnMarker(
             producer_id=open_transaction.producer_id,
             producer_epoch=open_transaction.producer_epoch,
-            transaction_result=False,
+            transaction_result=is_commit,
             topics=(m.WritableTxnMarkerTopic(name=topic, partition_indexes=(index,)),),
             # The epoch is -1 before a producer's first marker; 0 fences no coordinator.
             coordinator_epoch=max(open_transaction.coordinator_epoch, 0),
         )
         request = m.WriteTxnMarkersRequest(markers=(marker,))
-        action, needed = "abort the transaction", Permission("Alter", "cluster")
+        action = "commit the transaction" if is_commit else "abort the transaction"
+        needed = Permission("Alter", "cluster")
         self._wire.ask(LeaderOf(*key), request, (0, 1), action, needed, is_repeatable=False)
 
 

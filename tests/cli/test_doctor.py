@@ -282,11 +282,13 @@ def test_the_last_line_counts_the_checks_that_could_not_run(run, flowlog_broker,
     assert run("doctor", "-b", flowlog_broker.bootstrap)[1].endswith(", 1 check skipped\n")
 
 
-def test_a_hanging_transaction_comes_with_its_abort(doctor, flowlog_broker, monkeypatch):
+def test_a_hanging_transaction_gets_no_advice_that_could_lose_its_records(
+    doctor, flowlog_broker, monkeypatch
+):
     one = SimpleNamespace(state=SimpleNamespace(partition=("orders", 2), start_offset=17))
     monkeypatch.setattr(cluster_checks.TransactionAdmin, "find_hanging", lambda *_, **__: [one])
     code, found = doctor(flowlog_broker.bootstrap)
-    command = f"flowlog txn abort orders 2 17 -b {flowlog_broker.bootstrap}"
+    command = f"flowlog txn find-hanging -t orders -b {flowlog_broker.bootstrap}"
     assert (code, found["transactions"].command) == (6, command)
 
 

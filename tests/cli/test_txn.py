@@ -179,6 +179,23 @@ def test_what_hangs_is_aborted_and_readers_go_on(
     assert txn("find-hanging", "-t", topic, "--max-timeout", "0") == []
 
 
+def test_what_hangs_can_be_committed_so_that_no_record_is_lost(
+    txn: Callable[..., Any], run: Run, bootstrap: str, topic: str, hangs: int
+) -> None:
+    advice = run("txn", "-b", bootstrap, "find-hanging", "-t", topic, "--max-timeout", "0")[2]
+    assert "flowlog txn commit" in advice
+    assert "CONFIRMATION_NEEDED" in run("txn", "-b", bootstrap, "commit", topic, "1", "0")[2]
+    txn("commit", topic, "1", str(hangs), "--yes")
+    assert committed(bootstrap, topic) == [b"for ever"]
+
+
+def test_what_its_coordinator_will_end_is_not_committed(
+    run: Run, bootstrap: str, topic: str, producer: RawProducer
+) -> None:
+    code, _, err = run("txn", "-b", bootstrap, "commit", topic, "1", "0", "--yes")
+    assert (code, "TRANSACTION_NOT_HANGING" in err) == (1, True)
+
+
 def test_what_its_coordinator_will_end_is_aborted_by_force_alone(
     run: Run, bootstrap: str, topic: str, producer: RawProducer
 ) -> None:

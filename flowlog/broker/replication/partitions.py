@@ -45,7 +45,7 @@ from .replicas import Replicas
 
 UNFINISHED: Final = (
     ". Transactions that were open may block read_committed consumers: flowlog txn find-hanging "
-    "--max-timeout 0 shows them, and flowlog txn abort ends them"
+    "--max-timeout 0 shows them, and says how to end them"
 )
 
 logger = logging.getLogger(__name__)

@@ -1,4 +1,4 @@
-"""`flowlog txn`: list, describe, describe-producers, find-hanging, abort."""
+"""`flowlog txn`: list, describe, describe-producers, find-hanging, commit, abort."""
 
 from __future__ import annotations
 
@@ -44,11 +44,17 @@ HANGING_COLUMNS = (
 )
 MAX_TIMEOUT_S = 900.0
 """Kafka's transaction.max.timeout.ms: no transaction may take longer."""
+HANGING_ADVICE = (
+    "a hanging transaction may have been committed, and then an abort loses its records."
+    " flowlog consume --uncommitted shows them, and flowlog txn describe shows how the producer's"
+    " last transaction ended. Then give each of its partitions the same outcome, with flowlog txn commit"
+    " or flowlog txn abort TOPIC PARTITION START_OFFSET"
+)
 
 
 @click.group("txn", cls=Group)
 def command() -> None:
-    """Inspect transactions; find and abort hanging ones."""
+    """Inspect transactions; find and end hanging ones."""
 
 
 @command.command("list")
@@ -133,7 +139,28 @@ def find_hanging_command(topics: tuple[str, ...], max_timeout: float) -> None:
     found = admin.find_hanging(topics, now_ms=now_ms, max_timeout_ms=round(max_timeout * 1000))
     emit(chosen, HANGING_COLUMNS, [_hanging_row(one, now_ms) for one in found])
     if found:
-        chosen.note("abort one with: flowlog txn abort TOPIC PARTITION START_OFFSET")
+        chosen.note(HANGING_ADVICE)
+
+
+@command.command("commit")
+@click.argument("topic")
+@click.argument("partition", type=click.IntRange(min=0))
+@click.argument("start_offset", type=click.IntRange(min=0))
+@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+def commit_command(topic: str, partition: int, start_offset: int, yes: bool) -> None:
+    """Commit the transaction that hangs in a partition from START_OFFSET on.
+
+    Use it for a transaction that its coordinator has committed, and that lacks its marker in this
+    partition. If the transaction was aborted, its producer may have written the records again, and
+    readers then get them twice.
+    """
+    chosen = options.current()
+    admin = _admin(chosen)
+    state = admin.abortable((topic, partition), start_offset)
+    if not yes:
+        confirm(topic, f"committing it shows its records in {topic}-{partition} permanently")
+    admin.commit(state)
+    chosen.note(f"committed in {topic}-{partition} from offset {start_offset} on")
 
 
 @command.command("abort")
@@ -149,7 +176,7 @@ def abort_command(topic: str, partition: int, start_offset: int, yes: bool, forc
     still be committed in other partitions. It is also required if ACLs may hide the transaction.
 
     A hanging transaction may have been committed, and only lack its marker in this partition.
-    Aborting it then hides records that their producer will not write again.
+    Aborting it then hides records that their producer will not write again: use `txn commit`.
     """
     chosen = options.current()
     admin = _admin(chosen)

@@ -71,7 +71,8 @@ def abort(context: Context, topic: Name, partition: PartitionNumber, start_offse
 
     return Change(
         f"This hides the transaction's records in {topic}-{partition}, from offset"
-        f" {start_offset} on, from readers of committed records. It cannot be undone.",
+        f" {start_offset} on, from readers of committed records. It cannot be undone. If the"
+        " transaction was committed, that loses its records: use flowlog txn commit instead.",
         context.command("txn abort", topic, partition, start_offset),
         apply,
     )

@@ -146,8 +146,9 @@ def check_transactions(cluster: Cluster) -> Iterator[Finding]:
             "transactions",
             "failed",
             f"a transaction hangs in {topic}-{partition} from offset {offset}",
-            "apps and read_committed consumers stop there until it is aborted",
-            f"flowlog txn abort {topic} {partition} {offset}",
+            "apps and read_committed consumers stop there. Find out whether it was committed before you"
+            " end it, because an abort would then lose its records",
+            f"flowlog txn find-hanging -t {topic}",
         )
     if len(found) > NAMES_SHOWN:
         message = f"{len(found) - NAMES_SHOWN} more transactions hang"

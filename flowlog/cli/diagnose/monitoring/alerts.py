@@ -171,7 +171,7 @@ ALERTS: Final = (
         "5m",
         "flowlog_transactions_late > 0",
         "A transaction on {{ $labels.instance }} is open past every timeout.",
-        "Find it with `flowlog txn find-hanging`, and end it with `flowlog txn abort`.",
+        "`flowlog txn find-hanging` finds it, and says how to end it. If it was committed, an abort loses its records.",
     ),
     Alert(
         "FlowlogBackupOld",
