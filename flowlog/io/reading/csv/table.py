@@ -199,7 +199,8 @@ class CsvTable:
         )
 
     def _sample(self) -> list[str]:
-        lines, size = [], 0
+        lines: list[str] = []
+        size = 0
         every_line = (line for text, _ in self._texts() for line in lines_of(text))
         for line in islice(every_line, _SAMPLE_LINES + (self.options.header_line or 0)):
             if len(line) > _OUTLIER_CHARACTERS and len(lines) > (self.options.header_line or 1):
