@@ -7,6 +7,8 @@ from uuid import uuid4
 import pytest
 
 import flowlog as fl
+from flowlog.testing.broker_process import BrokerProcess
+from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
 from tests.e2e.running_worker import RunningWorker, producing
 from tests.own_broker import flowlog_broker as flowlog_broker
 
@@ -119,3 +121,39 @@ def test_after_caught_up_the_windows_beside_a_silent_partition_are_closed(
             client.send(numbers, 7, key="k", timestamp=start_ms + 5_000 * count)
             client.caught_up()
             assert client.get(total, "all") == ({"clicks": count} if count else None)
+
+
+@pytest.mark.parametrize("transport", ["direct", "librdkafka"])
+def test_no_click_is_late_if_the_worker_is_back_before_a_producer(tmp_path, transport):
+    """The only broker is away for longer than the wait, and partition 1 is a minute behind."""
+    name, app = new_app(wait="6s")
+    clicks = app.topic(f"{name}-clicks", value=int).by(str, name="page")
+    total = total_of(app, clicks.count(name="counts", window=fl.tumbling("1s"), emit="close"))
+    now_ms = time.time_ns() // 10**6
+
+    def click(*seconds):
+        with producing(broker.bootstrap) as producer:
+            for partition, second in enumerate(seconds):
+                producer.produce(
+                    f"{name}-clicks", "1", partition=partition, timestamp=now_ms + second * 1000
+                )
+
+    with BrokerProcess(tmp_path / "broker", BROKER_PROPERTIES) as broker:
+        with RunningWorker(
+            app, broker.bootstrap, tmp_path / "state", transport=transport
+        ) as worker:
+            worker.wait_until(worker.worker.running, "running")
+            click(0, -70)
+            click(0, -60)
+            with app.connect(broker.bootstrap) as client:
+                worker.wait_until(lambda: client.get(total, "all"), "a window has closed")
+            broker.stop()
+            time.sleep(7)  # The outage.
+            broker.start()
+            time.sleep(7)  # The producer's pause before it connects again.
+            click(1, -50)
+            click(9, 9)
+            with app.connect(broker.bootstrap) as client:
+                client.caught_up()
+                assert client.get(total, "all") == {"clicks": 6}
+        assert worker.error is None

@@ -164,6 +164,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     flowlog_version: only the releases numbered 0.1.0 leave it out.
     uptime_s: by a monotonic clock; the divisor for rates.
     unready_reason: why `/readyz` fails; "" if it does not.
+    hanging_call: names a function of the app that has not returned for long; "" if there is none.
     topics: how many records it has read of each. Those of repartition topics include time marks.
     thread_s: where the task thread was, sampled: "steps", "polling" (which includes waiting for
         input), "committing" and "other".
@@ -184,6 +185,7 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     pid: int = 0
     uptime_s: float = 0.0
     unready_reason: str = ""
+    hanging_call: str = ""
     graph: Graph = Graph()
     steps: tuple[StepReport, ...] = ()
     topics: dict[str, int] = {}

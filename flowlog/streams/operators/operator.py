@@ -53,6 +53,8 @@ class Operator:
         """Whether it may store rows of `BLOCK_FORMAT`. The task sets it."""
         self.releases_updates = False
         """Whether all that `emit=fl.every(...)` holds back is due at once. The task sets it."""
+        self.join_time_ms: int | None = None
+        """The step's `JoinTime`, while that may be behind its stream time. The task sets it."""
         self.fired_ms = -1
         """The time of its last wall-clock timer, if that moves stream time."""
         self.watchers: dict[str, Callable[[Iterable[Row]], Iterable[Row]]] = {}

@@ -58,11 +58,14 @@ class EndOffsets:
         return self._offsets[-1] if self._offsets else -1
 
     @property
-    def unchanged_s(self) -> float:
-        """For how long the last end is known to have been the end."""
-        if not self._offsets:
-            return -inf
-        return inf if self._seen_s[-1] == -inf else self._confirmed_s[-1] - self._seen_s[-1]
+    def last_moved_s(self) -> float:
+        """When the last end was first seen. An end must be known."""
+        return self._seen_s[-1]
+
+    @property
+    def last_confirmed_s(self) -> float:
+        """Until when the last end is known to have been the end. An end must be known."""
+        return self._confirmed_s[-1]
 
     def complete_s(self, offset: int) -> float:
         """A time at which the partition had no record from this offset on; -inf if none is known."""

@@ -3,6 +3,9 @@
 A producer waits for a silent leader until its request times out: a minute, by librdkafka's default.
 The worker reads from the new leader long before that, and finds nothing. If the partition counted as
 idle, time would pass it, and the records that the producer still holds would be late.
+
+If the same leader comes back, as a single broker does, the producers have only to connect again. The
+outage is then no silence, and neither is the pause that they make between two attempts.
 """
 
 from __future__ import annotations
@@ -19,11 +22,13 @@ class LeaderView:
 
     epoch: -1 if it is not known.
     confirmed_s: a time at which the leader had no records beyond `end_offset`, or -inf.
+    failed_s: when the client last had a broken connection, or waited for this leader in vain.
     """
 
     epoch: int
     end_offset: int
     confirmed_s: float
+    failed_s: float
 
 
 class Failover:
@@ -33,11 +38,13 @@ class Failover:
     hands over in good order is never silent, and it sends its producers on to the next.
     """
 
-    def __init__(self, first: LeaderView, wait_s: float) -> None:
+    def __init__(self, first: LeaderView, wait_s: float, writable_s: float = -inf) -> None:
         """`wait_s`: for how long after a failure the producers are waited for."""
         self._wait_s = wait_s
         self._epoch, self._end_offset = first.epoch, first.end_offset
         self._confirmed_s = first.confirmed_s
+        self.writable_s = writable_s
+        """When the producers can be back after the leader's last outage."""
         self._noted_s = inf
         self._written_s = -inf
         """When the end offset last moved."""
@@ -45,6 +52,13 @@ class Failover:
         """When the leader was last found silent while the partition was busy."""
         self._failed_s = -inf
         """When the new leader was noticed; -inf once the producers are back."""
+
+    def note_outage(self, view: LeaderView, now_s: float) -> None:
+        """Called before `note`. A gap between two answers alone may be the worker's own slowness."""
+        gap_s = now_s - self._confirmed_s
+        if TIMING.silent_s < gap_s < inf and view.failed_s > self._confirmed_s:
+            # A producer doubles its pause after each attempt, so that grows with the outage.
+            self.writable_s = now_s + min(gap_s, TIMING.reconnect_s)
 
     def note(self, view: LeaderView, now_s: float) -> bool:
         """Called periodically while the partition is fetched; return whether a wait begins."""

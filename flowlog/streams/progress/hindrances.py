@@ -46,6 +46,8 @@ class Hindrances:
         """As of the last check, if a step depends on time."""
         self.last_silence: Silence | None = None
         """The last time that a partition had records again after time had ceased to wait for it."""
+        self._ending: dict[str, Silence] = {}
+        """By topic, a silence that ends if the records that have arrived are of any use."""
         self.forced_ms = -1
         """The last time that stream time was moved to without a record."""
         self._silent_since_s: dict[tuple[str, int], float] = {}
@@ -142,8 +144,12 @@ class Hindrances:
         if self._time is None or self._time.now_ms <= time_ms:
             return
         ends, name = self._inputs[topic].ends, f"{topic}-{self._plan.task.partition}"
-        since_s = ends.written_s(ends.last_offset - 1) if ends else -inf
-        self.last_silence = Silence((name,), now_s - since_s, self._time.now_ms)
+        since_s = self._inputs[topic].producers.heard_s(ends) if ends else -inf
+        self._ending[topic] = Silence((name,), now_s - since_s, self._time.now_ms)
+
+    def note_heard(self, topic: str) -> None:
+        """The task has processed a record of this stream that time can follow."""
+        self.last_silence = self._ending.pop(topic, self.last_silence)
 
     def note_passed(self, topic: str, before: int, after: int, now_s: float) -> None:
         """A mark has changed which writers of a topic time passes; see `Writers.passed`."""

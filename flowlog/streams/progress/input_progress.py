@@ -11,6 +11,7 @@ from math import inf
 from typing import Any
 
 from .ends import EndOffsets
+from .producers import Producers
 from .timing import TIMING
 
 
@@ -29,6 +30,7 @@ class InputProgress:
         "is_loading",
         "is_paused",
         "loads_to_end",
+        "producers",
         "received_offset",
         "wait_s",
         "was_silent",
@@ -50,6 +52,7 @@ class InputProgress:
         self.end_offset = -1
         """Where the client last reported the end; that counts the markers of transactions."""
         self.ends = EndOffsets()
+        self.producers = Producers()
         self.wait_s = TIMING.wait_s
         self.was_silent = False
         """As of the task's last commit."""
@@ -99,14 +102,28 @@ class InputProgress:
 
     @property
     def is_silent(self) -> bool:
-        """Whether time need not wait for it: all is processed, and nothing came for `wait_s`."""
+        """Whether time need not wait for it: all is processed, and no producer was heard for `wait_s`."""
         if self.buffered_count or self.awaits_producers:
             return False
         if self.given_silence is not None:
             return self.given_silence
         if not self.ends:
             return self.was_silent
-        return self.ends.unchanged_s >= self.wait_s and not self.is_behind
+        return self.producers.silence_s(self.ends) >= self.wait_s and not self.is_behind
+
+    @property
+    def awaits_own_steps(self) -> bool:
+        """Whether it would be silent if the app's steps that write it were known to be idle."""
+        if not self.ends or self.given_silence is not None:
+            return False
+        quiet_s = self.producers.silence_s(self.ends, counts_own_steps=False)
+        return self.producers.silence_s(self.ends) < self.wait_s <= quiet_s
+
+    def end_input(self) -> None:
+        """No producer is left, so it is silent as soon as it is read to its end."""
+        self.wait_s = 0.0
+        self.producers.own_steps_s = inf
+        self.producers.writable_s = -inf
 
     @property
     def fetched_offset(self) -> int:

@@ -109,6 +109,8 @@ class Plan:
     plain_writes: the sorted topics that get records of its only input at once.
     tables: the inputs that move no time.
     lookups: those of them whose rows are only looked up, so readers need not hear of them.
+    reach_ms: a record that is further behind its own partition is late for all steps that it reaches.
+    has_join_time: one of its steps goes by `JoinTime`.
     """
 
     task: TaskName
@@ -123,6 +125,8 @@ class Plan:
     lookups: Collection[str]
     idle_close: IdleClose
     timing: Timing
+    reach_ms: int
+    has_join_time: bool
 
 
 class Saved(Protocol):
@@ -139,6 +143,12 @@ class Saved(Protocol):
 
     @property
     def clocks(self) -> Mapping[str, int]: ...
+
+    @property
+    def delays_ms(self) -> Mapping[str, int]: ...
+
+    @property
+    def join_hold(self) -> tuple[int, int] | None: ...
 
     @property
     def is_idle(self) -> bool: ...

@@ -6,13 +6,20 @@ A task with a single such partition needs none of this: its time is the greatest
 A silent partition is not waited for, but it may get records again at any moment. So time passes it
 only up to what the others had at a moment at which it is known to have been still silent. That
 moment is a little later than their records, and a whole `wait` later if these follow a pause of all
-producers: they may begin a load whose other parts are yet to come.
+producers: they may begin a load whose other parts are yet to come. It is later still by the delay that
+the silent partition's records had. With `wait="10s"`, and purchases that are written 4 s after they happen:
+
+    clock      clicks     purchases           stream time
+    12:00:04   12:00:04   12:00:00            12:00:00     the slowest
+    12:00:13   12:00:13   12:00:00            12:00:00
+    12:00:15   12:00:15   silent              12:00:10.5   what the clicks had 4.5 s ago
+    12:00:18   12:00:18   12:00:14, in time   12:00:14
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from math import inf
 from operator import attrgetter
 from typing import Final
@@ -26,10 +33,14 @@ from .timing import Timing
 from .writers import Writers
 
 HISTORY_MAX: Final = 1_000
+_written_s_of: Final = attrgetter("written_s")
+_due_s_of: Final = attrgetter("due_s")
 
 ProcessedAt = Callable[[str, int], float]
 """For a repartition topic and some of its writers, a bit for each: the task has processed their
 results of all input that was written before this moment."""
+PassableAt = Callable[[str, int], float]
+"""Like `ProcessedAt`, for any input: the moment up to which time may pass it; see `WriterCommits`."""
 
 
 class _Reached(Struct, gc=False):
@@ -67,6 +78,7 @@ class StreamTime:
         writers: Mapping[str, Writers],
         clocks: Mapping[str, InputClock],
         processed_at: ProcessedAt,
+        passable_at: PassableAt,
         timing: Timing,
         *,
         backdated: Mapping[str, Backdating],
@@ -85,6 +97,7 @@ class StreamTime:
         """Whether it passes silent partitions without the allowances for a load that begins."""
         self._writers, self._clocks = writers, clocks
         self._processed_at, self._timing = processed_at, timing
+        self._passable_at = passable_at
         self._backdated = {topic: one for topic, one in backdated.items() if topic in writers}
         self._tables = tables
         self._streams = [one for topic, one in writers.items() if topic not in tables]
@@ -102,6 +115,7 @@ class StreamTime:
             writers,
             self._clocks,
             self._processed_at,
+            self._passable_at,
             self._timing,
             backdated=self._backdated,
             tables=self._tables,
@@ -124,15 +138,15 @@ class StreamTime:
             return
         for one in self, *self._parts:
             one._note_input(written_s)
-        due_s = written_s if self.is_hurried else self._due_s(written_s)
-        is_checked = not self._passes_some(clock) or due_s <= self._silent_s(clock)
+        batch = [_Reached(written_s, self._due_s(written_s), -1)]
+        is_checked = not self.passes_some(clock) or self._count_due(batch, clock)
         clock.cap_ms = self._limit_ms(clock) if is_checked else -1
 
     def follow_marks(self) -> int:
         """A writer has changed; return the stream time."""
         for part in self._parts:
             part.follow_marks()
-        if not self._passes_some():
+        if not self.passes_some():
             self.now_ms = max(self.now_ms, self._reached_ms())
         return self.now_ms
 
@@ -150,12 +164,21 @@ class StreamTime:
             part.is_hurried = self.is_hurried
             part.advance()
         time_ms = self._reached_ms()
-        if time_ms > self.now_ms and self._passes_some():
-            moment = attrgetter("written_s" if self.is_hurried else "due_s")
-            at = bisect_right(self._history, self._silent_s(), key=moment)
+        if time_ms > self.now_ms and self.passes_some():
+            at = self._count_due(self._history)
             time_ms = min(time_ms, self._history[at - 1].latest_ms if at else -1)
         self.now_ms = max(self.now_ms, time_ms)
         return self.now_ms
+
+    def _count_due(self, history: list[_Reached], besides: InputClock | None = None) -> int:
+        """How many of these entries time may follow, past the silent partitions."""
+        if self.is_hurried:
+            return bisect_right(history, self.silent_s(besides), key=_written_s_of)
+        if not (count := bisect_right(history, self.silent_s(besides), key=_due_s_of)):
+            return 0
+        wake_s = min(self._timing.wake_s, self._timing.wait_s)
+        written_by_s = self._passable_s(besides) - wake_s
+        return bisect_right(history, written_by_s, hi=count, key=_written_s_of)
 
     def _note_input(self, written_s: float) -> None:
         if written_s > self._last_input_s + self._timing.pause_s:
@@ -198,7 +221,7 @@ class StreamTime:
     @property
     def is_settling(self) -> bool:
         """Whether time will move on once the silent partitions are known to be still silent."""
-        is_settling = self._passes_some() and self._reached_ms() > self.now_ms
+        is_settling = self.passes_some() and self._reached_ms() > self.now_ms
         return is_settling or any(part.is_settling for part in self._parts)
 
     @property
@@ -217,7 +240,18 @@ class StreamTime:
                     return topic, writers.slowest()
         return None
 
-    def _passes_some(self, besides: InputClock | None = None) -> bool:
+    def partition_times(self) -> Iterator[tuple[int, bool]]:
+        """The time of each stream and of each writer of one, and whether it is silent."""
+        for writers in self._streams:
+            yield from writers.times()
+        for clock in self._clocks.values():
+            if clock.progress.is_silent:
+                yield clock.time_ms, True
+            else:
+                yield clock.limit_ms, False
+
+    def passes_some(self, besides: InputClock | None = None) -> bool:
+        """Whether there is a partition or a writer that time does not wait for."""
         for writers in self._writers.values():
             if writers.passed:
                 return True
@@ -226,11 +260,21 @@ class StreamTime:
                 return True
         return False
 
-    def _silent_s(self, besides: InputClock | None = None) -> float:
+    def silent_s(self, besides: InputClock | None = None) -> float:
         """The latest moment at which the partitions that time passes are known to have been silent."""
         times = [self._processed_at(t, w.passed) for t, w in self._writers.items() if w.passed]
         clocks = (one.progress for one in self._clocks.values() if one is not besides)
-        return min([*times, *(one.complete_s for one in clocks if one.is_silent)])
+        return min([*times, *(one.complete_s for one in clocks if one.is_silent)], default=inf)
+
+    def _passable_s(self, besides: InputClock | None) -> float:
+        """Like `silent_s`, less their delays and the work that the app's own steps still owe them."""
+        passed = [
+            (topic, writers.passed) for topic, writers in self._writers.items() if writers.passed
+        ]
+        for topic, clock in self._clocks.items():
+            if clock is not besides and clock.progress.is_silent:
+                passed.append((topic, -1))
+        return min(self._passable_at(topic, writers) for topic, writers in passed)
 
     def _reached_ms(self) -> int:
         return min(self._limit_ms(), self.latest_ms)

@@ -6,7 +6,7 @@ stream time, writes marks, and says when a commit is due. `Inputs` decides which
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -15,28 +15,35 @@ from typing import Any, Final, Protocol
 from .hindrances import Hindrances
 from .idleness import Idleness
 from .inputs import Inputs
+from .join_time import JoinHold, JoinTime
 from .joint_marks import JointMarks
 from .mark_writer import MarkWriter, Outbox
 from .marks import mark_in, numbers_in, time_in
 from .merged_input import MergedInput
 from .plan import Plan, Saved, TaskName
+from .producer_watch import ProducerWatch
 from .stream_time import InputClock, StreamTime
 from .upstream import Upstream
 from .waits import Alert
 from .writer_commits import WriterCommits
 
 RECORDS_PER_MARK: Final = 1_000
+DELAY_STEP_MS: Final = 250
+"""A commit rounds delays down to this. `Timing.wake_s` covers the rest."""
 
 
 class Steps(Protocol):
     """See `Pipeline`."""
 
     stream_time_ms: int
+    wall_clock: Callable[[], int]
 
     @property
     def has_wall_timers(self) -> bool: ...
 
     def is_holding(self, node: Any) -> bool: ...
+
+    def set_join_time(self, time_ms: int | None) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +92,22 @@ class TaskProgress:
         self._silent_at_start = {topic for topic in self._clocks if self.inputs[topic].was_silent}
         self.time = self._stream_time(saved) if plan.follows_marks or self._clocks else None
         """None if the timestamps of its records show how far all its input is."""
+        self._watches = {
+            topic: ProducerWatch(buffers[topic], plan.timing, plan.reach_ms, steps.wall_clock)
+            for topic in self.timed_topics
+        }
+        for topic in self._watches:
+            self.inputs[topic].producers.delay_s = saved.delays_ms.get(topic, 0) / 1000
+        self._times_before_batch: list[int] = []
+        self._own_steps = {topic: commits[topic] for topic in self._watches if topic in commits}
+        """For the inputs that the app itself writes, how far those steps are."""
+        for topic in self._own_steps:
+            self.inputs[topic].producers.own_steps_s = -inf
+        self._join_time = None
+        if self.time is not None and plan.has_join_time and plan.timing.join_wait_s:
+            hold = saved.join_hold and JoinHold(*saved.join_hold)
+            self._join_time = JoinTime(self.time, hold, plan.timing.join_wait_s)
+            self._set_join_time(saved)
         self.marks = MarkWriter(plan, saved, upstream, self.time, self.inputs, outbox)
         self.idleness = Idleness(plan.idle_close, self.inputs, upstream)
         self.hindrances = Hindrances(plan, buffers, upstream, self.time)
@@ -120,6 +143,7 @@ class TaskProgress:
             self.upstream.writers if plan.follows_marks else {},
             self._clocks,
             self._processed_at,
+            self._passable_at,
             plan.timing,
             backdated={n: read.backdating for n, read in plan.reads.items() if read.backdating},
             tables=plan.tables,
@@ -131,6 +155,9 @@ class TaskProgress:
     def note_start(self, now_s: float) -> None:
         """The task can run from now on. Whatever it has stored came from earlier input."""
         self.idleness.note_input(now_s)
+        for progress in self._external.values():
+            if not progress.was_silent:
+                progress.producers.note_heard(now_s)
         self.committed_s = now_s
         self._note_taken(now_s)
         if self.time is not None:
@@ -169,6 +196,8 @@ class TaskProgress:
         elif topic in self._clocks and progress.is_silent:
             self.hindrances.note_end_of_silence(topic, self._clocks[topic].time_ms, now_s)
         progress.note_arrival(messages[-1].offset() + 1, now_s)
+        if watch := self._watches.get(topic):
+            watch.note_arrival(messages[0], self._partition_ms(topic), now_s)
         self._buffers.add(topic, messages)
         self._buffers[topic].weigh(messages)
         if self.idleness.has_idle_close and self.upstream.is_news(topic, messages):
@@ -209,6 +238,27 @@ class TaskProgress:
         commits = self.upstream.commits.get(topic)
         return received_s if commits is None else commits.complete_s(received_s, writers)
 
+    def _passable_at(self, topic: str, writers: int) -> float:
+        """See `PassableAt`."""
+        if topic not in self.inputs:
+            return inf
+        received_s = self._buffers[topic].taken_s
+        if commits := self.upstream.commits.get(topic):
+            return commits.passable_s(received_s, writers)
+        passable_s = received_s - self.inputs[topic].producers.delay_s
+        if own_steps := self._own_steps.get(topic):
+            return min(passable_s, own_steps.passable_s(received_s))
+        return passable_s
+
+    def _partition_ms(self, topic: str) -> int:
+        """The greatest event time of a stream that the task reads directly."""
+        clock = self._clocks.get(topic)
+        return self._steps.stream_time_ms if clock is None else clock.time_ms
+
+    def _times_moved_by(self, topic: str) -> list[int]:
+        """That time, and those that the task has sent: a step may drop records or give them other times."""
+        return [self._partition_ms(topic), *[sent.time_ms for sent in self.marks.sent.values()]]
+
     @property
     def expects_loop_records(self) -> bool:
         """Whether results of the input that it has taken may still be on their way back to it."""
@@ -222,7 +272,9 @@ class TaskProgress:
     @property
     def wants_news(self) -> bool:
         """Whether such news may let it do anything."""
-        return self.follows_wall_clock or self.is_unsettled_by_commit
+        if self.follows_wall_clock or self.is_unsettled_by_commit:
+            return True
+        return any(self.inputs[topic].awaits_own_steps for topic in self._own_steps)
 
     @property
     def is_unsettled_by_commit(self) -> bool:
@@ -253,9 +305,14 @@ class TaskProgress:
 
     def follow(self) -> None:
         """Called when more may be known of other partitions: move time, and ask for a commit."""
+        for topic, commits in self._own_steps.items():
+            progress = self.inputs[topic]
+            complete_s = commits.complete_s(progress.complete_s)
+            progress.producers.own_steps_s = max(progress.producers.own_steps_s, complete_s)
         if self.is_held:
             return
         if self.time is not None:
+            self._maybe_hold_joins()
             self._move_to(self.time.advance())
             self.needs_commit |= self.marks.are_loops_outdated
         self.needs_commit |= self._buffers.end_empty_loads()
@@ -295,8 +352,8 @@ class TaskProgress:
 
     def end_input(self) -> None:
         """Nobody writes input any more, so time waits for no partition that is read to its end."""
-        for one in self._external.values():
-            one.wait_s = 0.0
+        for progress in self._external.values():
+            progress.end_input()
         if self.time is not None:
             self.time.is_hurried = True
 
@@ -386,7 +443,11 @@ class TaskProgress:
             self._first_taken = messages[0]
         if (written_s := self._buffers.written_s) > self._taken_s:
             self._note_taken(written_s)
+        if watch := self._watches.get(topic):
+            watch.begin_batch(messages)
+            self._times_before_batch = self._times_moved_by(topic)
         if self.time is not None:
+            self._maybe_hold_joins()
             self.time.begin_batch(topic, written_s)
 
     def _note_taken(self, written_s: float) -> None:
@@ -400,11 +461,25 @@ class TaskProgress:
             self.marks.note_batch(
                 self._buffers[topic].believed_last_ms, self._buffers[topic].time_of
             )
+        if watch := self._watches.get(topic):
+            has_moved_time = self._times_moved_by(topic) != self._times_before_batch
+            if watch.end_batch(self._partition_ms(topic), has_moved_time=has_moved_time):
+                self.hindrances.note_heard(topic)
         if self.time is None:
             return False
+        self._maybe_hold_joins()
         self.time.now_ms = max(self.time.now_ms, before_ms := self._steps.stream_time_ms)
         self._move_to(self.time.end_batch(self._taken_s))
         return self._steps.stream_time_ms > before_ms
+
+    def _maybe_hold_joins(self) -> None:
+        if self._join_time is not None and self._join_time.maybe_hold(self._steps.stream_time_ms):
+            self._steps.set_join_time(self._steps.stream_time_ms)
+
+    def _set_join_time(self, saved: Saved) -> None:
+        if self._join_time is not None:
+            hold = self._join_time.hold = saved.join_hold and JoinHold(*saved.join_hold)
+            self._steps.set_join_time(None if hold is None else hold.time_ms)
 
     def _move_to(self, time_ms: int) -> None:
         if time_ms > self._steps.stream_time_ms:
@@ -458,11 +533,18 @@ class TaskProgress:
         """What a commit keeps; see `Saved`."""
         time, now_ms = self.time, self._steps.stream_time_ms
         is_idle, silent = self._reported if self.defers_marks else self._silence()
+        join_hold = None
+        if self._join_time is not None:
+            join_hold = self._join_time.hold_after_commit(
+                now_ms, self._steps.wall_clock(), self.marks.now_s
+            )
         return {
             "seen_ms": -1 if time is None else time.unreached_ms,
             "is_settling": time is not None and time.is_settling,
             "writers": self.upstream.pack_times(now_ms),
-            "clocks": {t: one.time_ms for t, one in self._clocks.items() if one.time_ms > now_ms},
+            "clocks": {t: one.time_ms for t, one in self._clocks.items() if one.time_ms != now_ms},
+            "delays_ms": self._delays_ms(),
+            "join_hold": join_hold,
             "sent": {topic: sent.time_ms for topic, sent in self.marks.sent.items()},
             "is_idle": is_idle,
             "silent": silent,
@@ -470,9 +552,17 @@ class TaskProgress:
             "finished": self.finished,
         }
 
+    def _delays_ms(self) -> dict[str, int]:
+        delays_ms = {}
+        for topic in self._watches:
+            if step_count := int(self.inputs[topic].producers.delay_s * 1000 // DELAY_STEP_MS):
+                delays_ms[topic] = step_count * DELAY_STEP_MS
+        return delays_ms
+
     def written(self, saved: Saved, now_s: float) -> None:
         """The commit is durable."""
         self.needs_commit, self.committed_s, self._first_taken = False, now_s, None
         self._reported = saved.is_idle, tuple(saved.silent)
+        self._set_join_time(saved)
         for topic, one in self.inputs.items():
             one.ends.forget_below(self._next_offsets.get(topic, 0))

@@ -14,6 +14,8 @@ class Timing:
 
     wait_s: float = 10.0
     """Time does not wait for a partition that has been silent for so long; `fl.App(wait=...)`."""
+    join_wait_s: float = 300.0
+    """A join keeps its rows for a silent partition this much longer; see `JoinTime`."""
     arrival_s: float = 0.05
     """Records that are written to several partitions together arrive within this time."""
     wake_s: float = 0.5
@@ -27,6 +29,8 @@ class Timing:
     """A leader that has not answered for this long may have failed. A planned change is quicker."""
     busy_s: float = 10.0
     """A partition that got a record this long before its leader fell silent has producers."""
+    reconnect_s: float = 10.0
+    """The longest pause between a producer's attempts to connect, by librdkafka's default."""
     takeover_s: float = 2.0
     """Within this time, a new leader has shown its epoch and the records of the old one."""
 

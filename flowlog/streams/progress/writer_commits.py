@@ -7,6 +7,9 @@ The readers on one worker share this object, and `UpstreamWatch` keeps it curren
 Two moments belong together. A writer is *complete* up to a moment if it has committed the results of
 all that was written to the app's input before then, through any number of repartition topics. A
 reader has those results once it has *received* all that was in its partition after that commit.
+
+Time passes an idle writer only up to the moment at which it is *passable*. That is earlier by the delay
+of its silent partitions, and waits for the app's own steps if they write its input. Order waits for neither.
 """
 
 from __future__ import annotations
@@ -29,9 +32,10 @@ class _Commit(Struct, gc=False):
     since_s: float
     complete_s: float
     next_ms: int | None
+    passable_s: float
 
 
-_NO_COMMIT: Final = _Commit(-inf, -inf, None)
+_NO_COMMIT: Final = _Commit(-inf, -inf, None, -inf)
 
 
 class InFlight(NamedTuple):
@@ -58,6 +62,7 @@ class WriterCommits:
         self.has_remote = True
         """Whether some writers are on other workers, or nowhere."""
         self._complete: dict[tuple[float, int], float] = {}
+        self._passable: dict[tuple[float, int], float] = {}
         self._in_flight: dict[tuple[float, float], InFlight] = {}
         """The answers since the last change. Readers that share a fetch ask the same."""
 
@@ -66,26 +71,38 @@ class WriterCommits:
         """All records in the topic come from input that was written by this time."""
         return inf if self.has_remote else self.taken_s
 
-    def note(self, number: int, since_s: float, complete_s: float, next_ms: int | None) -> None:
+    def note(
+        self,
+        number: int,
+        since_s: float,
+        complete_s: float,
+        next_ms: int | None,
+        passable_s: float = inf,
+    ) -> None:
         """A writer is complete up to a moment, by its commit of `since_s`.
 
         `next_ms`: the event time of its first input after that commit, if that is known.
         """
         commits = self._commits[number]
+        commit = _Commit(since_s, complete_s, next_ms, min(passable_s, complete_s))
         if commits[-1].since_s == since_s:
-            commits[-1].complete_s, commits[-1].next_ms = complete_s, next_ms
+            commits[-1] = commit
         else:
             if len(commits) >= COMMITS_MAX:
                 del commits[1 : COMMITS_MAX // 2 : 2]
-            commits.append(_Commit(since_s, complete_s, next_ms))
-        if self._complete or self._in_flight:
-            self._complete, self._in_flight = {}, {}
+            commits.append(commit)
+        self._forget_answers()
 
     def forget(self) -> None:
         """What counts as the end of the input has changed."""
         for commits in self._commits.values():
             del commits[1:]
-        self._complete, self._in_flight = {}, {}
+        self._forget_answers()
+
+    def _forget_answers(self) -> None:
+        self._complete.clear()
+        self._passable.clear()
+        self._in_flight.clear()
 
     def complete_s(self, received_s: float, writers: int = -1) -> float:
         """The moment up to which a reader has the results of these writers, or of all."""
@@ -94,6 +111,14 @@ class WriterCommits:
             times = (self._received(n, received_s).complete_s for n in numbers_in(key[1]))
             self._complete[key] = min(times, default=inf)
         return self._complete[key]
+
+    def passable_s(self, received_s: float, writers: int = -1) -> float:
+        """The moment up to which a reader's time may pass these writers, or all."""
+        key = received_s, writers & self._all
+        if key not in self._passable:
+            commits = (self._received(number, received_s) for number in numbers_in(key[1]))
+            self._passable[key] = min((commit.passable_s for commit in commits), default=inf)
+        return self._passable[key]
 
     def in_flight(self, received_s: float, written_s: float) -> InFlight:
         """What a reader may lack of the results of the input that was written before a moment."""

@@ -14,7 +14,7 @@ were received decide the order of its records, and the marks that were processed
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from functools import lru_cache
 from typing import Any, Final
 
@@ -39,6 +39,7 @@ class Writer(Struct, eq=False, gc=False):
     time_ms: its greatest stream time; at least that after a joint mark.
     processed_ms: the time up to which it has processed its input.
     noted_offset: that of the last mark that was applied.
+    marked_ms: the time in that mark. After a restart, `time_ms` is at least the reader's stream time.
     """
 
     members: int
@@ -46,6 +47,7 @@ class Writer(Struct, eq=False, gc=False):
     time_ms: int = -1
     processed_ms: int = -1
     noted_offset: int = -1
+    marked_ms: int = -1
 
     @property
     def limit_ms(self) -> int:
@@ -96,6 +98,14 @@ class Writers:
             return EVERYTHING
         return min([row.processed_ms for row in self.rows if row.members & members], default=-1)
 
+    def times(self) -> Iterator[tuple[int, bool]]:
+        """See `StreamTime.partition_times`."""
+        for row in self.rows:
+            if row.state == FILTERING:
+                yield max(row.marked_ms, row.processed_ms), False
+            elif row.members & ~self._absent:
+                yield row.marked_ms, row.state == IDLE
+
     def slowest(self) -> int | None:
         """The number of a writer that has the least limit; None if all are idle."""
         rows = [row.members for row in self.rows if row.limit_ms == self.limit_ms < EVERYTHING]
@@ -138,6 +148,7 @@ class Writers:
                     continue
                 same, row.time_ms = row, mark.time_ms
             row.state, row.processed_ms, row.noted_offset = mark.state, processed_ms, offset
+            row.marked_ms = mark.time_ms
         self._sum_up()
         return mark
 

@@ -265,17 +265,31 @@ class Intake:
             timed = {(one, task.partition) for task in tasks for one in task.progress.timed_topics}
             ends = self._reader.seen_ends(timed & fetched)
             for part in timed:
+                progress = owners[part].progress.inputs[part[0]]
                 if part in ends:
-                    self._follow_leader(part, ends[part], wait_s, now_s)
+                    failed_s = now_s if part in cut_off else self._reader.last_error_s
+                    confirmed_s = self._reader.confirmed_s(part, ends[part])
+                    view = LeaderView(
+                        self._reader.leader_epoch(part), ends[part], confirmed_s, failed_s
+                    )
+                    self._follow_leader(part, view, wait_s, now_s)
                 failover = self._failovers.get(part) if part in fetched else None
-                is_awaited = failover is not None and failover.awaits_producers(now_s)
-                owners[part].progress.inputs[part[0]].awaits_producers = is_awaited
+                progress.awaits_producers = failover is not None and failover.awaits_producers(
+                    now_s
+                )
+                if failover is not None and progress.wait_s:
+                    progress.producers.writable_s = failover.writable_s
 
-    def _follow_leader(self, part: TopicPart, end: int, wait_s: float, now_s: float) -> None:
-        view = LeaderView(self._reader.leader_epoch(part), end, self._reader.confirmed_s(part, end))
-        if part not in self._failovers or self._failovers[part].is_outdated(now_s):
+    def _follow_leader(
+        self, part: TopicPart, view: LeaderView, wait_s: float, now_s: float
+    ) -> None:
+        if (failover := self._failovers.get(part)) is None:
             self._failovers[part] = Failover(view, wait_s)
-        elif self._failovers[part].note(view, now_s):
+            return
+        failover.note_outage(view, now_s)
+        if failover.is_outdated(now_s):
+            self._failovers[part] = Failover(view, wait_s, failover.writable_s)
+        elif failover.note(view, now_s):
             log.warning(_LEADER_FAILED, self._topics.topology.app, *part, wait_s)
 
     def _sample_ends(self, task: Task, now_s: float) -> None:

@@ -87,7 +87,7 @@ class SessionOptions:
     def timing_of(self, topology: Topology) -> Timing:
         """In lockstep all producers are silent between two steps, and all that they wrote has arrived."""
         if self.is_lockstep:
-            return replace(self.timing, wait_s=0, arrival_s=0)
+            return replace(self.timing, wait_s=0, arrival_s=0, join_wait_s=0)
         wait_ms = topology.time_rules.wait_ms
         return self.timing if wait_ms is None else replace(self.timing, wait_s=wait_ms / 1000)
 

@@ -23,7 +23,7 @@ from flowlog.streams.progress.timing import Timing
 from flowlog.streams.progress.writer_commits import WriterCommits
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import TaskPosition, decode_position
-from flowlog.streams.topology.analysis.progress import WatchedWriter, watched_writers
+from flowlog.streams.topology.analysis.watched_writers import WatchedWriter, watched_writers
 from flowlog.streams.topology.topology import TaskId
 
 from .links import Links
@@ -61,13 +61,16 @@ class UpstreamWatch:
     def __init__(self, links: Links, timing: Timing) -> None:
         self._links, self._timing = links, timing
         topology = links.topics.topology
-        self._writers = watched_writers(topology, links.topics.counts)
+        self._writers = watched_writers(
+            topology, links.topics.counts, with_own_inputs=timing.wait_s > 0
+        )
+        self._repartitions = {
+            written.topic.name for part in topology.sub_topologies for written in part.writes
+        }
+        self._watched_repartitions = self._repartitions & self._writers.keys()
         self.commits: Mapping[str, WriterCommits] = {
-            written.topic.name: WriterCommits(
-                one.number for one in self._writers.get(written.topic.name, ())
-            )
-            for part in topology.sub_topologies
-            for written in part.writes
+            topic: WriterCommits(writer.number for writer in self._writers.get(topic, ()))
+            for topic in (*self._repartitions, *self._writers)
         }
         self.local_parts: list[TopicPart] = []
         """Those that this worker reads, and whose ends matter to a reader."""
@@ -120,29 +123,50 @@ class UpstreamWatch:
         progress, offsets = task.progress, task.committed_offsets
         if topic in progress.marks.backfilled or _owes_records(task.committed_position, topic):
             return
-        complete_s = inf
+        complete_s = passable_s = inf
         for name in writer.inputs:
-            if one := progress.inputs.get(name):
-                complete_s = min(complete_s, self._complete_s(name, one.ends, offsets.get(name, 0)))
-        commits.note(writer.number, progress.committed_s, complete_s, progress.next_input_ms(topic))
+            if read := progress.inputs.get(name):
+                received_s = read.ends.complete_s(offsets.get(name, 0))
+                complete_s = min(complete_s, self._complete_s(name, received_s))
+                if name not in writer.circular:
+                    passable_s = min(
+                        passable_s, self._passable_s(name, received_s, task.committed_position)
+                    )
+        next_ms = progress.next_input_ms(topic)
+        commits.note(writer.number, progress.committed_s, complete_s, next_ms, passable_s)
 
     def _note_remote(self, commits: WriterCommits, topic: str, writer: WatchedWriter) -> None:
         since_s, complete_s, request = -inf, inf, self._drain_request
+        passable_s = inf
         for name in writer.inputs:
-            one = self._remote[name, writer.task.partition]
-            if (at := one.position) is None or topic not in at.sent or _owes_records(at, topic):
+            read = self._remote[name, writer.task.partition]
+            if (position := read.position) is None or _owes_records(position, topic):
                 return
-            since_s = max(since_s, one.committed_s)
-            if request and name not in self.commits and request in (at.stopped, at.finished):
-                complete_s = min(complete_s, one.asked_s)  # It reads no further in this version.
-            else:
-                complete_s = min(complete_s, self._complete_s(name, one.ends, one.offset))
-        commits.note(writer.number, since_s, complete_s, None)
+            if topic in self._repartitions and topic not in position.sent:
+                return
+            since_s = max(since_s, read.committed_s)
+            has_stopped = request and request in (position.stopped, position.finished)
+            if has_stopped and name not in self._repartitions:
+                complete_s = min(complete_s, read.asked_s)  # It reads no further in this version.
+                continue
+            received_s = read.ends.complete_s(read.offset)
+            complete_s = min(complete_s, self._complete_s(name, received_s))
+            if name not in writer.circular:
+                passable_s = min(passable_s, self._passable_s(name, received_s, position))
+        commits.note(writer.number, since_s, complete_s, None, passable_s)
 
-    def _complete_s(self, topic: str, ends: EndOffsets, offset: int) -> float:
-        """Of a task that has committed this offset of one of its inputs."""
-        received_s = ends.complete_s(offset)
-        return self.commits[topic].complete_s(received_s) if topic in self.commits else received_s
+    def _complete_s(self, topic: str, received_s: float) -> float:
+        """How far a task is complete that has committed all that this input had at a moment."""
+        if topic in self._repartitions:
+            return self.commits[topic].complete_s(received_s)
+        return received_s
+
+    def _passable_s(self, topic: str, received_s: float, position: TaskPosition) -> float:
+        """How far such a task is passable."""
+        passable_s = self.commits[topic].passable_s(received_s) if topic in self.commits else inf
+        if topic in position.delays_ms and (position.is_idle or topic in position.silent):
+            return min(passable_s, received_s - position.delays_ms[topic] / 1000)
+        return passable_s
 
     # Requests
 
@@ -163,7 +187,9 @@ class UpstreamWatch:
 
     def _paused(self, task: Task) -> list[TopicPart]:
         inputs = task.progress.inputs
-        return [p for p in task.parts if p[0] in self._writers and inputs[p[0]].is_paused]
+        return [
+            p for p in task.parts if p[0] in self._watched_repartitions and inputs[p[0]].is_paused
+        ]
 
     def _ask(self, remote: list[TopicPart], paused: list[TopicPart], asked_s: float) -> _Answer:
         admin = self._links.quick_admin
@@ -184,7 +210,7 @@ class UpstreamWatch:
         for partition, end in answer.ends.items():
             if (part := (partition.topic, partition.number)) in remote:
                 self._remote[part].ends.note(end, answer.seen_s, answer.asked_s)
-            elif part in local and part[0] in self._writers:
+            elif part in local and part[0] in self._watched_repartitions:
                 local[part].note(end, answer.seen_s, answer.asked_s)
         for entry in answer.commits:
             if (entry.topic, entry.partition) in remote:

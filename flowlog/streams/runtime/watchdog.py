@@ -98,6 +98,16 @@ class Watchdog:
         this_thread.on_failure = None
         self._background.join()
 
+    def hanging_call(self) -> str:
+        """A sentence on the call that has not returned for long; "" if there is none. For any thread."""
+        now_s = self._clock.monotonic_s()
+        if self._batch is not None and (call_s := now_s - self.progress_s) > PATIENCE_S:
+            return f"{self._place()} has not returned for {call_s:.0f} s"
+        call = self._runner.oldest()
+        if call is not None and call.started_s is not None and now_s - call.started_s > PATIENCE_S:
+            return f"a call of {call.caller.step.name} has not returned for {now_s - call.started_s:.0f} s"
+        return ""
+
     # The task thread
 
     def note_poll(self) -> None:

@@ -149,7 +149,9 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     stream_time_ms: -1 before any record.
     seen_ms: the latest time of its inputs, while stream time waits for another of them.
     is_settling: stream time will move on once the silent partitions are known to be still silent.
-    clocks: the greatest times of the streams that it reads directly, if they are ahead of stream time.
+    clocks: the greatest times of the streams that it reads directly, if they are not the stream time.
+    delays_ms: by input, see `Producers.delay_s`; short ones are left out.
+    join_hold: see `JoinHold`.
     writers: the times of the tasks that write its repartition topics; see `stream_time`.
     done: repartition records processed beyond the committed offset; see `merged_input`.
     sent: the highest timestamps that it has sent to repartition topics.
@@ -202,6 +204,8 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     seen_ms: int = msgspec.field(default=-1, name="sn")
     is_settling: bool = msgspec.field(default=False, name="se")
     clocks: dict[str, int] = msgspec.field(default_factory=dict, name="ck")
+    delays_ms: dict[str, int] = msgspec.field(default_factory=dict, name="dl")
+    join_hold: tuple[int, int] | None = msgspec.field(default=None, name="jh")
     first_times: dict[str, int] = msgspec.field(default_factory=dict, name="ft")
     stores: tuple[str, ...] = msgspec.field(default=(), name="s")
     definition: str | Definition = msgspec.field(default="", name="df")

@@ -29,6 +29,7 @@ def start_position(
         oldest_first[-1],
         stream_time_ms=time_ms,
         seen_ms=-1,
+        join_hold=None,
         erasure=min(one.erasure for one in oldest_first),
         writers={  # Their times count from the stream time.
             topic: one.writers[topic]

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from flowlog.streams.progress import ends as ends_module
 from flowlog.streams.progress.ends import EndOffsets
+from flowlog.streams.progress.producers import Producers
 
 
 @given(st.lists(st.tuples(st.integers(0, 2), st.booleans()), min_size=1, max_size=40))
@@ -28,11 +29,11 @@ def test_a_silence_counts_only_up_to_the_last_answer_of_the_leader():
     ends = EndOffsets()
     ends.note(5, 1.0)
     ends.note(5, 60.0)
-    assert ends.unchanged_s == -inf
+    assert Producers().silence_s(ends) == -inf
     ends.note(5, 61.0, 4.0)
-    assert ends.unchanged_s == 3.0
+    assert Producers().silence_s(ends) == 3.0
     ends.note(6, 62.0, 61.5)
-    assert ends.unchanged_s < 0
+    assert Producers().silence_s(ends) < 0
 
 
 def test_an_old_answer_changes_nothing_but_a_truncation_does():

@@ -32,7 +32,13 @@ class Reader:
         self.clocks = {name: InputClock(self.inputs[name], -1) for name in streams}
         self.checked_s = self.now_s = 0.0
         self.time = StreamTime(
-            now_ms, self.writers, self.clocks, lambda *_: self.checked_s, TIMING, backdated={}
+            now_ms,
+            self.writers,
+            self.clocks,
+            lambda *_: self.checked_s,
+            lambda *_: self.checked_s,
+            TIMING,
+            backdated={},
         )
 
         self.time._last_input_s = 0.0

@@ -74,7 +74,7 @@ def test_a_pause_of_one_producer_loses_clicks_only_beyond_the_wait(start, caplog
     assert (results(run) == [2] * 35) != is_lost
     if is_lost:
         assert "came after in-0 had been silent for 15 s" in caplog.messages[0]
-        assert 'fl.App(wait="16s") or grace="13s" would have kept them' in caplog.messages[0]
+        assert 'fl.App(wait="16s") or grace="3s" would have kept them' in caplog.messages[0]
     assert bool(caplog.messages) == is_lost
 
 

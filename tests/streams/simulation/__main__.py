@@ -9,6 +9,7 @@ rebuild, the order after `by`, and the row of any join without `history=`. Rando
 planted bugs that trust outdated marks, so the tests find these by stalling a task.
 
 With --lagging the producers lag, pause and load files too, and a model says which records may be late.
+A third of those seeds have useless records, rare topics, outages and slow calls; see `silences`.
 """
 
 import argparse

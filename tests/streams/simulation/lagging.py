@@ -27,7 +27,7 @@ from tests.streams.random_apps import (
     by_key,
     spans,
 )
-from tests.streams.simulation import runs
+from tests.streams.simulation import runs, silences
 
 WAITS_S = 1, 2, 4
 SPAN_MS = 300
@@ -114,7 +114,7 @@ class LaggingApp(RandomApp):
     """Its streams are out of step, so only a sorter puts merged records in order."""
 
     def __init__(self, seed, promises):
-        super().__init__(seed, promises=promises, wait=f"{WAITS_S[seed % len(WAITS_S)]}s")
+        super().__init__(seed, promises=promises, wait=f"{WAITS_S[seed // 3 % len(WAITS_S)]}s")
 
     def kinds_of_steps(self, steps):
         return [*steps, self.sorted, self.sorted]
@@ -339,7 +339,7 @@ def run_traced(seed, fault_seed):
 
 def run(seed, schedule=0):
     """Another `schedule` gives the same app with other producers, timing and faults."""
-    return (run_traced if seed % 2 else run_random)(seed, seed + (schedule << 32))
+    return (run_random, run_traced, silences.run)[seed % 3](seed, seed + (schedule << 32))
 
 
 def problem(seed, schedule=0):

@@ -97,15 +97,15 @@ BUGS = {
     ),
     # Progress
     "a writer that says it is idle is believed": Bug(
-        "progress.stream_time:StreamTime._passes_some",
+        "progress.stream_time:StreamTime.passes_some",
         "if writers.passed:",
         "if False:",
         stall=writer_starts_late,
     ),
     "a writer's commit counts before its records are read": Bug(
-        "progress.task_progress:TaskProgress._processed_at",
-        "received_s = self._buffers[topic].taken_s",
-        "received_s = inf",
+        "progress.writer_commits:WriterCommits._received",
+        "commit.since_s < received_s",
+        "True",
         stall=reader_was_away,
     ),
     "an open transaction counts as the end of the input": Bug(

@@ -78,7 +78,7 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     if inventory.positions:
         notes: list[str] = []
         inputs += input_rows(cluster, name, topology, notes.append)
-        yield check_lag(inputs, given)
+        yield check_lag(inputs, given, obstacle_of(activity, first))
         yield from (Finding("lag-seconds", "skipped", note) for note in notes)
     connectors = connector_rows(cluster, activity)
     yield from check_deleted([*inputs, *connectors])
@@ -171,6 +171,10 @@ def check_workers(activity: AppActivity, app: str, has_run: bool) -> Iterator[Fi
                 "unreachable": "if it runs, start it with --http at an address that others can reach",
             }.get(worker.status, "")
             yield Finding("workers", status, f"{name} cannot be read: {worker.problem}", hint)
+        elif worker.report.hanging_call:
+            status = "failed" if worker.report.unready_reason == STUCK else "warning"
+            message = f"in {name}, {worker.report.hanging_call}"
+            yield Finding("workers", status, message, "give that call a timeout")
         elif (reason := worker.report.unready_reason) == STUCK:
             hint = "a call does not return; the worker's log has its line. Give it a timeout"
             yield Finding("workers", "failed", f"{name} is not ready: {reason}", hint)
@@ -191,7 +195,15 @@ def check_worker_versions(activity: AppActivity) -> Iterator[Finding]:
             yield Finding("worker-version", "ok", message)
 
 
-def check_lag(inputs: Sequence[Row], app: str) -> Finding:
+def obstacle_of(activity: AppActivity, before: AppActivity) -> str:
+    """What holds records up, if more workers would not help; else ""."""
+    for worker in activity.workers:
+        if worker.report and worker.report.hanging_call:
+            return worker.report.hanging_call
+    return next((finding.message for finding in check_waits(activity, before)), "")
+
+
+def check_lag(inputs: Sequence[Row], app: str, obstacle: str = "") -> Finding:
     """How long the oldest unread record has waited."""
     unread = plural(sum(row["lag"] for row in inputs), "record")
     worst = max(inputs, key=lambda row: row["lag_seconds"] or 0, default=None)
@@ -202,6 +214,8 @@ def check_lag(inputs: Sequence[Row], app: str) -> Finding:
     message = f"{unread} unread; the oldest, in {worst['topic']}, has waited {waited}"
     if worst["lag_seconds"] < LAG_S:
         return Finding("lag", status, message)
+    if obstacle:
+        return Finding("lag", "warning", message, f"the likely cause: {obstacle}")
     hint = "if the lag does not shrink, speed up the busiest step or add workers"
     return Finding("lag", "warning", message, hint, f"flowlog app top {app}")
 
@@ -280,6 +294,8 @@ def check_steps(activity: AppActivity, app: str) -> Finding:
     each = f", {short_time(step.record_s)} a record" if step.record_s else ""
     message = f"the busiest step is {step.name}: {share:.0%} of the time{each}"
     places = sum(one.concurrency for one in activity.graph.steps if one.name == step.name)
+    if any(worker.report and worker.report.hanging_call for worker in activity.workers):
+        return Finding("steps", "skipped", "the steps are not measured while a call hangs")
     if not places and share >= FULL_SHARE:
         hint = (
             "if it waits for I/O, give it concurrency=; if it computes, add workers (--processes)"

@@ -247,6 +247,16 @@ ALERTS: Final = (
         "`flowlog doctor APP` explains the kind of loss, and the worker's log names the topic, step or connector.",
     ),
     Alert(
+        "FlowlogTimeHeld",
+        "warning",
+        "10m",
+        # A partition that has had no usable record is behind by no known time.
+        "max by (app, partition) (flowlog_stream_time_held_seconds > 300"
+        f" unless flowlog_stream_time_behind_seconds < 300) {_UNLESS_INACTIVE}",
+        "Windows and timers of {{ $labels.app }} wait for {{ $labels.partition }}, which is over 5 minutes behind.",
+        "State grows until it catches up. `flowlog doctor APP` says what it waits for; also check the clocks of its producers.",
+    ),
+    Alert(
         "FlowlogWorkerDown",
         "warning",
         "2m",

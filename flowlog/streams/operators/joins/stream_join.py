@@ -8,6 +8,8 @@ sides are buffered until nothing can join them any more.
 - An unmatched row is emitted alone (left and outer joins) once stream time is past the end
   of its own bounds by more than grace. It has left the buffer then: a row that comes still later
   does not join it, so no result is ever retracted.
+- While stream time passes a silent partition, the rows of a side that is never emitted alone stay,
+  and the other side's rows are late only by `JoinTime`.
 
 `join_buffer` says how the rows are stored.
 """
@@ -120,7 +122,9 @@ class StreamJoin(Operator):
             if key is None or value is None:
                 self._process_null(side, row, results)
                 continue
-            if timestamp_ms + late_ms < stream_time_ms:
+            if timestamp_ms + late_ms < stream_time_ms and timestamp_ms + late_ms < self._expiry_ms(
+                other, stream_time_ms
+            ):
                 self.late.append(row)
                 continue
             from_ms, to_ms = timestamp_ms - before_ms, timestamp_ms + after_ms
@@ -186,9 +190,15 @@ class StreamJoin(Operator):
         if self.due is not None:
             return results + self._take_overdue()
         self._settled_ms = stream_time_ms
-        for buffer in self._buffers:
-            buffer.expire(stream_time_ms, self.step_rows)
+        for side, buffer in enumerate(self._buffers):
+            buffer.expire(self._expiry_ms(side, stream_time_ms), self.step_rows)
         return results
+
+    def _expiry_ms(self, side: int, stream_time_ms: int) -> int:
+        """The time by which the rows of a side are forgotten."""
+        if self.join_time_ms is None or self._may_be_alone[side]:
+            return stream_time_ms
+        return min(self.join_time_ms, stream_time_ms)
 
     def resume_due(self, stream_time_ms: int, count: int) -> None:
         """The rows that were emitted have left the store."""

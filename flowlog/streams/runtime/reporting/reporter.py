@@ -71,6 +71,7 @@ class Reporter:
             pid=os.getpid(),
             uptime_s=time.monotonic() - self._started_s,
             unready_reason=reason or "",
+            hanging_call=session.watchdog.hanging_call(),
             graph=graph,
             steps=_steps(graph, topics, counts.values(), self._times),
             topics=dict(topics),

@@ -24,6 +24,7 @@ from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.stored.commit_link import link_header
+from flowlog.streams.topology.analysis.delays import outlasts_silence
 from flowlog.streams.topology.code.batch_plan import plan_batches
 from flowlog.streams.topology.graph.nodes import GlobalTableNode, MapNode, Node, OperatorNode
 from flowlog.streams.topology.segment import Segment
@@ -33,7 +34,7 @@ from .async_stage import AsyncStage
 from .batch_ways import ColumnWay, FrameWay, writers_of
 from .building import OperatorStages
 from .old_records import OldRecords
-from .stages import OperatorStage, TaskStage
+from .stages import OperatorStage, TaskStage, delayed_ms
 from .step_writer import StepWriter
 from .surroundings import Surroundings
 from .task_calls import TaskCalls
@@ -120,6 +121,7 @@ class Pipeline:
             for stage in sub_topology.stages
         }
         self.operator_stages = list(self._operators)
+        self._joins = [stage for stage in self.operator_stages if outlasts_silence(stage.node)]
         self.is_expiring = False
         """Whether a step has rows left to delete, convert or evict, for which it needs a commit."""
         self.set_times(held_times, end_times)
@@ -201,6 +203,12 @@ class Pipeline:
         self._held_times, self._end_times = held_times, end_times
         for stage in self.operator_stages:
             stage.held_ms, stage.end_ms = held_times.get(stage.node), end_times.get(stage.node)
+
+    def set_join_time(self, time_ms: int | None) -> None:
+        """Give its joins the task's `JoinTime`; None if that is the stream time."""
+        for stage in self._joins:
+            own_ms = None if time_ms is None else delayed_ms(time_ms, stage.delay_ms)
+            stage.operator.join_time_ms = own_ms
 
     def time_of(self, node: Node) -> int:
         """The stream time that a step sees."""

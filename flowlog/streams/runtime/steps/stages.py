@@ -271,6 +271,7 @@ class OperatorStage:
         self.operator = self.node.build(replace(self._context, stores=stores, now_ms=now_ms))
         self.operator.may_use_new_layout = before.may_use_new_layout
         self.operator.may_use_blocks = before.may_use_blocks
+        self.operator.join_time_ms = before.join_time_ms
 
     @property
     def has_new_layout(self) -> bool:

@@ -38,7 +38,7 @@ class Surroundings:
     """Returns the `Keyring.find` for a topic of secrets."""
     timing: Timing
     commits: Mapping[str, WriterCommits]
-    """By repartition topic."""
+    """By repartition topic, and by each other input that the app itself writes."""
     idle_clock_ms: Callable[[float], float] | None = None
     """See `Idleness.clock_ms`."""
     has_transactions: bool = False

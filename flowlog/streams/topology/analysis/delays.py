@@ -21,6 +21,14 @@ def is_awaited(node: Node) -> bool:
     return any(child.time.affects_results or is_awaited(child) for child in node.children)
 
 
+def outlasts_silence(node: Node) -> bool:
+    """Whether a step goes by `JoinTime`.
+
+    A later window may find such a pair late. So a join before one keeps the record in its `late=` topic.
+    """
+    return node.time.keeps_partners and not (node.late_topic is not None and is_awaited(node))
+
+
 def is_guarded(node: Node) -> bool:
     """Whether a step's results reach a step that `refuses_ahead`, in any task."""
     return any(child.time.refuses_ahead or is_guarded(child) for child in node.children)

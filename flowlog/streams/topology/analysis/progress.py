@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Collection, Mapping
+from typing import Final
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.errors import TopologyError
@@ -15,7 +15,7 @@ from flowlog.streams.progress.timing import Timing
 from flowlog.streams.progress.writers import SORTED_WRITERS_MAX, WRITERS_MAX
 from flowlog.streams.serdes.stand_ins import partial_decoder
 from flowlog.streams.topology.graph.nodes import Node
-from flowlog.streams.topology.graph.walks import reaches
+from flowlog.streams.topology.graph.walks import reaches, steps_from
 from flowlog.streams.topology.topology import (
     NO_TASK,
     Repartition,
@@ -25,9 +25,10 @@ from flowlog.streams.topology.topology import (
     Topology,
 )
 
-from .delays import backdated_ms, holders, is_awaited
+from .delays import backdated_ms, holders, is_awaited, outlasts_silence
 from .loops import inputs_behind, waiting_pairs
 from .used_fields import time_fields
+from .watched_writers import writer_inputs
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -35,14 +36,6 @@ _TOO_MANY: Final = (
     "%d tasks write %s, and only the records of %d can be sorted by time: on a backlog, joins and"
     " folds get them out of order. Read fewer partitions"
 )
-
-
-class WatchedWriter(NamedTuple):
-    """A task that writes a repartition topic, its number there, and the inputs that it waits for."""
-
-    number: int
-    task: TaskId
-    inputs: Sequence[str]
 
 
 def plan_progress(
@@ -94,49 +87,17 @@ def plan_progress(
         lookups=sub_topology.topics_only_looked_up([one.node for one in sub_topology.writes]),
         idle_close=_idle_close(topology, sub_topology),
         timing=timing,
+        reach_ms=_reach_ms(sub_topology),
+        has_join_time=any(outlasts_silence(node) for node in sub_topology.stores),
     )
 
 
-def watched_writers(
-    topology: Topology, counts: Mapping[str, int]
-) -> dict[str, list[WatchedWriter]]:
-    """The writers of the repartition topics that lead to a step which goes by time or order.
-
-    A topic comes after those that its writers wait for.
-    """
-    found: dict[str, list[WatchedWriter]] = {}
-
-    def add(topic: str) -> None:
-        inputs = _writer_inputs(topology, topic)
-        for name in {name for names in inputs.values() for name in names}:
-            if name not in found and topology.writers_of(name):
-                add(name)
-        found[topic] = [
-            WatchedWriter(
-                n, task, [t for t in inputs[task.sub_topology] if task.partition < counts[t]]
-            )
-            for n, task in enumerate(topology.writer_tasks(topic, counts))
-            if task != NO_TASK
-        ]
-
-    for part in topology.sub_topologies:
-        follows_clock = any(stage.node.time.has_wall_timers for stage in part.stages)
-        is_timed = follows_clock or any(is_awaited(source.node) for source in part.sources)
-        for name in (source.topic.name for source in part.sources if source.is_repartition):
-            is_needed = is_timed or topology.is_merged_by_time(name) or topology.is_in_loop(name)
-            if is_needed and name not in found:
-                add(name)
-    return found
-
-
-def _writer_inputs(topology: Topology, topic: str) -> dict[int, list[str]]:
-    """By sub-topology that writes a topic, its inputs except those that wait for that topic."""
-    return {
-        part.number: [t for t in part.topics if t not in inputs_behind(topology, part, written)]
-        for part in topology.writers_of(topic)
-        for written in part.writes
-        if written.topic.name == topic
-    }
+def _reach_ms(sub_topology: SubTopology) -> int:
+    """See `Plan.reach_ms`. A step's time trails those before it, so the waits add up."""
+    steps = steps_from(*(source.node for source in sub_topology.sources))
+    return sum(
+        step.window.wait_ms if step.window else step.time.own_delay_ms or 0 for step in steps
+    )
 
 
 def _read(
@@ -148,7 +109,7 @@ def _read(
         name=name,
         writers=writers,
         absent={number for number, task in enumerate(writers) if task == NO_TASK},
-        writer_inputs=_writer_inputs(topology, name),
+        writer_inputs=writer_inputs(topology, name),
         is_sorted=name in topics and topology.is_merged_by_time(name),
         has_equal_writers=len(topology.writers_of(name)) == 1,
         is_in_loop=topology.is_in_loop(name),

@@ -36,6 +36,8 @@ class TimeFacts(NamedTuple):
     """The grace by which it judges whether a record is late, if it has windows or sorts."""
     missed_after_ms: int | None = None
     """A record that is not late, but so far behind its time, may change results that it has emitted."""
+    keeps_partners: bool = False
+    """It keeps rows for later records to pair with, and no result waits for it to forget them."""
     groups_own_hops: bool = False
     """Its records are hopping windows like its own; see `regrouped_windows`."""
     has_wall_timers: bool = False

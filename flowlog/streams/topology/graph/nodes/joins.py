@@ -105,6 +105,7 @@ class StreamJoinNode(FunctionNode, StoreNode):
             has_windows=True,
             own_delay_ms=max(self.before_ms, self.after_ms, 0) + self.grace_ms,
             missed_after_ms=self.grace_ms if awaits_partners else None,
+            keeps_partners=not self.keeps_versions and self.how != "outer",
         )
 
     @property

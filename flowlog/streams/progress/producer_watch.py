@@ -1,0 +1,70 @@
+"""Looks at the records that a task processes, and tells `Producers` what they show."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Any, Final
+
+from .inputs import InputTopic
+from .timing import Timing
+
+MEASURE_S: Final = 1.0
+"""The delay of at most one record is measured in this time, because that decodes it once more."""
+
+
+class ProducerWatch:
+    """Follows one input that moves time and is not a repartition topic."""
+
+    def __init__(
+        self, topic: InputTopic, timing: Timing, reach_ms: int, wall_clock: Callable[[], int]
+    ) -> None:
+        """`reach_ms`: see `Plan`. `wall_clock` gives ms since 1970."""
+        self._topic = topic
+        self._producers = topic.progress.producers
+        self._reach_ms = reach_ms
+        self._wall_clock = wall_clock
+        self._delay_max_s = max(0.0, timing.wait_s - timing.wake_s)
+        self._arrived_s = self._measured_s = -inf
+        self._batch: Sequence[Any] = ()
+
+    def note_arrival(self, first: Any, partition_ms: int, now_s: float) -> None:
+        """Messages have arrived. `partition_ms`: the greatest event time before them."""
+        self._arrived_s = now_s
+        if not self._delay_max_s or now_s < self._measured_s + MEASURE_S:
+            return
+        self._measured_s = now_s
+        if (time_ms := self._usable_ms(first, partition_ms)) is None:
+            return
+        ends = self._topic.progress.ends
+        if ends.complete_s(first.offset()) == -inf:  # It was there before the task started.
+            written_ms = first.timestamp()[1]
+        else:
+            written_ms = self._wall_clock() - (now_s - ends.written_s(first.offset())) * 1000
+        self._producers.note_delay(min((written_ms - time_ms) / 1000, self._delay_max_s))
+
+    def begin_batch(self, messages: Sequence[Any]) -> None:
+        """These messages are about to be processed. Until then they count as useful."""
+        self._batch = messages
+        self._producers.send_only_useless = False
+
+    def end_batch(self, partition_ms: int, *, has_moved_time: bool) -> bool:
+        """Return whether the messages have ended a silence."""
+        messages, self._batch = self._batch, ()
+        times_ms = (self._usable_ms(message, partition_ms) for message in reversed(messages))
+        # A later timestamp that has not moved time is that of a record which could not be decoded.
+        is_useful = has_moved_time or any(
+            time_ms is not None and time_ms <= partition_ms for time_ms in times_ms
+        )
+        if is_useful:
+            self._producers.note_heard(self._arrived_s)
+        else:
+            self._producers.send_only_useless = True
+        return is_useful
+
+    def _usable_ms(self, message: Any, partition_ms: int) -> int | None:
+        """A record's time; None if it has none, is far ahead, or is late for all steps."""
+        time_ms = self._topic.believed_ms(message)
+        if time_ms is None or time_ms + self._reach_ms < partition_ms:
+            return None
+        return time_ms

@@ -1,0 +1,61 @@
+"""What a task knows of the producers of one partition: when they were last heard, and their delay.
+
+Silence is about producers, and the end offset alone does not show it. With `wait="10s"`:
+
+    second 0    a click arrives                        the silence begins
+    second 4    a record that cannot be decoded        it goes on: time cannot follow that record
+    second 8    a click from a clock reset to 2000     it goes on: that is late in its own partition
+    second 10                                          silent, so time passes the partition
+
+If the broker had been away from second 3 to 8, the silence would begin again once producers can be
+back. If the app itself writes the topic, it lasts only as far as those steps have finished their input.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from .ends import EndOffsets
+
+DELAY_DECAY: Final = 0.9
+"""A long delay is forgotten slowly, so that one punctual record does not make the next one late."""
+
+
+class Producers:
+    """The producers of one input partition."""
+
+    __slots__ = ("_heard_s", "delay_s", "own_steps_s", "send_only_useless", "writable_s")
+
+    def __init__(self) -> None:
+        self.send_only_useless = False
+        """Whether the last records that the task has processed were of no use for time."""
+        self.writable_s = -inf
+        """They may not have been able to write before this moment; see `Failover`."""
+        self.own_steps_s = inf
+        """The app's steps that write the topic have sent the results of all input up to this moment."""
+        self.delay_s = 0.0
+        """How long after its event time a record is written."""
+        self._heard_s = -inf
+
+    def note_heard(self, now_s: float) -> None:
+        """A record that time can follow has arrived, or may have before the task started."""
+        self._heard_s = now_s
+        self.send_only_useless = False
+
+    def note_delay(self, delay_s: float) -> None:
+        self.delay_s = max(delay_s, self.delay_s * DELAY_DECAY)
+
+    def heard_s(self, ends: EndOffsets) -> float:
+        """When they last wrote anything but useless records; -inf if they were silent at the start."""
+        return self._heard_s if self.send_only_useless else ends.last_moved_s
+
+    def silence_s(self, ends: EndOffsets, *, counts_own_steps: bool = True) -> float:
+        """For how long they are known to have had nothing to write."""
+        since_s = max(self.heard_s(ends), self.writable_s)
+        if since_s == -inf:
+            return inf
+        until_s = ends.last_confirmed_s
+        if counts_own_steps:
+            until_s = min(until_s, self.own_steps_s)
+        return until_s - since_s
