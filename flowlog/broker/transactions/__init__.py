@@ -1,0 +1,1 @@
+"""The transaction coordinator. Start with `coordinator`, which follows one transaction."""

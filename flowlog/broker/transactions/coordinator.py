@@ -1,5 +1,22 @@
 """`TransactionCoordinator`: the async shell around transaction state, called by request handlers.
 
+A producer with the transactional id "pay" commits records to the partitions a-0 and b-0:
+
+    event                          stored in `__transaction_state`    what follows
+    InitProducerId                 Empty                              a producer id and epoch
+    AddPartitionsToTxn a-0, b-0    Ongoing, with a-0 and b-0          the timeout begins
+    Produce to a-0 and to b-0                                         each leader asks `admit`
+    EndTxn, commit                 PrepareCommit                      the answer, and the markers
+    a-0 and b-0 have the marker    CompleteCommit                     the next one may begin
+
+The outcome is final once PrepareCommit is committed: a coordinator that takes over finds that
+record, and sends the markers again. A read_committed consumer gets a partition's records only after
+the marker. If the transaction times out while it is Ongoing, or a new producer initializes "pay",
+the coordinator writes PrepareAbort with a higher epoch, which fences the old producer.
+
+With transaction version 2 (KIP-890), `admit` adds the partitions, and each EndTxn raises the epoch.
+`transitions` has these rules, `shard` applies them to stored state, and `markers` sends markers.
+
 A method returns its response, or an awaitable if it must wait for a log commit, a producer id or a
 completing transaction. Client errors and unavailable shards are reported in the response, not
 raised.

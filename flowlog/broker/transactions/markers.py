@@ -1,4 +1,4 @@
-"""Transaction markers, and the port that writes them to a transaction's partitions."""
+"""Transaction markers, and `MarkerSender`, which gets one into each partition of a transaction."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Marker(NamedTuple):
 
 
 class MarkerPort(Protocol):
-    """Where markers are written."""
+    """The interface through which markers are written to partitions."""
 
     def write(
         self, marker: Marker, partitions: Collection[TopicPartition]
@@ -146,7 +146,7 @@ class MarkerSender:
                     self._unfinished.append((ending, left))
 
     def _send_first(self, ending: Ending) -> Left | None:
-        """None if the transaction is complete."""
+        """Try the markers for the first time; return what is left, or None if all is complete."""
         outcomes = self._write(ending, ending.transaction.partitions)
         if isinstance(outcomes, Awaitable):
             return outcomes
@@ -167,7 +167,10 @@ class MarkerSender:
             await self._wake.wait()
 
     async def _finish(self, ending: Ending, left: Left) -> None:
-        """After an error it is unknown which markers were written. A second one does no harm."""
+        """Write the remaining markers; after an error, write all of them again.
+
+        After an error it is unknown which markers were written. A second one does no harm.
+        """
         if not await attempt(self._write_rest, ending, left):
             await retrying(self._write_rest, ending, ending.transaction.partitions)
 

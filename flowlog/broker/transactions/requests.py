@@ -19,7 +19,7 @@ from .transaction import (
 
 
 class Initialize(NamedTuple):
-    """InitProducerId with a transactional id.
+    """An InitProducerId request with a transactional id.
 
     `expected` is the producer that is recovering from an error (KIP-360). None starts a new
     producer incarnation and fences the previous owner of the transactional id.
@@ -43,7 +43,7 @@ class Initialized(NamedTuple):
 
 
 class AddPartitions(NamedTuple):
-    """Add partitions atomically, for AddPartitionsToTxn and other requests that add them.
+    """A request to add partitions atomically: AddPartitionsToTxn, or another that adds them.
 
     `client_version`: the transaction version that the client speaks.
     """
@@ -55,7 +55,7 @@ class AddPartitions(NamedTuple):
 
 
 class End(NamedTuple):
-    """EndTxn."""
+    """An EndTxn request, which commits or aborts the producer's transaction."""
 
     transactional_id: str
     producer: Producer

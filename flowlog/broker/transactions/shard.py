@@ -162,7 +162,7 @@ class TransactionShard:
         return transaction is not None and transaction.state.is_ending
 
     def initialize(self, request: Initialize, now: Now) -> Decision[Initialized, TransactionRecord]:
-        """Raises `NoProducerIdError`."""
+        """Decide an InitProducerId request. Raises `NoProducerIdError`."""
         decided = initialize(
             self.transactions.get(request.transactional_id),
             request,
@@ -194,7 +194,7 @@ class TransactionShard:
         return verify(self.transactions.get(transactional_id), producer, tuple(partitions))
 
     def end(self, request: End, now: Now) -> Decision[Ended, TransactionRecord]:
-        """Raises `NoProducerIdError`."""
+        """Decide an EndTxn request. Raises `NoProducerIdError`."""
         transaction = self.transactions.get(request.transactional_id)
         decided = end(transaction, request, now_ms=now.wall_ms, producer_ids=self._producer_ids)
         if isinstance(decided, ErrorCode):

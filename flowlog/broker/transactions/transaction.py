@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 
 class TransactionState(enum.IntEnum):
-    """Numbered as in `__transaction_state`."""
+    """The phase that a transaction is in, numbered as in `__transaction_state`."""
 
     EMPTY = 0
     ONGOING = 1
@@ -150,7 +150,7 @@ DAY_MS = 24 * 3_600_000
 
 @dataclass(frozen=True, slots=True)
 class TransactionConfig:
-    """Times in milliseconds. Defaults are Kafka's."""
+    """The transaction coordinator's settings. Times are in milliseconds; defaults are Kafka's."""
 
     partition_count: int = 50  # transaction.state.log.num.partitions
     max_timeout_ms: int = 900_000  # transaction.max.timeout.ms
