@@ -1,0 +1,1 @@
+"""Runs the coordinators' state machines: one shard for each partition of an internal topic."""

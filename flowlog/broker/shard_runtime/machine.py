@@ -178,7 +178,9 @@ K = TypeVar("K", bound=Hashable)
 
 
 class DeadlineQueue(Generic[K]):
-    """Each key has at most one deadline, in milliseconds of the monotonic clock.
+    """A priority queue of keys, ordered by their deadlines.
+
+    Each key has at most one deadline, in milliseconds of the monotonic clock.
 
     Rescheduled or cancelled heap entries are dropped when they reach the top.
     """

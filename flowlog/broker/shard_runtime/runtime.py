@@ -131,7 +131,7 @@ Spawn = Callable[[Callable[[], Coroutine[Any, Any, None]]], None]
 
 
 class ShardState(enum.Enum):
-    """A shard is served only while ACTIVE; CLOSED is final."""
+    """The phase of a shard's life. A shard is served only while ACTIVE; CLOSED is final."""
 
     LOADING = "loading"
     ACTIVE = "active"

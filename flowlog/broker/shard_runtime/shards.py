@@ -62,7 +62,10 @@ M = TypeVar("M", bound=Machine[Any])
 
 
 class Shards(Generic[M]):
-    """Shards by partition. Deadlines and delayed commits are handled only while `run` runs."""
+    """The shards that this broker leads, by partition.
+
+    Deadlines and delayed commits are handled only while `run` runs.
+    """
 
     def __init__(
         self,
@@ -140,7 +143,7 @@ class Shards(Generic[M]):
 
     def __iter__(self) -> Iterator[ShardRuntime[M]]:
         """Every shard that is loading or served."""
-        return (s for s in tuple(self._shards.values()) if s.state is not ShardState.CLOSED)
+        return (shard for shard in tuple(self._shards.values()) if shard.state is not ShardState.CLOSED)
 
     async def run(self) -> None:
         """Serve deadlines and commits until cancelled."""
@@ -154,8 +157,8 @@ class Shards(Generic[M]):
                 self._tasks = None
 
     def _next_deadline_ms(self) -> int | None:
-        deadlines = (s.machine.next_deadline_ms() for s in self if s.state is ShardState.ACTIVE)
-        return min((d for d in deadlines if d is not None), default=None)
+        deadlines = (shard.machine.next_deadline_ms() for shard in self if shard.state is ShardState.ACTIVE)
+        return min((deadline_ms for deadline_ms in deadlines if deadline_ms is not None), default=None)
 
     async def _serve_deadlines(self) -> None:
         while True:
