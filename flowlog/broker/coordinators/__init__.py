@@ -1,0 +1,1 @@
+"""Connects the group, transaction and share state coordinators to the rest of the broker."""

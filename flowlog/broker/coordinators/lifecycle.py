@@ -115,14 +115,14 @@ class Coordinators:
 
     async def load_after_loss(self) -> None:
         """Load, then reconcile state with logs that lost records. Call before serving clients."""
-        ends = [(one, one.log.log_end_offset) for one in self._partitions]
+        ends = [(partition, partition.log.log_end_offset) for partition in self._partitions]
         await self.load_all()
         await abort_open_transactions(
             self.transactions, self._partitions, self.markers, only_hanging=False
         )
-        await self.groups.rewind_to_ends({(one.topic, one.index): end for one, end in ends})
+        await self.groups.rewind_to_ends({(partition.topic, partition.index): end for partition, end in ends})
         await self.share_states.rewind_to_ends(
-            {(one.log.topic_id, one.index): end for one, end in ends}
+            {(partition.log.topic_id, partition.index): end for partition, end in ends}
         )
 
     async def abort_hanging_transactions(self) -> None:
@@ -130,7 +130,7 @@ class Coordinators:
 
         Call before serving clients.
         """
-        if any(one.log.producers.transactions.open for one in self._partitions):
+        if any(partition.log.producers.transactions.open for partition in self._partitions):
             await self.load_all()
             await abort_open_transactions(
                 self.transactions, self._partitions, self.markers, only_hanging=True

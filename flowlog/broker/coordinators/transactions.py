@@ -107,7 +107,10 @@ class BrokerMarkers:
         return _wait_committed(partition, end_offset)
 
     def _exists(self, topic: str, index: int) -> bool:
-        """A recreated topic may have fewer partitions than the transaction wrote to."""
+        """Whether the partition exists.
+
+        A recreated topic may have fewer partitions than the transaction wrote to.
+        """
         image = self._image.topic(topic)
         return image is not None and index < len(image.partitions)
 
