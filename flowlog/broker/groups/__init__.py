@@ -1,0 +1,1 @@
+"""The group coordinator: classic, consumer and share groups, and their committed offsets."""

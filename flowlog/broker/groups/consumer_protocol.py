@@ -30,6 +30,8 @@ NOTHING_OWNED: Final[ByName] = {}
 
 
 class Subscription(NamedTuple):
+    """The topics that a classic member subscribes to, and the partitions that it owns."""
+
     version: int
     topics: frozenset[str]
     owned: ByName = NOTHING_OWNED
@@ -37,6 +39,8 @@ class Subscription(NamedTuple):
 
 
 class ClassicAssignment(NamedTuple):
+    """The partitions that a classic group's leader has assigned to a member."""
+
     partitions: ByName
     has_user_data: bool
 

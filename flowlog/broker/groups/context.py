@@ -43,7 +43,7 @@ class GroupSettings:
 
 @dataclass(frozen=True, slots=True)
 class GroupConfig:
-    """Times in milliseconds. Defaults are Kafka's."""
+    """The group coordinator's settings. Times are in milliseconds; defaults are Kafka's."""
 
     offsets_topic_partitions: int = 50  # offsets.topic.num.partitions
     min_session_timeout_ms: int = 6_000  # group.min.session.timeout.ms
@@ -116,7 +116,7 @@ _DEFAULTS: Final = GroupSettings()
 
 
 class MemberListener(Protocol):
-    """Called when a share group member's session times out."""
+    """The callback for a share group member whose session has timed out."""
 
     def __call__(self, group_id: str, member_id: str) -> None: ...
 
@@ -132,7 +132,7 @@ def ignore_member(group_id: str, member_id: str) -> None:
 
 @dataclass(slots=True)
 class GroupContext:
-    """One object for all groups of a shard."""
+    """The settings and dependencies that all groups of a shard share."""
 
     config: GroupConfig
     topics: Topics = field(default_factory=no_topics)

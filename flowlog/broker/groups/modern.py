@@ -44,7 +44,7 @@ Own = TypeVar("Own")
 
 
 class ModernState(Generic[M, A, Own]):
-    """Members by id, with their current and target assignments.
+    """A group's durable state: its members by id, with their current and target assignments.
 
     `M` is the member metadata, `A` the current assignment, `Own` the record specific to this group
     type.
@@ -100,7 +100,10 @@ class ModernState(Generic[M, A, Own]):
                 self.epoch, self.metadata_hash = (FIRST_EPOCH, 0) if epoch is None else epoch
 
     def tombstones(self, group_id: str) -> tuple[ModernRecord[M, A] | Own, ...]:
-        """In Kafka's order: a member's assignments before the member, the group epoch last."""
+        """The records that delete the group.
+
+        In Kafka's order: a member's assignments before the member, the group epoch last.
+        """
         kind = self.kind
         return (
             *(AssignmentRecord(kind, group_id, member_id, None) for member_id in self.current),
@@ -155,7 +158,7 @@ class Overdue(NamedTuple):
 
 
 class Timers:
-    """Deadlines on the monotonic clock, in milliseconds."""
+    """The deadlines of a group's members, in milliseconds on the monotonic clock."""
 
     def __init__(self) -> None:
         self.sessions: dict[str, int] = {}
@@ -224,7 +227,7 @@ class ModernGroup(Generic[M, A, Own]):
         return "Stable" if self.state.members else EMPTY_STATE
 
     def listing(self) -> GroupListing:
-        """For these group types, the protocol type equals the group type."""
+        """The group's line in the list of groups; its protocol type equals its group type."""
         return GroupListing(self.group_id, self.kind.value, self.state_name, self.kind.value)
 
     def next_deadline_ms(self) -> int | None:
@@ -237,7 +240,7 @@ class ModernGroup(Generic[M, A, Own]):
         return self.state.tombstones(self.group_id)
 
     def is_subscribed_to(self, topic: str) -> bool:
-        return any(topic in self.state.topics_of(m) for m in self.state.members.values())
+        return any(topic in self.state.topics_of(member) for member in self.state.members.values())
 
     def replay(self, record: ModernRecord[M, A] | Own) -> None:
         """Apply a record that is in the log."""

@@ -41,7 +41,7 @@ logger = logging.getLogger("flowlog.broker.groups")
 
 
 class HeartbeatResult(NamedTuple):
-    """The answer; `assignment` is None where it has not changed."""
+    """The answer to a member's heartbeat; `assignment` is None where it has not changed."""
 
     error: ErrorCode
     message: str | None = None

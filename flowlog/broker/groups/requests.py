@@ -17,7 +17,7 @@ NO_RETENTION: Final = -1
 
 
 class Join(NamedTuple):
-    """JoinGroup. `new_member_id` is fresh and used if the coordinator has to give one."""
+    """A JoinGroup request. `new_member_id` is fresh and used if the coordinator has to give one."""
 
     group_id: str
     member_id: str
@@ -56,7 +56,7 @@ class JoinResult(NamedTuple):
 
 
 class Sync(NamedTuple):
-    """SyncGroup. Only the leader's brings assignments, by member id."""
+    """A SyncGroup request. Only the leader's brings assignments, by member id."""
 
     group_id: str
     generation_id: int
@@ -111,7 +111,7 @@ class CommitRow(NamedTuple):
 
 
 class CommitRequest(NamedTuple):
-    """OffsetCommit, as far as its group is concerned."""
+    """An OffsetCommit request, as far as its group is concerned."""
 
     group_id: str
     member_id: str

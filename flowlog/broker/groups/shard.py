@@ -129,7 +129,7 @@ RULES: Final[Mapping[type, Callable[[Any, Any], None]]] = {
     TransactionalOffset: replay_transactional_offset,
     TransactionEnd: replay_transaction_end,
     GroupRecord: replay_classic,
-    **dict.fromkeys((f.record_type for f in codec.FORMATS), replay_modern),
+    **dict.fromkeys((layout.record_type for layout in codec.FORMATS), replay_modern),
 }
 
 
@@ -309,7 +309,7 @@ class GroupShard:
                 group_id, classic_members.leave(ConsumerDraft(group, now), members)
             )
         unknown = ErrorCode.unknown_member_id
-        left = tuple(LeaveOutcome(m.member_id, m.group_instance_id, unknown) for m in members)
+        left = tuple(LeaveOutcome(member.member_id, member.group_instance_id, unknown) for member in members)
         return Decision(LeaveResult(ErrorCode.none, left))
 
     def consumer_heartbeat(self, request: ConsumerHeartbeat, now: Now) -> HeartbeatDecision:

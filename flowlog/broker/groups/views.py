@@ -20,7 +20,7 @@ from .modern import A, M, ModernGroup, Own
 
 
 class MemberView(NamedTuple):
-    """A member; its metadata is shown while the group is stable."""
+    """A member of a classic group; its metadata is shown while the group is stable."""
 
     member_id: str
     group_instance_id: str | None
@@ -31,7 +31,7 @@ class MemberView(NamedTuple):
 
 
 class GroupView(NamedTuple):
-    """A group as it is now."""
+    """A classic group as it is now."""
 
     group_id: str
     state: GroupState
@@ -104,6 +104,8 @@ def _describe(
 
 
 class ConsumerMemberView(NamedTuple):
+    """A member of a consumer group, with its subscription and its current and target partitions."""
+
     member_id: str
     instance_id: str | None
     rack_id: str | None
@@ -122,7 +124,7 @@ ConsumerGroupView: TypeAlias = ModernGroupView[ConsumerMemberView]
 
 def describe_consumer_group(group: ConsumerGroup) -> ConsumerGroupView:
     assignor = preferred_assignor(group.state, group.context.config.consumer_assignors)
-    return _describe(group, assignor, (_consumer_member(group, m) for m in group.state.members))
+    return _describe(group, assignor, (_consumer_member(group, member_id) for member_id in group.state.members))
 
 
 def _consumer_member(group: ConsumerGroup, member_id: str) -> ConsumerMemberView:
@@ -153,6 +155,8 @@ def _rows(partitions: Target, topics: Topics) -> tuple[TopicRow, ...]:
 
 
 class ShareMemberView(NamedTuple):
+    """A member of a share group, with its subscription and its partitions."""
+
     member_id: str
     rack_id: str | None
     member_epoch: int
@@ -166,7 +170,7 @@ ShareGroupView: TypeAlias = ModernGroupView[ShareMemberView]
 
 
 def describe_share_group(group: ShareGroup) -> ShareGroupView:
-    return _describe(group, SIMPLE, (_share_member(group, m) for m in group.state.members))
+    return _describe(group, SIMPLE, (_share_member(group, member_id) for member_id in group.state.members))
 
 
 def _share_member(group: ShareGroup, member_id: str) -> ShareMemberView:

@@ -1,0 +1,1 @@
+"""Groups of the classic protocol, in which one member assigns the partitions for all."""

@@ -36,7 +36,7 @@ from flowlog.broker.shard_runtime.machine import Now, Reply
 
 @dataclass(slots=True, eq=False)
 class ClassicMember:
-    """Times in milliseconds; deadlines on the monotonic clock.
+    """A member of a classic group. Times are in milliseconds, deadlines on the monotonic clock.
 
     A member that awaits a join or a sync keeps its session without heartbeats. Only a new one can
     expire even then: it has no member id yet that it could send heartbeats with, so a parked join
@@ -78,7 +78,7 @@ class ClassicMember:
 
 
 class Members:
-    """Members by id, in join order."""
+    """The members of a classic group by id, in join order."""
 
     def __init__(self) -> None:
         self._by_id: dict[str, ClassicMember] = {}
@@ -174,7 +174,7 @@ class Members:
 
     def support_one_of(self, protocols: tuple[MemberProtocol, ...]) -> bool:
         """Whether some protocol among these is supported by every member."""
-        return any(self._supporters[p.name] == len(self._by_id) for p in protocols)
+        return any(self._supporters[protocol.name] == len(self._by_id) for protocol in protocols)
 
     def elect_protocol(self) -> str:
         """Each member votes for its first protocol that all support; the most votes win.
@@ -182,7 +182,7 @@ class Members:
         Ties go to the protocol that was voted for first, that is by the oldest member.
         """
         assert self._by_id, "an empty group has no protocol"
-        candidates = {name for name, n in self._supporters.items() if n == len(self._by_id)}
+        candidates = {name for name, count in self._supporters.items() if count == len(self._by_id)}
         votes = Counter(member.vote(candidates) for member in self._by_id.values())
         return votes.most_common(1)[0][0]
 
@@ -194,7 +194,7 @@ class Members:
 
 
 class GroupState(enum.Enum):
-    """Values are the names that clients see."""
+    """The phase that a classic group is in. Values are the names that clients see."""
 
     EMPTY = "Empty"  # no members; offsets may remain
     PREPARING_REBALANCE = "PreparingRebalance"  # members are expected to (re)join
@@ -227,7 +227,7 @@ COMMITS_EXTEND_SESSIONS: Final = (GroupState.STABLE, GroupState.PREPARING_REBALA
 
 
 class ClassicGroup:
-    """One group. `become` is the only way to change its state.
+    """One group of the classic protocol. `become` is the only way to change its state.
 
     Deadlines are on the monotonic clock; None means that nothing is due.
     """
@@ -412,9 +412,9 @@ class ClassicGroup:
 
         Heartbeats and commits only move it later, so they need not wake the timer.
         """
-        deadlines = [m.session_deadline_ms for m in self.members]
+        deadlines = [member.session_deadline_ms for member in self.members]
         deadlines += (self.join_deadline_ms, self.sync_deadline_ms, *self.members.pending.values())
-        return min((d for d in deadlines if d is not None), default=None)
+        return min((deadline_ms for deadline_ms in deadlines if deadline_ms is not None), default=None)
 
 
 def to_stored(group: ClassicGroup, assignments: Mapping[str, bytes]) -> StoredGroup:

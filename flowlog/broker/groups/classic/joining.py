@@ -104,7 +104,7 @@ def _keep_stable(
         elif group.state is GroupState.STABLE:
             group.members.answer_join(member, _unchanged(group, request, member, before))
 
-    assignments = {m.member_id: m.assignment for m in group.members}
+    assignments = {peer.member_id: peer.assignment for peer in group.members}
     stored = to_stored(group, assignments)
     return Decision(reply, (GroupRecord(group.group_id, stored),), on_written)
 

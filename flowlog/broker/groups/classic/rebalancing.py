@@ -114,7 +114,7 @@ def _elect_joined_leader(group: ClassicGroup) -> bool:
     assert group.leader_id is not None, f"{group.group_id} has members and no leader"
     if group.members[group.leader_id].join_reply is not None:
         return True
-    joined = next((m for m in group.members if m.join_reply is not None), None)
+    joined = next((member for member in group.members if member.join_reply is not None), None)
     if joined is not None:
         group.leader_id = joined.member_id
     return joined is not None
@@ -197,7 +197,7 @@ def remove(group: ClassicGroup, member: ClassicMember) -> None:
     group.members.remove(member.member_id)
     group.pending_sync.discard(member.member_id)
     if group.is_leader(member.member_id):
-        group.leader_id = next((m.member_id for m in group.members), None)
+        group.leader_id = next((remaining.member_id for remaining in group.members), None)
 
 
 def park(group: ClassicGroup, request: Join, member: ClassicMember) -> Reply[JoinResult]:

@@ -1,0 +1,1 @@
+"""Consumer groups of KIP-848, in which the coordinator assigns the partitions."""

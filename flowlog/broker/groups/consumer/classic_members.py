@@ -92,9 +92,9 @@ def join(draft: ConsumerDraft, request: Join) -> JoinDecision:
 
 
 def _subscription(draft: ConsumerDraft, request: Join) -> Subscription:
-    """Raises `KafkaError`: INCONSISTENT_GROUP_PROTOCOL."""
+    """The joining member's subscription. Raises `KafkaError`: INCONSISTENT_GROUP_PROTOCOL."""
     state = draft.state
-    classics = [m.classic for m in state.members.values() if m.classic is not None]
+    classics = [member.classic for member in state.members.values() if member.classic is not None]
     supported = ({protocol.name for protocol in classic.protocols} for classic in classics)
     common = {protocol.name for protocol in request.protocols}.intersection(*supported)
     if request.protocol_type == CONSUMER_PROTOCOL_TYPE and common:

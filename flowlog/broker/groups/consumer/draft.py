@@ -32,7 +32,7 @@ def preferred_assignor(state: ConsumerState, offered: tuple[str, ...]) -> str:
 
     Members may request an assignor that the broker no longer offers.
     """
-    votes = Counter(m.assignor for m in state.members.values() if m.assignor in offered)
+    votes = Counter(member.assignor for member in state.members.values() if member.assignor in offered)
     return max(offered, key=lambda name: (votes[name], -offered.index(name)))
 
 
@@ -48,24 +48,24 @@ def compute_target(
 
 def group_spec(state: ConsumerState, topics: Topics) -> GroupSpec:
     """The assignor's input, omitting topics that do not exist."""
-    found = {n: topic for n in state.subscribed_topics() if (topic := topics.named(n)) is not None}
+    found = {name: topic for name in state.subscribed_topics() if (topic := topics.named(name)) is not None}
     members = {
         member_id: MemberSpec(
             member_id,
-            frozenset(found[n].topic_id for n in state.topics_of(member) if n in found),
+            frozenset(found[name].topic_id for name in state.topics_of(member) if name in found),
             frozenset(each_partition(state.targets.get(member_id, NOTHING))),
             member.instance_id,
         )
         for member_id, member in state.members.items()
     }
-    specs = {t.topic_id: TopicSpec(t.name, t.partition_count) for t in found.values()}
+    specs = {subscribed.topic_id: TopicSpec(subscribed.name, subscribed.partition_count) for subscribed in found.values()}
     return GroupSpec(members, specs)
 
 
 def _target(partitions: Iterable[Partition]) -> Target:
     by_topic: dict[UUID, set[int]] = defaultdict(set)
-    for topic_id, n in partitions:
-        by_topic[topic_id].add(n)
+    for topic_id, index in partitions:
+        by_topic[topic_id].add(index)
     return {topic_id: frozenset(numbers) for topic_id, numbers in by_topic.items()}
 
 
@@ -74,7 +74,10 @@ MATCHING_STEPS_MAX: Final = 20_000_000  # of one decision: 20,000 topics, or 0.2
 
 
 class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord]):
-    """Adds static members, regex subscriptions, and revocation before reassignment."""
+    """The next state of a consumer group, and the records that produce it.
+
+    Adds static members, regex subscriptions, and revocation before reassignment to `ModernDraft`.
+    """
 
     group: ConsumerGroup
     state: ConsumerState
@@ -173,7 +176,7 @@ class ConsumerDraft(ModernDraft[MemberMetadata, CurrentAssignment, RegexRecord])
             target=state.targets.get(member_id, NOTHING),
             subscribed=topic_ids(state.topics_of(state.members[member_id]), self.topics),
             subscription_changed=subscription_changed,
-            is_owned=lambda topic_id, n: self._is_owned_by_other(topic_id, n, member_id),
+            is_owned=lambda topic_id, index: self._is_owned_by_other(topic_id, index, member_id),
         )
         current = reconcile(state.held_by(member_id), goal, owned)
         self.put_assignment(member_id, current)

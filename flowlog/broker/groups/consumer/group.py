@@ -37,7 +37,9 @@ ConsumerRecord: TypeAlias = ModernRecord[MemberMetadata, CurrentAssignment] | Re
 
 
 class ConsumerState(ModernState[MemberMetadata, CurrentAssignment, RegexRecord]):
-    """Adds static members, resolved regexes and partition owners to the common state.
+    """The durable state of a consumer group.
+
+    Adds static members, resolved regexes and partition owners to the common state.
 
     `owners` maps each partition to the one member that holds it or has yet to revoke it.
     """
@@ -140,7 +142,7 @@ class ConsumerGroup(ModernGroup[MemberMetadata, CurrentAssignment, RegexRecord])
         state = self.state
         currents = map(state.held_by, state.members)
         return all(
-            c.state is MemberState.STABLE and c.member_epoch == state.target_epoch for c in currents
+            current.state is MemberState.STABLE and current.member_epoch == state.target_epoch for current in currents
         )
 
     @property
@@ -184,7 +186,7 @@ class ConsumerGroup(ModernGroup[MemberMetadata, CurrentAssignment, RegexRecord])
         if epoch == current.member_epoch:
             return ErrorCode.none
         held_since = (self._held_since(current, row.topic, row.partition) for row in commit.rows)
-        if epoch < current.member_epoch and all(s is not None and s <= epoch for s in held_since):
+        if epoch < current.member_epoch and all(since is not None and since <= epoch for since in held_since):
             return ErrorCode.none
         return _stale(member)
 

@@ -48,7 +48,7 @@ NOT_GIVEN: Final = -1
 
 
 class ConsumerHeartbeat(NamedTuple):
-    """ConsumerGroupHeartbeat; unchanged fields are None, or -1 for the timeout."""
+    """A ConsumerGroupHeartbeat request; unchanged fields are None, or -1 for the timeout."""
 
     group_id: str
     member_id: str
@@ -337,7 +337,7 @@ def remove(draft: ConsumerDraft, member_ids: Sequence[str], reason: str) -> None
     """Remove members; the next heartbeat reassigns their partitions."""
     state = draft.state
     was_classic = state.classic_count == len(state.members)
-    names = [state.members[m].instance_id or m for m in member_ids]
+    names = [state.members[leaving_id].instance_id or leaving_id for leaving_id in member_ids]
     for member_id in member_ids:
         draft.remove_member(member_id)
         draft.note_rights(member_id, None)

@@ -68,13 +68,13 @@ def _unsubscribed(
     """Revoke the partitions of topics that the member no longer subscribes to."""
     if not goal.subscription_changed:
         return current
-    gone = {t: owned for t, owned in current.assigned.items() if t not in goal.subscribed}
+    gone = {topic: owned for topic, owned in current.assigned.items() if topic not in goal.subscribed}
     if not gone:
         return current
-    kept = {t: owned for t, owned in current.assigned.items() if t in goal.subscribed}
+    kept = {topic: owned for topic, owned in current.assigned.items() if topic in goal.subscribed}
     if current.state is MemberState.STABLE and not _still_owns(gone, reported):
         return current._replace(assigned=kept)
-    revoking = {t: dict(owned) for t, owned in current.revoking.items()}
+    revoking = {topic: dict(owned) for topic, owned in current.revoking.items()}
     for topic_id, owned in gone.items():
         revoking.setdefault(topic_id, {}).update(owned)
     return current._replace(state=MemberState.UNREVOKED, assigned=kept, revoking=revoking)

@@ -47,12 +47,12 @@ FORMATS: Final = (*consumer.FORMATS, *share.FORMATS)
 _ENCODERS: Final[Mapping[Any, Callable[[Any], CoordinatorRecord]]] = {
     OffsetRecord: _encode_offset,
     GroupRecord: _encode_group,
-    **{(f.record_type, f.group_kind): f.encode for f in FORMATS},
+    **{(layout.record_type, layout.group_kind): layout.encode for layout in FORMATS},
 }
 _DECODERS: Final[Mapping[int, Callable[[FieldReader, bytes | None], GroupsRecord]]] = {
     **dict.fromkeys(offsets.KEY_VERSIONS, _decode_offset),
     classic.KEY_VERSION: _decode_group,
-    **{f.key_kind: f.decode for f in FORMATS},
+    **{layout.key_kind: layout.decode for layout in FORMATS},
 }
 """Each decoder takes the key, read past its kind, and the value (None for a tombstone)."""
 

@@ -127,6 +127,8 @@ class ResolvedRegex(NamedTuple):
 
 
 class RegexRecord(NamedTuple):
+    """The record of the topics that a group's regular expression matches; None deletes it."""
+
     kind: GroupKind
     group_id: str
     regex: str
@@ -171,7 +173,7 @@ def _encode_classic(classic: ClassicMetadata | None) -> bytes:
             b"\x00"  # To Kafka a missing tag is not null: it is a classic member without protocols.
         )
     protocols = array(
-        classic.protocols, lambda p: compact_string(p.name) + compact_bytes(p.metadata) + NO_TAGS
+        classic.protocols, lambda protocol: compact_string(protocol.name) + compact_bytes(protocol.metadata) + NO_TAGS
     )
     return b"\x01" + integer(classic.session_timeout_ms, 4) + protocols + NO_TAGS
 
@@ -183,7 +185,7 @@ def decode_metadata(data: bytes) -> MemberMetadata:
         rack_id=fields.nullable_string(compact=True),
         client_id=fields.string(compact=True),
         client_host=fields.string(compact=True),
-        topics=frozenset(read_array(fields, lambda f: f.string(compact=True))),
+        topics=frozenset(read_array(fields, lambda reader: reader.string(compact=True))),
         regex=fields.nullable_string(compact=True) or "",
         rebalance_timeout_ms=fields.int32(),
         assignor=fields.nullable_string(compact=True),
@@ -224,7 +226,7 @@ def _encode_owned(owned: Owned) -> bytes:
         topic_id, epochs = item
         partitions = sorted(epochs)
         return (
-            topic_id.bytes + int32s(partitions) + tagged(0, int32s([epochs[p] for p in partitions]))
+            topic_id.bytes + int32s(partitions) + tagged(0, int32s([epochs[index] for index in partitions]))
         )
 
     return array(sorted((topic_id, dict(epochs)) for topic_id, epochs in owned.items()), encode)
@@ -266,7 +268,7 @@ def encode_regex(resolved: ResolvedRegex) -> bytes:
 
 def decode_regex(data: bytes) -> ResolvedRegex:
     fields = value_of_version_0(data)
-    topics = frozenset(read_array(fields, lambda f: f.string(compact=True)))
+    topics = frozenset(read_array(fields, lambda reader: reader.string(compact=True)))
     return ResolvedRegex(topics, fields.int64(), fields.int64())
 
 

@@ -61,12 +61,16 @@ A = TypeVar("A")
 
 
 class EpochRecord(NamedTuple):
+    """The record of a group's epoch; None deletes it."""
+
     kind: GroupKind
     group_id: str
     epoch: GroupEpoch | None
 
 
 class TargetEpochRecord(NamedTuple):
+    """The record of the epoch of a group's target assignment; None deletes it."""
+
     kind: GroupKind
     group_id: str
     epoch: TargetEpoch | None
@@ -82,6 +86,8 @@ class MemberRecord(NamedTuple, Generic[M]):
 
 
 class TargetRecord(NamedTuple):
+    """The record of a member's target assignment; None deletes it."""
+
     kind: GroupKind
     group_id: str
     member_id: str

@@ -101,6 +101,8 @@ NO_STATES: Final = StatePartitions()
 
 
 class StatePartitionsRecord(NamedTuple):
+    """The record of a share group's `StatePartitions`; None deletes it."""
+
     kind: GroupKind
     group_id: str
     states: StatePartitions | None
@@ -125,7 +127,7 @@ def decode_member(data: bytes) -> ShareMember:
         rack_id=fields.nullable_string(compact=True),
         client_id=fields.string(compact=True),
         client_host=fields.string(compact=True),
-        topics=frozenset(read_array(fields, lambda f: f.string(compact=True))),
+        topics=frozenset(read_array(fields, lambda reader: reader.string(compact=True))),
     )
 
 

@@ -12,7 +12,7 @@ UNKNOWN_MS = -1
 
 
 class GroupKind(enum.Enum):
-    """Values are the names that ListGroups shows and filters by (its "group type")."""
+    """The type of a group. Values are the names that ListGroups shows and filters by."""
 
     CLASSIC = "classic"
     CONSUMER = "consumer"

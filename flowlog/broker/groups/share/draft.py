@@ -29,7 +29,10 @@ from .simple_assignor import assign
 
 
 class ShareDraft(ModernDraft[ShareMember, ShareAssignment, StatePartitionsRecord]):
-    """Adds share state tracking: only partitions with initialised state are assigned."""
+    """The next state of a share group, and the records that produce it.
+
+    Adds share state tracking to `ModernDraft`: only partitions with initialised state are assigned.
+    """
 
     group: ShareGroup
     state: ShareGroupState
@@ -98,7 +101,7 @@ def initialized(draft: ShareDraft, created: TopicStates) -> StatesDecision:
         StatePartitions(
             initializing=_without(before.initializing, created),
             initialized=ready,
-            deleting={t: name for t, name in before.deleting.items() if t not in created},
+            deleting={topic: name for topic, name in before.deleting.items() if topic not in created},
         )
     )
     return Decision(None, tuple(draft.records))
@@ -107,7 +110,7 @@ def initialized(draft: ShareDraft, created: TopicStates) -> StatesDecision:
 def deleting(draft: ShareDraft, topics: Set[UUID]) -> StatesDecision:
     """Record that the share states of these topics are about to be deleted."""
     before = draft.state.states
-    gone = {t: named.name for t, named in _all(before).items() if t in topics}
+    gone = {topic_id: named.name for topic_id, named in _all(before).items() if topic_id in topics}
     draft.put_states(
         StatePartitions(
             initializing=_without_topics(before.initializing, topics),
@@ -125,7 +128,7 @@ def deleted(draft: ShareDraft, topics: Set[UUID]) -> StatesDecision:
         StatePartitions(
             initializing=_without_topics(before.initializing, topics),
             initialized=_without_topics(before.initialized, topics),
-            deleting={t: name for t, name in before.deleting.items() if t not in topics},
+            deleting={topic_id: name for topic_id, name in before.deleting.items() if topic_id not in topics},
         )
     )
     return Decision(None, tuple(draft.records))
@@ -137,7 +140,7 @@ def to_delete(group: ShareGroup, topics: Set[UUID]) -> list[SharePartitionKey]:
     If an earlier deletion did not finish, any partition of that topic may still have state.
     """
     states = group.state.states
-    found = {t: named.partitions for t, named in _all(states).items() if t in topics}
+    found = {known_id: named.partitions for known_id, named in _all(states).items() if known_id in topics}
     for topic_id in states.deleting.keys() & topics:
         topic = group.context.topics.with_id(topic_id)
         if topic is not None:

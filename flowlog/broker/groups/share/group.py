@@ -28,7 +28,7 @@ ShareRecord: TypeAlias = ModernRecord[ShareMember, ShareAssignment] | StateParti
 
 
 class ShareGroupState(ModernState[ShareMember, ShareAssignment, StatePartitionsRecord]):
-    """Members and targets, plus the partitions that have share state."""
+    """A share group's durable state: members, targets, and the partitions with share state."""
 
     kind = GroupKind.SHARE
     joining = JOINING
@@ -61,7 +61,7 @@ def assignable(state: ShareGroupState, topics: Topics) -> dict[UUID, frozenset[i
     for topic_id in topic_ids(state.subscribed_topics(), topics):
         topic, ready = topics.with_id(topic_id), partitions_in(state.states.initialized, topic_id)
         if topic is not None and ready:
-            found[topic_id] = frozenset(p for p in ready if p < topic.partition_count)
+            found[topic_id] = frozenset(index for index in ready if index < topic.partition_count)
     return found
 
 

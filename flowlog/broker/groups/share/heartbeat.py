@@ -38,7 +38,7 @@ from .group import ShareGroup, ShareRecord
 
 
 class ShareHeartbeat(NamedTuple):
-    """ShareGroupHeartbeat; None for topics that have not changed."""
+    """A ShareGroupHeartbeat request; `topics` is None if they have not changed."""
 
     group_id: str
     member_id: str
@@ -57,7 +57,7 @@ class TopicOffsets(NamedTuple):
 
 
 class Altered(NamedTuple):
-    """AlterShareGroupOffsets: an error for all of them, or one for each (topic, partition)."""
+    """The answer to AlterShareGroupOffsets: an error for all, or one per (topic, partition)."""
 
     error: ErrorCode
     message: str | None = None
@@ -65,7 +65,7 @@ class Altered(NamedTuple):
 
 
 class DeletedTopic(NamedTuple):
-    """One topic of DeleteShareGroupOffsets."""
+    """The outcome for one topic of DeleteShareGroupOffsets."""
 
     topic: str
     topic_id: UUID | None
@@ -74,7 +74,7 @@ class DeletedTopic(NamedTuple):
 
 
 class DeletedOffsets(NamedTuple):
-    """DeleteShareGroupOffsets: an error for all of them, or one for each topic."""
+    """The answer to DeleteShareGroupOffsets: an error for all, or one for each topic."""
 
     error: ErrorCode
     message: str | None = None
@@ -243,7 +243,7 @@ def on_timer(group: ShareGroup, now: Now) -> tuple[ShareRecord, ...]:
     as librdkafka does.
     """
     sessions = group.timers.sessions
-    overdue = sorted(m for m, until_ms in sessions.items() if until_ms <= now.monotonic_ms)
+    overdue = sorted(member for member, until_ms in sessions.items() if until_ms <= now.monotonic_ms)
     gone = [member_id for member_id in overdue if member_id in group.state.members]
     for member_id in overdue:
         del sessions[member_id]

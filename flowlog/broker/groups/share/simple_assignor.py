@@ -29,11 +29,11 @@ def assign(
     """Compute each member's target from the `partitions` of its subscribed topics."""
     given: dict[str, dict[UUID, set[int]]] = {member_id: {} for member_id in subscriptions}
     for topic_ids in _together(subscriptions):
-        members = sorted(m for m, topics in subscriptions.items() if topic_ids <= topics)
-        rows = [(t, p) for t in sorted(topic_ids) for p in sorted(partitions.get(t, ()))]
+        members = sorted(member for member, topics in subscriptions.items() if topic_ids <= topics)
+        rows = [(topic, index) for topic in sorted(topic_ids) for index in sorted(partitions.get(topic, ()))]
         for member_id, (topic_id, partition) in _distribute(members, rows, before):
             given[member_id].setdefault(topic_id, set()).add(partition)
-    return {m: {t: frozenset(ps) for t, ps in topics.items()} for m, topics in given.items()}
+    return {member: {topic: frozenset(indexes) for topic, indexes in topics.items()} for member, topics in given.items()}
 
 
 def _together(subscriptions: Mapping[str, Set[UUID]]) -> list[frozenset[UUID]]:
@@ -64,7 +64,7 @@ def _distribute(
             pairs.add((member_id, partition))
             load[member_id] += 1
             sharers[partition] += 1
-    _fill(pairs, load, {p: sharing - count for p, count in sharers.items()})
+    _fill(pairs, load, {row: sharing - count for row, count in sharers.items()})
     return pairs
 
 
