@@ -40,13 +40,15 @@ logger = logging.getLogger(__name__)
 
 
 class _VoterReport(NamedTuple):
+    """The cluster id that a voter reports, and whether it is final or still provisional."""
+
     cluster_id: str
     is_final: bool
 
 
 def id_of_voters(voters: str) -> str:
     """The id that releases up to 02b56778 give to every cluster with this voter list."""
-    text = ",".join(sorted(one.strip() for one in voters.split(",")))
+    text = ",".join(sorted(voter.strip() for voter in voters.split(",")))
     return encode_topic_id(uuid5(NAMESPACE_URL, f"flowlog://{text}"))
 
 

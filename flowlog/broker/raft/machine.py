@@ -94,7 +94,7 @@ EMPTY: Final = Position(NO_EPOCH, 0)
 
 
 class Timeouts(NamedTuple):
-    """In milliseconds; the defaults are Kafka's."""
+    """The timeouts of elections and fetches, in milliseconds; the defaults are Kafka's."""
 
     election_ms: int = 1_000
     fetch_ms: int = 2_000
@@ -151,7 +151,7 @@ class Vote:
 
 @dataclass(frozen=True, slots=True)
 class BeginEpoch:
-    """The leader of an epoch announces itself."""
+    """The message with which the leader of an epoch announces itself."""
 
     leader_id: int
     epoch: int
@@ -159,7 +159,10 @@ class BeginEpoch:
 
 @dataclass(frozen=True, slots=True)
 class EndEpoch:
-    """A leader resigns. The first of `successors` should start an election now, the rest later."""
+    """The message with which a leader resigns.
+
+    The first of `successors` should start an election now, the rest later.
+    """
 
     leader_id: int
     epoch: int

@@ -157,7 +157,10 @@ class _Log:
 
 
 class Quorum:
-    """Runs from `run` until cancelled. Handlers call its `on_` methods."""
+    """This node's member of the metadata quorum: drives `RaftMachine` with disk and network.
+
+    Runs from `run` until cancelled. Handlers call its `on_` methods.
+    """
 
     def __init__(
         self,
@@ -232,11 +235,16 @@ class Quorum:
         """What `_run_timers` sleeps until."""
         self._tasks: TaskGroup | None = None
         self._led_epoch = 0
+        # For `is_left_behind`: the oldest reported high watermark that is not on this disk,
+        # and when it came.
         self._commit_offset, self._commit_ms = -1, 0.0
         self._compared_until_ms = -1.0
-        """For `is_left_behind`: the oldest reported high watermark not on this disk, and when it came."""
+        """After this time, the last batch is compared with the leader's before more is appended."""
         self._fetched_high_watermark: int | None = None
-        """Not adopted yet, because the records that came with it are being flushed."""
+        """The high watermark of the last fetch.
+
+        Not adopted yet, because the records that came with it are being flushed.
+        """
         self._calls: dict[anyio.CancelScope, Address] = {}
         self.former_leader_id = NO_NODE
         """The last leader that was another node."""
@@ -293,7 +301,7 @@ class Quorum:
         if not self.voters:
             found = dict(self._fixed)
         else:
-            found = {one.node_id: at for one in self.voters if (at := self.pick(one.endpoints))}
+            found = {voter.node_id: at for voter in self.voters if (at := self.pick(voter.endpoints))}
         if self.node_id in found and (self.voters or len(found) == 1):
             found[self.node_id] = self.own_address or found[self.node_id]
         return found
@@ -305,16 +313,19 @@ class Quorum:
 
     def pick(self, endpoints: Sequence[Any]) -> Address | None:
         """Of a node's listeners, the one that this node connects to: by name, or else the first."""
-        named = [one for one in endpoints if one.name == self.listener_name] or endpoints
+        named = [endpoint for endpoint in endpoints if endpoint.name == self.listener_name] or endpoints
         return Address(named[0].host, named[0].port) if named else None
 
     def leader_address_on(self, listener_name: str) -> Address | None:
-        """For a node that came by this listener; they differ while a cluster changes listeners."""
+        """The leader's address for a node that came by this listener.
+
+        The addresses differ while a cluster changes listeners.
+        """
         if listener_name == self.listener_name:
             return self.leader_address
-        listed = (one.endpoints for one in self.voters if one.node_id == self.leader_id)
+        listed = (voter.endpoints for voter in self.voters if voter.node_id == self.leader_id)
         endpoints = self.endpoints if self.leader_id == self.node_id else next(listed, ())
-        return next((Address(*one[1:]) for one in endpoints if one.name == listener_name), None)
+        return next((Address(*endpoint[1:]) for endpoint in endpoints if endpoint.name == listener_name), None)
 
     @property
     def leader_address(self) -> Address | None:
@@ -858,7 +869,10 @@ class Quorum:
         await self._wait_in_epoch(epoch, lambda: self.applied >= end_offset)
 
     async def _flush_unless_committed(self, end_offset: int) -> None:
-        """If this disk hangs, the others may commit without it. Raises StorageError."""
+        """Flush the log, but stop waiting once the records below `end_offset` are committed.
+
+        If this disk hangs, the others may commit without it. Raises StorageError.
+        """
         while self.machine.high_watermark < end_offset:
             with anyio.move_on_after(FLUSH_WAIT_S):
                 await self._flush()

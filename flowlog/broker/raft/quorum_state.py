@@ -70,7 +70,7 @@ def _committed_line(offset: int) -> bytes:
 
 
 class StateFile:
-    """Keeps the state in a folder."""
+    """Reads and writes the files `quorum-state` and `committed-offset` in a folder."""
 
     def __init__(self, files: FileSystem, directory: str) -> None:
         self._files = files

@@ -102,7 +102,7 @@ def _begin_request(
         cluster_id=cluster_id,
         voter_id=node_id,
         topics=(topic,),
-        leader_endpoints=tuple(m.LeaderEndpoint(name=n, host=h, port=p) for n, h, p in here),
+        leader_endpoints=tuple(m.LeaderEndpoint(name=name, host=host, port=port) for name, host, port in here),
     )
 
 

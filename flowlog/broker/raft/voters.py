@@ -27,7 +27,7 @@ class VotersRecord(NamedTuple):
 
 
 class VoterHistory:
-    """The records in the log, oldest first; a snapshot stands for those before its end."""
+    """The voters records in the log, oldest first; a snapshot stands for those before its end."""
 
     def __init__(self, fixed: Iterable[Key]) -> None:
         self._fixed = tuple(fixed)
@@ -48,7 +48,7 @@ class VoterHistory:
 
     def at(self, end_offset: int) -> tuple[Voter, ...]:
         """As `voters`, if the log ended here."""
-        known = [one.voters for one in self._records if one.end_offset <= end_offset]
+        known = [record.voters for record in self._records if record.end_offset <= end_offset]
         return known[-1] if known else ()
 
     def begin(self, end_offset: int, voters: Sequence[Voter]) -> None:
