@@ -72,7 +72,7 @@ class HeartbeatAnswer(NamedTuple):
 
 
 class BrokerSessions:
-    """When the controller last heard from each broker."""
+    """The brokers' sessions: when the controller last heard from each broker."""
 
     def __init__(self, session_ms: int = SESSION_MS) -> None:
         self._session_ms = session_ms

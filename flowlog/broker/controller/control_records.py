@@ -106,8 +106,8 @@ def _message(record: ControlRecord) -> tuple[int, Any]:
             return 2, m.LeaderChangeMessage(
                 version=0,
                 leader_id=record.leader_id,
-                voters=tuple(m.Voter(voter_id=one) for one in record.voters),
-                granting_voters=tuple(m.Voter(voter_id=one) for one in record.granting_voters),
+                voters=tuple(m.Voter(voter_id=node_id) for node_id in record.voters),
+                granting_voters=tuple(m.Voter(voter_id=node_id) for node_id in record.granting_voters),
             )
         case SnapshotHeader():
             return 3, messages.snapshot_header_record.SnapshotHeaderRecord(
@@ -131,7 +131,7 @@ def _voter_message(voter: Voter) -> Any:
     return m.Voter(
         voter_id=voter.node_id,
         voter_directory_id=voter.directory_id,
-        endpoints=tuple(m.Endpoint(name=n, host=h, port=p) for n, h, p in voter.endpoints),
+        endpoints=tuple(m.Endpoint(name=name, host=host, port=port) for name, host, port in voter.endpoints),
         k_raft_version_feature=m.KRaftVersionFeature(
             min_supported_version=voter.min_kraft_version,
             max_supported_version=voter.max_kraft_version,
@@ -159,8 +159,8 @@ def decode_control_record(key: bytes | None, value: bytes | None) -> ControlReco
         case 2:
             return LeaderChange(
                 message.leader_id,
-                tuple(one.voter_id for one in message.voters),
-                tuple(one.voter_id for one in message.granting_voters),
+                tuple(voter.voter_id for voter in message.voters),
+                tuple(voter.voter_id for voter in message.granting_voters),
             )
         case 3:
             return SnapshotHeader(message.last_contained_log_timestamp)
@@ -176,7 +176,7 @@ def _voter(message: Any) -> Voter:
     return Voter(
         message.voter_id,
         message.voter_directory_id or UUID(int=0),
-        tuple(VoterEndpoint(one.name, one.host, one.port) for one in message.endpoints),
+        tuple(VoterEndpoint(endpoint.name, endpoint.host, endpoint.port) for endpoint in message.endpoints),
         message.k_raft_version_feature.min_supported_version,
         message.k_raft_version_feature.max_supported_version,
     )

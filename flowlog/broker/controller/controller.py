@@ -86,7 +86,7 @@ class Controller:
             if error.errno not in NO_SPACE or not self._make_room():
                 raise
             await self._log.append(records)
-        await self.notify([one for record in records for one in self.image.apply(record)])
+        await self.notify([applied for record in records for applied in self.image.apply(record)])
 
     def _check_active(self) -> None:
         """Raises KafkaError NOT_CONTROLLER if another node writes the metadata."""

@@ -45,8 +45,8 @@ def _paths(files: FileSystem, folder: str) -> list[str]:
         names = sorted(entry.name for entry in files.list_dir(folder))
     except OSError:
         return []
-    snapshots = [one.file_name for one in find_snapshots(names)[-1:]]
-    return [f"{folder}/{name}" for name in (*snapshots, *(n for n in names if n.endswith(LOG)))]
+    snapshots = [snapshot.file_name for snapshot in find_snapshots(names)[-1:]]
+    return [f"{folder}/{name}" for name in (*snapshots, *(file for file in names if file.endswith(LOG)))]
 
 
 def _feature_levels(encoded: bytes) -> Iterator[tuple[str, int]]:

@@ -274,9 +274,9 @@ class MetadataImage:
                 held, self._held_back = self._held_back, None
                 if isinstance(record, AbortTransactionRecord):
                     return ()
-                for held_offset, one in held:
-                    self._apply(one, held_offset)
-                return [one for _, one in held]
+                for held_offset, held_record in held:
+                    self._apply(held_record, held_offset)
+                return [held_record for _, held_record in held]
         if self._held_back is not None:
             self._held_back.append((offset, record))
             return ()
@@ -441,7 +441,10 @@ class MetadataImage:
             del self._configs[key]
 
     def _put_acl(self, acl_id: UUID, record: AccessControlEntryRecord | None) -> None:
-        """Catching up from a snapshot repeats entries that are there."""
+        """Add or replace an ACL entry; None removes it.
+
+        Catching up from a snapshot repeats entries that are there.
+        """
         if (before := self.access_control.pop(acl_id, None)) is not None:
             self.acl_index.remove(acl_of(before))
         if record is not None:
@@ -500,7 +503,10 @@ def _is_unclean(old: PartitionImage, record: PartitionChangeRecord) -> bool:
 
 
 def _changed(old: PartitionImage, record: PartitionChangeRecord) -> PartitionImage:
-    """Naming a leader begins a new leader epoch, also when it is the one that leads already."""
+    """The partition after a change.
+
+    Naming a leader begins a new leader epoch, also when it is the one that leads already.
+    """
     return PartitionImage(
         old.index,
         _new(record.replicas, old.replicas),
@@ -565,6 +571,6 @@ def newest_levels() -> list[FeatureLevelRecord]:
     """What a new cluster starts with: every feature at its newest level, `metadata.version` first."""
     return [
         FeatureLevelRecord(feature.name, feature.max_level)
-        for feature in sorted(FEATURES.values(), key=lambda one: one.name != METADATA_VERSION)
+        for feature in sorted(FEATURES.values(), key=lambda known: known.name != METADATA_VERSION)
         if feature.name != KRAFT_VERSION
     ]

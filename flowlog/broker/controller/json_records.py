@@ -40,6 +40,8 @@ class JsonRecord(msgspec.Struct, frozen=True, tag_field="type"):
 
 
 class JsonClusterRecord(JsonRecord, frozen=True, tag="cluster"):
+    """The cluster's id, which is not converted to a record."""
+
     cluster_id: str
 
     def converted(self) -> None:
@@ -47,6 +49,8 @@ class JsonClusterRecord(JsonRecord, frozen=True, tag="cluster"):
 
 
 class JsonBrokerRecord(JsonRecord, frozen=True, tag="broker"):
+    """A broker's registration, with its one plaintext address."""
+
     node_id: int
     host: str
     port: int
@@ -64,6 +68,8 @@ class JsonBrokerRecord(JsonRecord, frozen=True, tag="broker"):
 
 
 class JsonTopicRecord(JsonRecord, frozen=True, tag="topic"):
+    """The creation of a topic."""
+
     name: str
     topic_id: UUID
 
@@ -72,6 +78,8 @@ class JsonTopicRecord(JsonRecord, frozen=True, tag="topic"):
 
 
 class JsonRemoveTopicRecord(JsonRecord, frozen=True, tag="remove-topic"):
+    """The deletion of a topic."""
+
     name: str
     topic_id: UUID
 
@@ -80,6 +88,8 @@ class JsonRemoveTopicRecord(JsonRecord, frozen=True, tag="remove-topic"):
 
 
 class JsonPartitionRecord(JsonRecord, frozen=True, tag="partition"):
+    """A partition's replicas, leader and epochs."""
+
     topic_id: UUID
     partition: int
     replicas: tuple[int, ...]
@@ -101,6 +111,8 @@ class JsonPartitionRecord(JsonRecord, frozen=True, tag="partition"):
 
 
 class JsonConfigRecord(JsonRecord, frozen=True, tag="config"):
+    """A setting of a resource; a value of None takes it back to its default."""
+
     resource_type: int
     resource_name: str
     name: str
@@ -111,6 +123,8 @@ class JsonConfigRecord(JsonRecord, frozen=True, tag="config"):
 
 
 class JsonProducerIdsRecord(JsonRecord, frozen=True, tag="producer-ids"):
+    """The allocation of the producer ids below `next_producer_id`."""
+
     next_producer_id: int
 
     def converted(self) -> MetadataRecord:
@@ -118,6 +132,8 @@ class JsonProducerIdsRecord(JsonRecord, frozen=True, tag="producer-ids"):
 
 
 class JsonFeatureRecord(JsonRecord, frozen=True, tag="feature"):
+    """The level at which a feature is finalized."""
+
     name: str
     level: int
 
@@ -126,6 +142,8 @@ class JsonFeatureRecord(JsonRecord, frozen=True, tag="feature"):
 
 
 class JsonQuotaRecord(JsonRecord, frozen=True, tag="quota"):
+    """A client quota; a value of None removes it."""
+
     entity: tuple[tuple[str, str | None], ...]
     key: str
     value: float | None

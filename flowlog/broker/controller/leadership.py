@@ -149,8 +149,8 @@ def _elect(
     last_known: tuple[int, ...] = ()
     if rules.keeps_elr and len(in_sync) < min(rules.min_isr, len(replicas)):
         before = dict.fromkeys((*partition.elr, *partition.isr))
-        elr = tuple(n for n in before if n in replicas and n not in in_sync and n not in lost)
-        last_known = _with_new(partition.last_known_elr, [n for n in before if n in lost])
+        elr = tuple(replica for replica in before if replica in replicas and replica not in in_sync and replica not in lost)
+        last_known = _with_new(partition.last_known_elr, [replica for replica in before if replica in lost])
     recovery = partition.recovery_state
     leader = _choose(partition, replicas, in_sync, may_lead)
     if leader == NO_LEADER and not in_sync:
@@ -180,7 +180,7 @@ def _choose(
     """The current leader if it can still lead, or the first replica that can."""
     if partition.leader in in_sync and may_lead(partition.leader):
         return partition.leader
-    return next((n for n in replicas if n in in_sync and may_lead(n)), NO_LEADER)
+    return next((node for node in replicas if node in in_sync and may_lead(node)), NO_LEADER)
 
 
 def _choose_unclean(
@@ -222,20 +222,20 @@ def clear_elr(
     compared. A partition without a leader keeps its eligible replicas, because it needs one of them.
     """
     if topic_name is None:
-        names = [n for n in image.topics if MIN_ISR not in image.overrides(ResourceType.TOPIC, n)]
+        names = [candidate for candidate in image.topics if MIN_ISR not in image.overrides(ResourceType.TOPIC, candidate)]
     else:
         names = [topic_name] if topic_name in image.topics else []
         min_isr = min_isr or image.overrides(ResourceType.BROKER, "").get(MIN_ISR)
     records = []
     for topic in (image.topics[name] for name in names):
-        for one in topic.partitions:
-            if one.leader != NO_LEADER and (one.elr or one.last_known_elr):
-                count = len(one.replicas) - len(one.adding_replicas)
-                commits = len(one.isr) >= min(int(min_isr or 1), count)
-                last_known = () if commits else _with_new(one.last_known_elr, one.elr)
+        for partition in topic.partitions:
+            if partition.leader != NO_LEADER and (partition.elr or partition.last_known_elr):
+                count = len(partition.replicas) - len(partition.adding_replicas)
+                commits = len(partition.isr) >= min(int(min_isr or 1), count)
+                last_known = () if commits else _with_new(partition.last_known_elr, partition.elr)
                 records.append(
                     PartitionChangeRecord(
-                        one.index,
+                        partition.index,
                         topic.topic_id,
                         eligible_leader_replicas=(),
                         last_known_elr=last_known,
@@ -326,15 +326,15 @@ def give_up_absent_replicas(image: MetadataImage) -> list[PartitionChangeRecord]
     """Where unclean elections are allowed, have the running replicas compare their logs."""
     return [
         PartitionChangeRecord(
-            one.index, topic.topic_id, eligible_leader_replicas=(), last_known_elr=one.replicas
+            partition.index, topic.topic_id, eligible_leader_replicas=(), last_known_elr=partition.replicas
         )
         for topic in image.topics.values()
         if rules_of(image, topic.name).allows_unclean
-        for one in topic.partitions
-        if not one.isr
-        and len(one.replicas) > 1
-        and not _is_headless(one)
-        and any(can_lead(image, node) for node in one.replicas)
+        for partition in topic.partitions
+        if not partition.isr
+        and len(partition.replicas) > 1
+        and not _is_headless(partition)
+        and any(can_lead(image, node) for node in partition.replicas)
     ]
 
 
@@ -342,10 +342,10 @@ def finish_moves(image: MetadataImage) -> list[PartitionChangeRecord]:
     """Finish the reassignments whose only target replica got into the ISR by an election."""
     may_lead = partial(can_lead, image)
     records = (
-        change_isr(topic.topic_id, one, one.isr, may_lead, rules_of(image, topic.name))
+        change_isr(topic.topic_id, partition, partition.isr, may_lead, rules_of(image, topic.name))
         for topic in image.topics.values()
-        for one in topic.partitions
-        if one.removing_replicas and one.leader != NO_LEADER and _is_moved(one, one.isr)
+        for partition in topic.partitions
+        if partition.removing_replicas and partition.leader != NO_LEADER and _is_moved(partition, partition.isr)
     )
     return [record for record in records if record is not None]
 

@@ -33,7 +33,10 @@ from flowlog.wire.primitives import (
 
 
 class FieldType(NamedTuple):
-    """How to append one value to `out`, and read it from `buffer` between a position and an end."""
+    """The codec of one type of field.
+
+    `put` appends one value to `out`; `read` reads it from `buffer` between a position and an end.
+    """
 
     put: Callable[[bytearray, Any], None]
     read: Callable[[bytes, int, int], tuple[Any, int]]
@@ -41,7 +44,7 @@ class FieldType(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Since:
-    """The field exists from this version of the record on; before it has its default."""
+    """Marks a field that exists from this version of the record on; before it has its default."""
 
     version: int
 
@@ -120,8 +123,8 @@ def struct(make: Callable[..., Any], *parts: FieldType) -> FieldType:
     """A struct of these parts, built by `make`; its tagged fields are skipped."""
 
     def put(out: bytearray, value: Any) -> None:
-        for part, one in zip(parts, value, strict=True):
-            part.put(out, one)
+        for part, field_value in zip(parts, value, strict=True):
+            part.put(out, field_value)
         out.append(0)
 
     def read(buffer: bytes, position: int, end: int) -> tuple[Any, int]:

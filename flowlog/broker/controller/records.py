@@ -262,7 +262,7 @@ class AccessControlEntryRecord(MetadataRecord, frozen=True):
 
 
 class RemoveAccessControlEntryRecord(MetadataRecord, frozen=True):
-    """The entry with this id is gone."""
+    """The ACL entry with this id is gone."""
 
     id: Uuid
 
@@ -301,7 +301,7 @@ class AbortTransactionRecord(MetadataRecord, frozen=True):
 
 
 class RemoveDelegationTokenRecord(MetadataRecord, frozen=True):
-    """The token is gone."""
+    """The delegation token with this id is gone."""
 
     token_id: String
 

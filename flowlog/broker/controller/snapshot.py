@@ -116,11 +116,11 @@ def difference(image: MetadataImage, later: MetadataImage) -> list[MetadataRecor
         for node_id, broker in image.brokers.items()
         if node_id not in later.brokers
     ]
-    kept = {(one.resource_type, one.resource_name, one.name) for one in later.configs()}
+    kept = {(setting.resource_type, setting.resource_name, setting.name) for setting in later.configs()}
     records += [
-        structs.replace(one, value=None)
-        for one in image.configs()
-        if (one.resource_type, one.resource_name, one.name) not in kept
+        structs.replace(setting, value=None)
+        for setting in image.configs()
+        if (setting.resource_type, setting.resource_name, setting.name) not in kept
     ]
     records += [
         ClientQuotaRecord(entity, key, 0.0, remove=True)
@@ -224,7 +224,7 @@ def encode_snapshot(snapshot: Snapshot) -> bytes:
     for start in range(0, len(snapshot.records), RECORDS_PER_BATCH):
         records = snapshot.records[start : start + RECORDS_PER_BATCH]
         out += build_batch(
-            [Record(None, encode_record(one), timestamp_ms=timestamp_ms) for one in records],
+            [Record(None, encode_record(record), timestamp_ms=timestamp_ms) for record in records],
             base_offset=offset,
             leader_epoch=epoch,
         )
@@ -256,9 +256,9 @@ def decode_snapshot(snapshot_id: SnapshotId, encoded: bytes) -> Snapshot:
         raise StorageError(f"{snapshot_id.file_name} is damaged: {error}") from error
     if not controls or not isinstance(controls[-1], SnapshotFooter):
         raise StorageError(f"{snapshot_id.file_name} is truncated: its last record is missing")
-    headers = [one for one in controls if isinstance(one, SnapshotHeader)]
-    versions = [one.kraft_version for one in controls if isinstance(one, KRaftVersion)]
-    voters = [one.voters for one in controls if isinstance(one, KRaftVoters)]
+    headers = [control for control in controls if isinstance(control, SnapshotHeader)]
+    versions = [control.kraft_version for control in controls if isinstance(control, KRaftVersion)]
+    voters = [control.voters for control in controls if isinstance(control, KRaftVoters)]
     return Snapshot(
         snapshot_id,
         records,
@@ -329,7 +329,7 @@ class SnapshotFolder:
 
     def epoch_before(self, end_offset: int) -> int:
         """The epoch of the last record before an offset where a snapshot ends; else 0."""
-        return next((one.epoch for one in self.ids if one.end_offset == end_offset), 0)
+        return next((snapshot.epoch for snapshot in self.ids if snapshot.end_offset == end_offset), 0)
 
     def read(self, snapshot_id: SnapshotId) -> bytes:
         """Raises OSError."""

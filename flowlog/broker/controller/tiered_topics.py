@@ -23,12 +23,12 @@ STORE_ID: Final = "flowlog.remote.storage.id"
 
 def supported_features(*, has_store: bool) -> tuple[FeatureRange, ...]:
     """The features that a broker registers."""
-    ranges = (FeatureRange(one.name, one.min_level, one.max_level) for one in FEATURES.values())
+    ranges = (FeatureRange(feature.name, feature.min_level, feature.max_level) for feature in FEATURES.values())
     return (*ranges, HAS_STORE) if has_store else tuple(ranges)
 
 
 def tiered_topics(image: MetadataImage) -> list[str]:
-    """Their names, sorted."""
+    """The names of the tiered topics, sorted."""
     return [
         name
         for name in image.names(ResourceType.TOPIC)
@@ -37,7 +37,10 @@ def tiered_topics(image: MetadataImage) -> list[str]:
 
 
 def recorded_store_id(image: MetadataImage, cluster_id: str) -> str | None:
-    """A restored or recovered cluster has a new id, so the original's record does not bind it."""
+    """The id of the store that the metadata records for this cluster, if any.
+
+    A restored or recovered cluster has a new id, so the original's record does not bind it.
+    """
     recorded = image.overrides(ResourceType.BROKER, "").get(STORE_ID, "")
     recorded_for, _, store_id = recorded.rpartition("/")
     return store_id if recorded_for == cluster_id else None
@@ -57,7 +60,7 @@ def decide_store(image: MetadataImage, *, cluster_id: str, store_id: str) -> lis
 
 def check_all_have_stores(image: MetadataImage) -> None:
     """Raise ConfigError unless a topic can become tiered. A broker that is down counts too."""
-    if lacking := [n for n, one in image.brokers.items() if HAS_STORE.name not in one.features]:
+    if lacking := [node_id for node_id, broker in image.brokers.items() if HAS_STORE.name not in broker.features]:
         raise ConfigError(
             f"{TOPIC_ENABLE}=true needs a store on every broker, and broker {min(lacking)} has none",
             hint="start it with --remote-storage, or drain and unregister it. Apache Kafka and"
