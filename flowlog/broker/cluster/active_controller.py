@@ -24,7 +24,11 @@ FORWARDED: Final = (19, 58)
 
 
 class ActiveController:
-    """One connection per kind of request, so that a heartbeat never waits for a topic request."""
+    """A client of the active controller, whichever node that is.
+
+    Each kind of request has its own connection, so that a heartbeat never waits for a topic
+    request.
+    """
 
     def __init__(self, quorum: Quorum, purpose: str, *, resend_s: float = RESEND_S) -> None:
         """`resend_s`: how long to wait for a response while the controller stays the same."""

@@ -76,7 +76,7 @@ logger = logging.getLogger(__name__)
 
 
 class Cluster:
-    """Holds the cluster components; `run` runs them."""
+    """The parts that a broker has only as a member of a cluster; `run` runs them."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Cluster:
         self.local_address: Address | None = None
         """Where this broker reaches its own inter-broker listener, once it listens."""
         self._initial_users = initial_users
-        self._listener_names = [one.name for one in config.client_listeners]
+        self._listener_names = [listener.name for listener in config.client_listeners]
         self.quorum = quorum
         self.controller = controller
         self._has_served = False
@@ -231,7 +231,7 @@ class Cluster:
                     self.sessions.begin(image, now_ms, predecessor=self.quorum.former_leader_id)
                     await self._begin_cluster()
                 if is_new or (quiet := self.sessions.quiet(image, now_ms, QUIET_MS)):
-                    quiet = [b.node_id for b in image.live_brokers()] if is_new else quiet
+                    quiet = [broker.node_id for broker in image.live_brokers()] if is_new else quiet
                     await self._end_dead_sessions(quiet)
                 for node_id in self.sessions.overdue(image, self._clock.monotonic_ms()):
                     await self.controller.change(partial(self._fence_if_overdue, node_id))
@@ -321,7 +321,7 @@ class Cluster:
                     )
 
     async def confirm_leadership(self, partitions: set[Partition]) -> set[Partition]:
-        """Those of the partitions that the controller says this broker still leads."""
+        """Return the given partitions that the controller says this broker still leads."""
         return await confirm_leadership(
             self._leader_checks,
             partitions,

@@ -14,7 +14,10 @@ from flowlog.errors import KafkaError
 
 
 class ClusterController(Controller):
-    """`ImageFollower` applies the committed records, here as on every other node."""
+    """A `Controller` that writes through the quorum, and only while this node is the active one.
+
+    `ImageFollower` applies the committed records, here as on every other node.
+    """
 
     def __init__(self, quorum: Quorum, image: MetadataImage) -> None:
         super().__init__(quorum, image)

@@ -57,7 +57,7 @@ class ClusterTopics(TopicAdmin):
             return [error] * len(new_topics)
         rows = {row.name: row for row in response.topics}
         outcomes = [_outcome(rows.get(topic.name)) for topic in new_topics]
-        await self._wait_until_seen([o.name for o in outcomes if isinstance(o, CreatedTopic)])
+        await self._wait_until_seen([outcome.name for outcome in outcomes if isinstance(outcome, CreatedTopic)])
         return outcomes
 
     async def _wait_until_seen(self, names: Sequence[str]) -> None:
@@ -97,7 +97,7 @@ def _outcome(row: Any) -> CreatedTopic | KafkaError:
 
 
 class ClusterProducerIds(ProducerIds):
-    """Blocks of ids come from the active controller."""
+    """Allocates producer ids from blocks that the active controller hands out."""
 
     def __init__(self, cluster: Cluster, clock: Clock) -> None:
         super().__init__(cluster.controller, cluster.quorum.node_id, clock)

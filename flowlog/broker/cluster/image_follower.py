@@ -17,7 +17,10 @@ from flowlog.records.batch import RecordBatchView
 
 
 class ImageFollower:
-    """Notifies the controller's listeners of every change, as on a standalone broker."""
+    """Applies the quorum's committed records to the metadata image.
+
+    Notifies the controller's listeners of every change, as on a standalone broker.
+    """
 
     def __init__(self, controller: Controller) -> None:
         self._controller = controller

@@ -33,7 +33,10 @@ ALTER_PARTITION, VERSION = 56, 3
 CHECK_S: Final = 0.1
 HEALTH_CHECK_MS: Final = 500
 HANDOVER_PAUSE_MS: Final = 30_000
-"""Between handovers of one partition: all disks may be full, or the controller may reject them."""
+"""The pause between two handovers of one partition.
+
+All disks may be full, or the controller may reject the handovers.
+"""
 TIMEOUT_S: Final = 10.0
 REFUSALS: Final = (ErrorCode.ineligible_replica, ErrorCode.invalid_request)
 """Definite rejections of a proposal. Other errors mean that newer metadata is on its way."""
@@ -45,7 +48,7 @@ Proposals = dict[Key, tuple[Partition, frozenset[int]]]
 
 
 class IsrKeeper:
-    """Runs from `run` until cancelled."""
+    """Proposes the ISR changes of the partitions that this broker leads, while `run` runs."""
 
     def __init__(
         self,
@@ -93,7 +96,7 @@ class IsrKeeper:
         if now_ms < self._health_check_ms:
             return {}
         self._health_check_ms = now_ms + HEALTH_CHECK_MS
-        self._paused_until_ms = {k: ms for k, ms in self._paused_until_ms.items() if ms > now_ms}
+        self._paused_until_ms = {paused: until_ms for paused, until_ms in self._paused_until_ms.items() if until_ms > now_ms}
         proposals: Proposals = {}
         stalled = self._group_commit.stalled()
         for partition in self._partitions:

@@ -43,7 +43,7 @@ REPLICATED: Final[Mapping[str, str]] = {
 }
 """Defaults for a cluster of three or more voters: losing one node loses no record."""
 SHARED: Final = ("durability", "log.cleanup.policy", "log.retention.ms")
-"""Each broker applies these to its own replicas, so they must be the same on all."""
+"""Settings that must be the same on all brokers, since each applies them to its own replicas."""
 DESCRIBE_CONFIGS, STATIC_SOURCE = 32, 4
 CONTROLLER_ENDPOINTS: Final = 2
 ANSWER_S: Final = 5.0
@@ -143,7 +143,7 @@ async def _query_any_node(config: BrokerConfig, identity: Mapping[str, str]) -> 
     remembered = identity.get(VOTERS, "")
     addresses = [
         *config.strings(JOIN),
-        *(one.partition("@")[2] for one in remembered.split(",") if one),
+        *(voter.partition("@")[2] for voter in remembered.split(",") if voter),
     ]
     peers = Peers("joining", dialer_for(config, config.quorum_security))
     try:
@@ -188,7 +188,7 @@ async def _query_node(
 
 
 async def _ask_to_form_cluster(peer: Peer, config: BrokerConfig, found: Mapping[str, str]) -> None:
-    """A fetch of its metadata log tells a standalone broker that another one joins."""
+    """Tell a standalone broker that another one joins, by fetching its metadata log."""
     node_id, m = config.integer("node.id"), messages.fetch.request
     if node_id in BrokerConfig(found).voters:
         raise ConfigError(
@@ -221,7 +221,7 @@ async def _check_shared_settings(peers: Peers, address: Address, config: BrokerC
     """Raise ConfigError if a new broker leaves out a setting that another one was started with."""
     who = messages.describe_cluster.DescribeClusterRequest()
     cluster: Any = await peers.at(address).call(DESCRIBE_CLUSTER, 0, who, timeout_s=ANSWER_S)
-    others = [one for one in cluster.brokers if one.broker_id != config.integer("node.id")]
+    others = [listed for listed in cluster.brokers if listed.broker_id != config.integer("node.id")]
     if not others:
         return
     broker, m = others[0], messages.describe_configs.request
@@ -269,7 +269,7 @@ async def _describe_cluster(peer: Peer, listener_name: str) -> dict[str, str]:
     if row is None or row.error_code:
         raise PeerError(f"{peer.address} does not know the voters yet")
     at = {
-        node.node_id: min(node.listeners, key=lambda one: one.name != listener_name)
+        node.node_id: min(node.listeners, key=lambda endpoint: endpoint.name != listener_name)
         for node in quorum.nodes
     }
     voters = ",".join(

@@ -29,7 +29,7 @@ async def confirm_leadership(
     node_id: int,
     broker_epoch: int,
 ) -> set[Partition]:
-    """Those of the partitions that this broker certainly led when this was called."""
+    """Return the given partitions that this broker certainly led when this was called."""
     m = messages.alter_partition.request
     rows: dict[UUID, list[Any]] = defaultdict(list)
     for partition in partitions:
@@ -44,7 +44,7 @@ async def confirm_leadership(
                     partition_epoch=replicas.partition_epoch,
                 )
             )
-    topics = tuple(m.TopicData(topic_id=one, partitions=tuple(rows[one])) for one in rows)
+    topics = tuple(m.TopicData(topic_id=topic_id, partitions=tuple(rows[topic_id])) for topic_id in rows)
     request = m.AlterPartitionRequest(broker_id=node_id, broker_epoch=broker_epoch, topics=topics)
     try:
         response = await controller.call(ALTER_PARTITION, VERSION, request, timeout_s=TIMEOUT_S)
@@ -56,4 +56,4 @@ async def confirm_leadership(
         for row in topic.partitions
         if not row.error_code
     }
-    return {one for one in partitions if (one.topic_id, one.index) in confirmed}
+    return {asked for asked in partitions if (asked.topic_id, asked.index) in confirmed}

@@ -41,7 +41,10 @@ Headless = list[tuple[TopicImage, PartitionImage]]
 
 
 class LeaderSearch:
-    """`elect_leaders` is called every so often while this node is the active controller."""
+    """Finds a leader for each partition whose replicas have all crashed.
+
+    `elect_leaders` is called every so often while this node is the active controller.
+    """
 
     def __init__(
         self,
@@ -118,7 +121,7 @@ class LeaderSearch:
         ends: dict[Key, dict[int, tuple[int, int]]] = {}
 
         async def query(node_id: int) -> None:
-            own = [(t, p) for t, p in found if node_id in candidates_of(image, p)]
+            own = [(topic, leaderless) for topic, leaderless in found if node_id in candidates_of(image, leaderless)]
             for key, end in (await self._query(node_id, own)).items():
                 ends.setdefault(key, {})[node_id] = end
 
@@ -164,9 +167,9 @@ class LeaderSearch:
                 for row in topic.partitions
                 if not row.error_code
             }
-            epochs = {(t.topic_id, p.index): p.leader_epoch for t, p in own}
+            epochs = {(own_topic.topic_id, own_partition.index): own_partition.leader_epoch for own_topic, own_partition in own}
             return ends | await ends_by_fetch(
-                peer, {k: epochs[k] for k in epochs.keys() - ends.keys()}
+                peer, {key: epochs[key] for key in epochs.keys() - ends.keys()}
             )
         except PeerError as error:
             logger.info("broker %d did not report its log end offsets: %s", node_id, error)
@@ -174,7 +177,9 @@ class LeaderSearch:
 
 
 async def ends_by_fetch(peer: Peer, epochs: dict[Key, int]) -> dict[Key, tuple[int, int]]:
-    """For Apache Kafka, which answers OffsetForLeaderEpoch only as a leader. Raises PeerError.
+    """Find the logs' ends by fetching. Raises PeerError.
+
+    This is for Apache Kafka, which answers OffsetForLeaderEpoch only as a leader.
 
     A fetch beyond the end is told where an epoch ends, unless that is newer than the log's last one.
     So this counts down from the partitions' current `epochs`.

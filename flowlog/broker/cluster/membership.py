@@ -36,7 +36,10 @@ logger = logging.getLogger(__name__)
 
 
 class Membership:
-    """Runs from `run` until cancelled; for a controlled shutdown, call `leave` first."""
+    """Keeps this broker registered with the controller, and sends its heartbeats.
+
+    Runs from `run` until cancelled; for a controlled shutdown, call `leave` first.
+    """
 
     def __init__(
         self,
@@ -107,7 +110,7 @@ class Membership:
             broker_id=self._node_id,
             cluster_id=self.cluster_id,
             incarnation_id=self.incarnation_id,
-            listeners=tuple(m.Listener(**one._asdict()) for one in self.endpoints),
+            listeners=tuple(m.Listener(**endpoint._asdict()) for endpoint in self.endpoints),
             features=tuple(
                 m.Feature(
                     name=feature.name,

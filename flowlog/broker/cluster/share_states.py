@@ -47,7 +47,7 @@ R = TypeVar("R")
 
 
 class ClusterShareStates:
-    """`SharePersister` over all brokers.
+    """A `SharePersister` that sends each operation to the broker that coordinates the state.
 
     Retries while a state's coordinator moves. Each share partition has one operation in flight at a
     time, so nothing overtakes a retry.
@@ -191,8 +191,8 @@ class RemoteShareStates:
     async def read(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareState:
         row = await self._request(READ, key, leader_epoch=leader_epoch)
         batches = tuple(
-            StateBatch(b.first_offset, b.last_offset, b.delivery_state, b.delivery_count)
-            for b in row.state_batches
+            StateBatch(batch.first_offset, batch.last_offset, batch.delivery_state, batch.delivery_count)
+            for batch in row.state_batches
         )
         return ShareState(row.state_epoch, row.start_offset, leader_epoch, batches)
 
@@ -205,7 +205,7 @@ class RemoteShareStates:
             leader_epoch=update.leader_epoch,
             start_offset=update.start_offset,
             delivery_complete_count=update.delivery_complete_count,
-            state_batches=tuple(batch(**b._asdict()) for b in update.batches),
+            state_batches=tuple(batch(**state_batch._asdict()) for state_batch in update.batches),
         )
 
     async def delete(self, key: SharePartitionKey) -> None:

@@ -37,7 +37,7 @@ Outcomes = Mapping[TopicPartition, ErrorCode]
 
 
 class ClusterMarkers:
-    """`MarkerPort` over all brokers."""
+    """A `MarkerPort` that sends each marker to its partition's leader, local or remote."""
 
     def __init__(self, cluster: Cluster, local: MarkerPort) -> None:
         self._cluster = cluster
@@ -109,7 +109,7 @@ class ClusterMarkers:
 
 
 class ClusterGate:
-    """`TransactionGate` over all brokers."""
+    """A `TransactionGate` that asks the transaction's coordinator, local or remote."""
 
     def __init__(self, cluster: Cluster, local: TransactionCoordinator) -> None:
         self._cluster = cluster

@@ -36,7 +36,10 @@ logger = logging.getLogger(__name__)
 
 
 class VoterChanges:
-    """`add`, `remove` and `update` are for the leader; they return once the change is committed."""
+    """Changes the voter set of the metadata quorum.
+
+    `add`, `remove` and `update` are for the leader; they return once the change is committed.
+    """
 
     def __init__(self, quorum: Quorum, clock: Clock) -> None:
         self._quorum = quorum
@@ -65,7 +68,7 @@ class VoterChanges:
         """Remove a voter; a removed leader leads until that is committed. Raises as `add`."""
         keys = self._quorum.machine.without_voter(key, self._clock.monotonic_ms())
         # A voter that died a moment ago still counts as online.
-        silent = [one for one in keys if await self._is_silent(one.node_id)]
+        silent = [voter_key for voter_key in keys if await self._is_silent(voter_key.node_id)]
         if 2 * len(silent) >= len(keys):
             message = f"too few voters would be online: node {silent[0].node_id} does not respond"
             raise KafkaError(ErrorCode.invalid_request, message)
@@ -87,7 +90,7 @@ class VoterChanges:
             await self._check_reachable(voter)
             await self.upgrade()  # A fixed list cannot change.
         voters = self._quorum.voters
-        places = {Key(one.node_id, one.directory_id): place for place, one in enumerate(voters)}
+        places = {Key(listed.node_id, listed.directory_id): place for place, listed in enumerate(voters)}
         place = places.get(Key(voter.node_id, voter.directory_id))
         if place is None:
             raise KafkaError(ErrorCode.voter_not_found)
@@ -172,7 +175,7 @@ class VoterChanges:
             current_leader_epoch=self._quorum.leader_epoch,
             voter_id=voter.node_id,
             voter_directory_id=voter.directory_id,
-            listeners=tuple(m.Listener(name=n, host=h, port=p) for n, h, p in voter.endpoints),
+            listeners=tuple(m.Listener(name=name, host=host, port=port) for name, host, port in voter.endpoints),
             k_raft_version_feature=m.KRaftVersionFeature(
                 min_supported_version=0, max_supported_version=KRAFT_VERSION_MAX
             ),
