@@ -148,15 +148,15 @@ class ConfigAdmin:
             ]
             if resource_type == ResourceType.TOPIC:
                 check_tiering(
-                    image, self._view.given, name, {one.name: one.value for one in changes}
+                    image, self._view.given, name, {setting.name: setting.value for setting in changes}
                 )
             records: list[MetadataRecord] = [*changes]
-            for one in changes:
-                if one.name == MIN_ISR and one.value != before.get(MIN_ISR):
+            for setting in changes:
+                if setting.name == MIN_ISR and setting.value != before.get(MIN_ISR):
                     topic = name if resource_type == ResourceType.TOPIC else None
                     # One broker's value says nothing about the minimum that other leaders use.
                     is_one_broker = topic is None and name != ""
-                    records += clear_elr(image, topic, None if is_one_broker else one.value)
+                    records += clear_elr(image, topic, None if is_one_broker else setting.value)
             return [] if validate_only else records
 
         await self._controller.change_for_client(decide)

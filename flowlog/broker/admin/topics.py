@@ -414,7 +414,7 @@ class TopicAdmin:
             await self._controller.change_for_client(decide)
         except KafkaError as error:
             outcomes += [error] * (len(new_topics) - len(outcomes))
-            return [o if isinstance(o, KafkaError) else error for o in outcomes]
+            return [result if isinstance(result, KafkaError) else error for result in outcomes]
         made = [outcome.name for outcome in outcomes if isinstance(outcome, CreatedTopic)]
         if made and not validate_only:
             logger.info("created %d topic(s): %.200s", len(made), ", ".join(made))
