@@ -190,7 +190,7 @@ class ShareFetch:
                 continue
             rows.append(row)
             left_bytes -= len(row.records)
-            left_records -= sum(a.last_offset - a.first_offset + 1 for a in row.acquired)
+            left_records -= sum(acquired.last_offset - acquired.first_offset + 1 for acquired in row.acquired)
         return rows
 
     async def _take_from(

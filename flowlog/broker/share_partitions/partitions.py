@@ -265,8 +265,8 @@ class SharePartitions:
                 self._tasks = None
 
     async def _serve_deadlines(self) -> None:
-        for one in self._live.values():  # An earlier run may have failed with deadlines in hand.
-            self._on_deadline(one)
+        for loaded in self._live.values():  # An earlier run may have failed with deadlines in hand.
+            self._on_deadline(loaded)
         while True:
             await self._timer.wait()
             now_ms = self.clock.monotonic_ms()

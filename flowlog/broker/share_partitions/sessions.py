@@ -149,7 +149,7 @@ class ShareSessions:
 
     def close_of_connection(self, connection: object) -> list[ShareSession]:
         """Close and return the sessions of a lost connection."""
-        closed = [s for s in self._sessions.values() if s.connection is connection]
+        closed = [known for known in self._sessions.values() if known.connection is connection]
         for session in closed:
             self.close(session)
         return closed

@@ -24,7 +24,7 @@ NO_CHANGE: Final = 0
 
 @dataclass(slots=True)
 class Run:
-    """Records from `first` to `last`, both inclusive.
+    """A run of records in the same delivery state, from `first` to `last`, both inclusive.
 
     Attributes:
         together: how many records were first delivered together, which is the size from which
@@ -99,7 +99,7 @@ class Run:
 
 
 class Window:
-    """Dense runs over [`start_offset`, `end_offset`)."""
+    """The runs of a share partition, which cover [`start_offset`, `end_offset`) without gaps."""
 
     def __init__(self, start_offset: int, batches: Iterable[StateBatch] = ()) -> None:
         """Offsets between `batches` have no stored state: they are available, never delivered."""

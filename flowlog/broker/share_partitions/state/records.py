@@ -52,11 +52,12 @@ def combine(before: Batches, updates: Sequence[StateBatch], start_offset: int) -
     `updates` may overlap each other; only the part of `before` that they touch is looked at.
     """
     before = cut(before, start_offset)
-    fresh = [b for b in updates if b.last_offset >= start_offset]
+    fresh = [update for update in updates if update.last_offset >= start_offset]
     if not fresh:
         return before
-    first = min(b.first_offset for b in fresh) - 1  # an adjacent batch may merge with them
-    last = max(b.last_offset for b in fresh) + 1
+    # An adjacent batch may merge with them.
+    first = min(update.first_offset for update in fresh) - 1
+    last = max(update.last_offset for update in fresh) + 1
     low = bisect_left(before, first, key=_last_offset)
     high = bisect_right(before, last, key=_first_offset)
     merged = _merged([*before[low:high], *fresh], start_offset)
@@ -83,7 +84,7 @@ def _last_offset(batch: StateBatch) -> int:
 
 def _merged(batches: list[StateBatch], start_offset: int) -> list[StateBatch]:
     """Merge overlapping batches by sweeping over their boundaries."""
-    batches = [b._replace(first_offset=max(b.first_offset, start_offset)) for b in batches]
+    batches = [whole._replace(first_offset=max(whole.first_offset, start_offset)) for whole in batches]
     batches.sort(key=_first_offset)
     merged: list[StateBatch] = []
     for piece in _pieces(batches):
@@ -118,7 +119,7 @@ def _pieces(batches: Sequence[StateBatch]) -> Iterator[StateBatch]:
 
 
 def _edges(batches: Iterable[StateBatch]) -> set[int]:
-    return {edge for b in batches for edge in (b.first_offset, b.last_offset + 1)}
+    return {edge for batch in batches for edge in (batch.first_offset, batch.last_offset + 1)}
 
 
 SNAPSHOT: Final = 0
@@ -160,6 +161,8 @@ class SnapshotRecord(NamedTuple):
 
 
 class UpdateRecord(NamedTuple):
+    """The record of a change that applies on top of the state's last snapshot."""
+
     key: SharePartitionKey
     update: StoredUpdate
 

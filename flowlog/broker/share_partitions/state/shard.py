@@ -81,7 +81,10 @@ def check_batches(batches: Iterable[StateBatch]) -> None:
 
 @dataclass(frozen=True, slots=True)
 class ShareStateConfig:
-    """Times in milliseconds. Defaults are Kafka's. All are share.coordinator.…"""
+    """The share coordinator's settings, whose keys all begin with `share.coordinator.`.
+
+    Times are in milliseconds. Defaults are Kafka's.
+    """
 
     partition_count: int = 50  # state.topic.num.partitions
     updates_per_snapshot: int = 500  # snapshot.update.records.per.snapshot
