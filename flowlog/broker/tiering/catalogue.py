@@ -24,7 +24,10 @@ CACHED_PAGES: Final = 3
 
 
 class Catalogue:
-    """It loads the head and pages on demand. Its coroutines raise ObjectStoreError."""
+    """One replica's view of its partition's remote segments.
+
+    The head and the pages are loaded on demand. The coroutines raise ObjectStoreError.
+    """
 
     def __init__(self, log: PartitionLog, remote: Remote) -> None:
         self.log = log
@@ -70,7 +73,7 @@ class Catalogue:
             return self.head or await self.refresh()
 
     async def read_page(self, page: Page) -> tuple[Entry, ...]:
-        """Its entries. An operator discards set-aside ones by deleting their page."""
+        """Read a page's entries. An operator discards set-aside ones by deleting their page."""
         store, entries = self._remote.store, self._pages.pop(page.path, None)
         if entries is None:
             content = await self._remote.call(store.read_durable, page.path)
@@ -88,8 +91,8 @@ class Catalogue:
         return entries
 
     async def entries_around(self, head: Head, offset: int) -> tuple[Entry, ...]:
-        """Those of the first page that reaches to the offset, or else the head's own."""
-        page = next((one for one in head.pages if one.end_offset > offset), None)
+        """The entries of the first page that reaches to the offset, or else the head's own."""
+        page = next((older for older in head.pages if older.end_offset > offset), None)
         return head.entries if page is None else await self.read_page(page)
 
     # For readers

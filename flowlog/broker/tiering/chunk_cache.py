@@ -16,7 +16,7 @@ from flowlog.broker.storage.segment.aborted_transactions import AbortedTransacti
 IDLE_MS: Final = 5_000
 """After this time without use, a chunk's reader counts as gone."""
 CHUNKS_MAX: Final = 1024
-"""However small they are: they are searched one by one."""
+"""The most chunks that are kept, however small they are: they are searched one by one."""
 
 
 @dataclass(slots=True, eq=False)
@@ -37,12 +37,12 @@ class Chunk:
     used_ms: int = 0
     is_read: bool = False
     has_served: bool = False
-    """A read may take nothing, because the response is full."""
+    """Whether a read has taken records from it. A read takes nothing if its response is full."""
     is_left: bool = False
 
 
 class ChunkCache:
-    """Holds at most `max_bytes`, or a single chunk that is larger."""
+    """A cache of downloaded chunks: at most `max_bytes`, or a single chunk that is larger."""
 
     def __init__(self, max_bytes: int) -> None:
         self.size_bytes = 0
@@ -53,7 +53,7 @@ class ChunkCache:
     def find(self, log: Hashable, offset: int) -> Chunk | None:
         """The newest chunk with that offset."""
         chunks = reversed(self._by_log.get(log, ()))
-        return next((one for one in chunks if one.start_offset <= offset < one.end_offset), None)
+        return next((chunk for chunk in chunks if chunk.start_offset <= offset < chunk.end_offset), None)
 
     def touch(self, chunk: Chunk, now_ms: int) -> None:
         chunk.used_ms = now_ms
@@ -72,8 +72,8 @@ class ChunkCache:
     def share_bytes(self, now_ms: int) -> int:
         """How far each reader may read ahead: together they get half of the memory."""
         reader_count = sum(
-            (one.is_read or not one.ahead_bytes) and not _is_spare(one, now_ms)
-            for one in self._by_use
+            (chunk.is_read or not chunk.ahead_bytes) and not _is_spare(chunk, now_ms)
+            for chunk in self._by_use
         )
         return self._max_bytes // 2 // max(1, reader_count)
 
@@ -81,10 +81,10 @@ class ChunkCache:
         """Make room for a download; False if there is none yet."""
         self._discard_left()
         if not self._has_room(chunk):
-            victims = [one for one in self._by_use if _is_spare(one, now_ms)]
-            victims.sort(key=lambda one: not one.is_left)
+            victims = [cached for cached in self._by_use if _is_spare(cached, now_ms)]
+            victims.sort(key=lambda cached: not cached.is_left)
             if not chunk.ahead_bytes:
-                victims += [one for one in self._by_use if one.has_served]
+                victims += [cached for cached in self._by_use if cached.has_served]
             for victim in victims:
                 self.discard(victim)
                 if self._has_room(chunk):
@@ -112,7 +112,7 @@ class ChunkCache:
     def _discard_left(self) -> None:
         """Keep a few for a reader close behind. Reused memory is much faster than fresh memory."""
         room_bytes = self._max_bytes // 8
-        for chunk in [one for one in reversed(self._by_use) if one.is_left]:
+        for chunk in [cached for cached in reversed(self._by_use) if cached.is_left]:
             if (room_bytes := room_bytes - chunk.size_bytes) < 0:
                 self.discard(chunk)
 

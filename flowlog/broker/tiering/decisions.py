@@ -26,7 +26,7 @@ class LocalLog:
     end_offset: int
     epochs: LeaderEpochCache
     crc_at: Callable[[int], int | None]
-    """Of the batch with this offset; None if that is not local, or compaction changed it."""
+    """Gives the checksum of the batch at an offset; None if not local or changed by compaction."""
 
     def agrees_at(self, entry: Entry, offset: int) -> bool:
         """Whether the same leader wrote this offset in both. All before it is then equal too."""
@@ -46,7 +46,7 @@ class LocalLog:
 
 def shared_count(entries: Sequence[Entry], log: LocalLog) -> int:
     """How many of these consecutive entries have the log's records."""
-    return next((n for n in range(len(entries), 0, -1) if log.continues(entries[n - 1])), 0)
+    return next((count for count in range(len(entries), 0, -1) if log.continues(entries[count - 1])), 0)
 
 
 def copied_end(head: Head, log: LocalLog) -> int:
@@ -102,7 +102,7 @@ def retained_from(
 
     `oldest`: the entries of the first page, or the head's own if it has no page.
     """
-    facts = [SegmentFacts(e.end_offset, e.size_bytes, e.retained_from_ms) for e in oldest]
+    facts = [SegmentFacts(entry.end_offset, entry.size_bytes, entry.retained_from_ms) for entry in oldest]
     if head.pages:  # The rest counts as one young segment, until its turn comes.
         rest_bytes = head.size_bytes - head.pages[0].size_bytes
         facts.append(SegmentFacts(head.end_offset, rest_bytes, now_ms))
@@ -118,6 +118,8 @@ def retained_from(
 
 
 class Reconciled(NamedTuple):
+    """The entries that belong to a leader's log, and those that are set aside."""
+
     entries: list[Entry]
     aside: list[Entry]
 
@@ -139,7 +141,7 @@ def reconcile(
     kept, aside = list(entries[:count]), [*aside, *entries[count:]]
     floor = max(log.start_offset, kept[-1].end_offset if kept else 0)
     offset, returning = log.local_start_offset, list[Entry]()
-    for entry in sorted(aside, key=lambda one: -one.start_offset):
+    for entry in sorted(aside, key=lambda segment: -segment.start_offset):
         start_offset = max(entry.start_offset, floor)
         if start_offset < offset <= entry.end_offset and log.agrees_at(entry, offset - 1):
             returning.append(_part(entry, start_offset, offset, None if returning else producers))
@@ -149,7 +151,7 @@ def reconcile(
     if kept and kept[-1].end_offset < offset:  # What follows them was deleted.
         kept = []
     returned = set(returning)
-    return Reconciled(kept + returning[::-1], [one for one in aside if one not in returned])
+    return Reconciled(kept + returning[::-1], [segment for segment in aside if segment not in returned])
 
 
 def _part(entry: Entry, start_offset: int, end_offset: int, producers: bytes | None) -> Entry:

@@ -38,7 +38,10 @@ T = TypeVar("T")
 
 
 class Downloads:
-    """A quarter of `cache_bytes` is for indexes. The coroutines raise ObjectStoreError."""
+    """Downloads and caches the indexes and chunks of remote segments.
+
+    A quarter of `cache_bytes` is for indexes. The coroutines raise ObjectStoreError.
+    """
 
     def __init__(
         self,
@@ -141,7 +144,10 @@ class Downloads:
         return None
 
     async def _read_ahead(self, log: PartitionLog, chunk: Chunk) -> None:
-        """A failure ends it silently: the reader is told when it gets there."""
+        """Download the chunks that follow `chunk`.
+
+        A failure ends it silently: the reader is told when it gets there.
+        """
         share_bytes = self._chunks.share_bytes(self._clock.monotonic_ms())
         ahead_bytes = min(GROWTH * (chunk.ahead_bytes or BLOCK_BYTES), AHEAD_BYTES_MAX, share_bytes)
         offset, left_bytes = chunk.end_offset, ahead_bytes

@@ -22,28 +22,34 @@ ASIDE: Final = ".aside"
 
 
 class Entry(Struct, frozen=True, array_like=True, gc=False):
-    """The offsets `[start, end)` are read from these objects, which may hold others too."""
+    """One remote segment, or a part of one.
+
+    The offsets `[start, end)` are read from these objects, which may hold others too.
+    """
 
     stem: str
     """The objects' path without its ending."""
     start_offset: int
     end_offset: int
     size_bytes: int
-    """Without the bytes that an earlier entry has."""
+    """The entry's size, without the bytes that an earlier entry has."""
     max_timestamp_ms: int
     retained_from_ms: int
     """The largest timestamp, or the file's time if there is none."""
     epochs: tuple[tuple[int, int], ...]
     last_crc: int | None
-    """Of its last batch, because a restored disk uses an epoch twice. None if compaction changed it."""
+    """The checksum of the last batch; None if compaction changed that batch.
+
+    It is needed because a restored disk uses an epoch twice.
+    """
     is_part: bool = False
-    """It was cut from another entry, so its objects may be in use twice."""
+    """Whether the entry was cut from another one, so that its objects may be in use twice."""
     producers: bytes | None = None
-    """For a part that ends before its objects do: the producer snapshot there."""
+    """The producer snapshot at `end_offset`, for a part that ends before its objects do."""
 
 
 class Page(Struct, frozen=True, array_like=True, gc=False):
-    """An object with entries, and their sums."""
+    """A reference to an object that holds entries, with their range and totals."""
 
     path: str
     start_offset: int
@@ -56,16 +62,18 @@ class Page(Struct, frozen=True, array_like=True, gc=False):
     def of(cls, path: str, entries: Sequence[Entry]) -> Page:
         return cls(
             path,
-            min(one.start_offset for one in entries),
-            max(one.end_offset for one in entries),
-            sum(one.size_bytes for one in entries),
-            max(one.max_timestamp_ms for one in entries),
+            min(entry.start_offset for entry in entries),
+            max(entry.end_offset for entry in entries),
+            sum(entry.size_bytes for entry in entries),
+            max(entry.max_timestamp_ms for entry in entries),
             len(entries),
         )
 
 
 class Head(Struct, frozen=True):
-    """Invariant: `pages` and then `entries` cover one range, without gaps or overlaps.
+    """The list of a partition's remote segments: older ones in `pages`, newer ones in `entries`.
+
+    Invariant: `pages` and then `entries` cover one range, without gaps or overlaps.
 
     The newest entry is never in a page.
     """

@@ -31,7 +31,10 @@ logger = logging.getLogger(__name__)
 
 
 class HeadWriter:
-    """For one leader epoch, and one call at a time. Raises ObjectStoreError or KafkaError."""
+    """Changes a partition's head on behalf of its leader, for one leader epoch.
+
+    Only one call may run at a time. The methods raise ObjectStoreError or KafkaError.
+    """
 
     def __init__(self, partition: Partition, catalogue: Catalogue, remote: Remote) -> None:
         self.head = Head()
@@ -45,7 +48,10 @@ class HeadWriter:
         self._version: str | None = None
 
     def check_leading(self) -> None:
-        """A log may be truncated as soon as its broker stops leading."""
+        """Raise KafkaError unless this broker still leads in the writer's epoch.
+
+        A log may be truncated as soon as its broker stops leading.
+        """
         partition = self._partition
         partition.log.check_open()
         if not partition.is_led_here or partition.leader_epoch != self._leader_epoch:
@@ -115,10 +121,10 @@ class HeadWriter:
                 " were acknowledged. Their %d segment(s), from %s on, are kept but not served."
                 " To discard them, delete %s",
                 log.name,
-                min(one.start_offset for one in added),
-                max(one.end_offset for one in added) - 1,
+                min(entry.start_offset for entry in added),
+                max(entry.end_offset for entry in added) - 1,
                 len(added),
-                min(one.stem for one in added) + DATA,
+                min(entry.stem for entry in added) + DATA,
                 f"{self._remote.store.name}/{pages[0].path}",
             )
 
@@ -137,7 +143,7 @@ class HeadWriter:
             if head.pages[0].end_offset > log_start_offset:
                 raise
             oldest = ()  # Its records were given up. A sweep finds their objects.
-        gone = [one for one in oldest if one.end_offset <= log_start_offset]
+        gone = [entry for entry in oldest if entry.end_offset <= log_start_offset]
         if not head.entries or (oldest and not gone):
             return False
         await self._remote.check_owner()
@@ -148,7 +154,7 @@ class HeadWriter:
             await self._write(pages=first + head.pages[1:], deleted_below=deleted_below)
         else:
             await self._write(entries=rest, deleted_below=deleted_below)
-        may_be_shared = head.aside or any(one.is_part for one in gone)
+        may_be_shared = head.aside or any(entry.is_part for entry in gone)
         if may_be_shared or self.damage or not oldest:
             self.sweeps.restart()
         else:

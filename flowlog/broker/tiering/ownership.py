@@ -16,6 +16,8 @@ OWNER: Final = "owner"
 
 
 class Owner(Struct, frozen=True):
+    """The record in the store that names the cluster to which the prefix belongs."""
+
     cluster_id: str
     store_id: str
     """Drawn when the prefix is claimed. A copy of the prefix has the same id."""
@@ -71,7 +73,10 @@ def take_over(store: ObjectStore, *, old_cluster_id: str, new_cluster_id: str) -
 
 
 def _other_store(store: ObjectStore) -> ObjectStoreError:
-    """This does not stop a start, because a folder that is not mounted yet looks the same."""
+    """The error for a store that is not the one that this cluster uses.
+
+    This does not stop a start, because a folder that is not mounted yet looks the same.
+    """
     return ObjectStoreError(
         f"{store.name} is not the store that this cluster's tiered topics use",
         hint="give all brokers the same --remote-storage, and mount it if it is a folder. If that"

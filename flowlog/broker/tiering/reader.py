@@ -40,11 +40,17 @@ logger = logging.getLogger(__name__)
 
 
 class RemoteReadError(KafkaError):
-    """Its message names the store or the object, and is meant for the client."""
+    """A read from remote storage has failed.
+
+    The message names the store or the object, and is meant for the client.
+    """
 
 
 class RemoteRecords(NamedTuple):
-    """Whole batches. Without any, `next_offset` is where the next one may be, perhaps on disk."""
+    """The whole batches that a remote read has found.
+
+    Without any, `next_offset` is where the next one may be, perhaps on disk.
+    """
 
     records: bytes
     aborted: list[AbortedTransaction]
@@ -61,7 +67,7 @@ class Pending:
 
 
 class RemoteReader:
-    """One for each broker."""
+    """Reads the remote records of all logs, by offset and by time. Each broker has one."""
 
     def __init__(self, downloads: Downloads) -> None:
         self.downloads = downloads
@@ -254,9 +260,9 @@ class _Batches:
     def result(self) -> RemoteRecords:
         """The bytes are a copy, so that a slow client keeps no chunk in memory."""
         aborted = [
-            one
-            for one in self._aborted
-            if one.last_offset >= self._start_offset and one.first_offset < self.offset
+            abort
+            for abort in self._aborted
+            if abort.last_offset >= self._start_offset and abort.first_offset < self.offset
         ]
         return RemoteRecords(b"".join(self.parts or self._empty[-1:]), aborted, self.offset)
 

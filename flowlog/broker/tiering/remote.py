@@ -28,7 +28,7 @@ SWEEP_PAUSE_MAX_S: Final = 6 * 3600.0
 
 @dataclass(slots=True)
 class Counters:
-    """Since the broker started."""
+    """Counts of uploads, deletions and errors since the broker started."""
 
     uploaded_bytes: int = 0
     uploaded_segment_count: int = 0
@@ -37,7 +37,10 @@ class Counters:
 
 
 class Remote:
-    """Its coroutines raise ObjectStoreError."""
+    """A broker's access to the object store, shared by all its partitions.
+
+    The coroutines raise ObjectStoreError.
+    """
 
     def __init__(
         self,
@@ -58,7 +61,7 @@ class Remote:
         """None until the prefix was seen to be this cluster's."""
         self._keeps_conditions, self._checking = False, asyncio.Lock()
         self.call = StoreThreads(REQUEST_THREADS).run
-        """For small requests, which must not queue behind uploads."""
+        """Runs small requests in threads of their own, so they never queue behind uploads."""
         count = config.integer("remote.log.manager.copier.thread.pool.size")
         self._copiers, self._turns = StoreThreads(count), asyncio.Semaphore(count)
         self._rate = config.integer("remote.log.manager.copy.max.bytes.per.second")
@@ -72,7 +75,11 @@ class Remote:
 
     @property
     def may_expire(self) -> bool:
-        """Not during a backup, nor before the first retention check: a restore may need that time."""
+        """Whether retention may delete remote records now.
+
+        It may not during a backup, nor before the first retention check: a restore may need that
+        time.
+        """
         return not self._backups.retention_holds and anyio.current_time() >= self._expires_from_s
 
     async def check_owner(self) -> Owner:
@@ -85,7 +92,10 @@ class Remote:
         return owner
 
     async def check_conditions(self) -> None:
-        """After `check_owner`. Only conditional writes keep a former leader from changing a head."""
+        """Check once that the store honours conditional writes. Call this after `check_owner`.
+
+        Only conditional writes keep a former leader from changing a head.
+        """
         if not self._keeps_conditions:
             async with self._checking:  # All leaders would write to the one key at once.
                 if not self._keeps_conditions:
@@ -93,7 +103,7 @@ class Remote:
                     self._keeps_conditions = True
 
     async def check_writable(self) -> Owner:
-        """As both checks above, and the metadata must name this store as the cluster's."""
+        """Check the owner and the conditions, and that the metadata names this store as ours."""
         owner = await self.check_owner()
         await self.check_conditions()
         if recorded_store_id(self._image, owner.cluster_id) != owner.store_id:
@@ -122,7 +132,10 @@ class Remote:
 
 
 class SweepTimer:
-    """Sweeps repeat ever more rarely, because a failed write may still arrive at any later time."""
+    """Tells when the next sweep for unused objects is due.
+
+    Sweeps repeat ever more rarely, because a failed write may still arrive at any later time.
+    """
 
     def __init__(self, interval_s: float) -> None:
         self._backoff = Backoff(interval_s, max(interval_s, SWEEP_PAUSE_MAX_S))

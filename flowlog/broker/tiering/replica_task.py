@@ -1,4 +1,7 @@
-"""The work for one replica in one leader epoch. All apply local retention; the leader does the rest."""
+"""The tiering work for one replica in one leader epoch.
+
+All replicas apply local retention; the leader also uploads, expires and deletes remote segments.
+"""
 
 from __future__ import annotations
 
@@ -42,14 +45,17 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class TierStatus:
-    """A follower knows only the head that it read last."""
+    """How much of a replica's log is in the store, and how much waits to be uploaded.
+
+    A follower knows only the head that it read last.
+    """
 
     remote_end_offset: int
     """Exclusive; -1 if nothing is uploaded, or the head is not loaded yet."""
     remote_bytes: int
     remote_segment_count: int
     pending_bytes: int
-    """Of the closed segments that this broker has yet to upload."""
+    """The size of the closed segments that this broker has yet to upload."""
     pending_segment_count: int
     lag_ms: int
     """How long the oldest of them has waited."""
@@ -62,7 +68,7 @@ def describe(error: Exception) -> str:
 
 
 class ReplicaTask:
-    """A follower's task, and the base of the leader's."""
+    """A follower's task, which applies local retention; also the base of the leader's task."""
 
     def __init__(
         self,
@@ -80,7 +86,7 @@ class ReplicaTask:
         self._problem = self._damage = ""
         self._next_roll_s = self._next_read_s = self._read_pause_s = 0.0
         self._pending_since_s: dict[int, float] = {}
-        """By base offset."""
+        """Since when each segment has waited for its upload, by base offset."""
 
     async def run(self) -> None:
         """Run until `scope` is cancelled. A duty that fails does not hold up the others."""
@@ -123,9 +129,9 @@ class ReplicaTask:
         log, pending = self._log, []
         if isinstance(self.replica, Partition) and log.config.uploads:
             offset = max(log.log_start_offset, (self._catalogue.head or Head()).end_offset)
-            pending = [s for s in log.segments.sealed() if s.next_offset > offset and s.size_bytes]
+            pending = [segment for segment in log.segments.sealed() if segment.next_offset > offset and segment.size_bytes]
         known, now_s = self._pending_since_s, anyio.current_time()
-        self._pending_since_s = {s.base_offset: known.get(s.base_offset, now_s) for s in pending}
+        self._pending_since_s = {segment.base_offset: known.get(segment.base_offset, now_s) for segment in pending}
         return pending
 
     def _duties(self) -> Iterator[Duty]:
@@ -136,7 +142,10 @@ class ReplicaTask:
         self._remote.counters.error_count += 1
 
     async def _turn_off(self) -> bool:
-        """A follower asks the store, because tiering may be on again without its knowledge."""
+        """Forget the log's remote part, once tiering is off and the leader has deleted that part.
+
+        A follower asks the store, because tiering may be on again without its knowledge.
+        """
         log = self._log
         if log.is_tiered and log.config.drops_remote_part:
             head = Head()
@@ -182,7 +191,10 @@ class ReplicaTask:
         return facts[len(reasons) - 1].end_offset if reasons else 0
 
     def _maybe_roll(self) -> None:
-        """Only once in an interval: records with old timestamps expire as they arrive."""
+        """Roll the active segment early if local retention calls for it.
+
+        This happens only once in an interval: records with old timestamps expire as they arrive.
+        """
         log, active = self._log, self._log.segments.active
         if anyio.current_time() < self._next_roll_s or log.failure or not active.size_bytes:
             return
@@ -213,7 +225,10 @@ class ReplicaTask:
 
 
 class LeaderTask(ReplicaTask):
-    """Nothing acts on remote segments before the head is claimed."""
+    """A leader's task, which also uploads segments, and expires and deletes remote ones.
+
+    Nothing acts on remote segments before the head is claimed.
+    """
 
     replica: Partition
 
@@ -268,7 +283,10 @@ class LeaderTask(ReplicaTask):
             )
 
     async def _trim(self) -> bool:
-        """Objects go once no replica that could be elected starts before their end."""
+        """Delete the remote segments below the log start.
+
+        Objects go once no replica that could be elected starts before their end.
+        """
         offset, replicas = self._log.log_start_offset, self.replica.replicas
         if offset <= self._writer.head.start_offset:
             return False
@@ -285,7 +303,7 @@ class LeaderTask(ReplicaTask):
             oldest = await self._catalogue.entries_around(head, 0)
             self._writer.check_leading()
             self._next_expiry_s = anyio.current_time() + self._remote.interval_s
-            later = (s for s in log.segments if s.next_offset > head.end_offset and s.size_bytes)
+            later = (local for local in log.segments if local.next_offset > head.end_offset and local.size_bytes)
             start_offset = decisions.retained_from(
                 oldest,
                 head,
@@ -318,7 +336,7 @@ class LeaderTask(ReplicaTask):
             self._writer.check_leading()
         offsets = decisions.next_upload(
             self._writer.head,
-            (s.next_offset for s in log.segments.sealed() if s.size_bytes or s.lost_bytes),
+            (sealed.next_offset for sealed in log.segments.sealed() if sealed.size_bytes or sealed.lost_bytes),
             log_start_offset=log.log_start_offset,
             last_stable_offset=min(self.replica.last_stable_offset, log.recovery_point),
         )

@@ -72,13 +72,13 @@ def unseal(store: ObjectStore, path: str, content: bytes, kind: type[T]) -> T:
 
 
 class Block(NamedTuple):
-    """Whole batches, from the block before up to the position `end`."""
+    """A run of whole batches, from the end of the block before up to the position `end`."""
 
     end: int
     next_offset: int
     max_timestamp_ms: int
     crc: int
-    """Of the object from its first byte to `end`."""
+    """The checksum of the object from its first byte to `end`."""
 
 
 class SegmentIndex(msgspec.Struct, frozen=True):
@@ -89,9 +89,12 @@ class SegmentIndex(msgspec.Struct, frozen=True):
     base_offset: int
     next_offset: int
     blocks: bytes
-    """Packed, which takes 112 KiB for a segment of 1 GiB."""
+    """The packed `Block`s, which take 112 KiB for a segment of 1 GiB."""
     aborted: list[AbortedTransaction]
-    """Those that overlap the segment, wherever their markers are, in the order of the markers."""
+    """The aborted transactions that overlap the segment, in the order of their markers.
+
+    The markers may be in other segments.
+    """
     epochs: list[tuple[int, int]]
     producers: bytes
     """The producer snapshot at `next_offset`."""
@@ -125,7 +128,7 @@ class SegmentIndex(msgspec.Struct, frozen=True):
         first = self._number_of(start_offset)
         numbers = range(first, min(self._number_of(end_offset - 1) + 1, self.block_count))
         limit = self.block(first - 1).end + max_bytes
-        return numbers[: max(1, bisect_right(numbers, limit, key=lambda n: self.block(n).end))]
+        return numbers[: max(1, bisect_right(numbers, limit, key=lambda number: self.block(number).end))]
 
     def offset_for_time(self, timestamp_ms: int, start_offset: int) -> int | None:
         """Where to look, from `start_offset` on, for that timestamp or a later one."""
@@ -136,11 +139,11 @@ class SegmentIndex(msgspec.Struct, frozen=True):
 
     def aborted_between(self, start_offset: int, end_offset: int) -> list[AbortedTransaction]:
         first = bisect_left(self.aborted, start_offset, key=attrgetter("last_offset"))
-        return [one for one in self.aborted[first:] if one.first_offset < end_offset]
+        return [abort for abort in self.aborted[first:] if abort.first_offset < end_offset]
 
     def _number_of(self, offset: int) -> int:
         return bisect_right(
-            range(self.block_count), offset, key=lambda n: self.block(n).next_offset
+            range(self.block_count), offset, key=lambda number: self.block(number).next_offset
         )
 
 

@@ -44,7 +44,7 @@ logger = logging.getLogger(__name__)
 
 
 class Tiering:
-    """Runs from `run` until cancelled."""
+    """A broker's tiered storage, with a task for each tiered replica while `run` runs."""
 
     def __init__(
         self,
@@ -108,7 +108,7 @@ class Tiering:
         catalogue.check_written_by(head, followed.leader_epoch)
         while head.start_offset <= offset < head.end_offset:
             entries = await catalogue.entries_around(head, offset)
-            entry = next(one for one in entries if one.end_offset > offset)
+            entry = next(candidate for candidate in entries if candidate.end_offset > offset)
             index = await self._remote.call(read_index, self.store, entry.stem)
             offset = entry.end_offset
             if producers := index.producers if index.next_offset == offset else entry.producers:
@@ -129,14 +129,14 @@ class Tiering:
             await anyio.sleep(self._tick_s)
 
     def _follow_replicas(self, tasks: TaskGroup) -> None:
-        wanted = {one.log: one for one in self._partitions.local_replicas() if _is_tiered(one.log)}
+        wanted = {local.log: local for local in self._partitions.local_replicas() if _is_tiered(local.log)}
         for log, task in list(self._tasks.items()):
             if (
                 wanted.get(log) is not task.replica
                 or task.leader_epoch != task.replica.leader_epoch
             ):
                 self._tasks.pop(log).scope.cancel()
-        self._catalogues = {log: one for log, one in self._catalogues.items() if log in wanted}
+        self._catalogues = {log: catalogue for log, catalogue in self._catalogues.items() if log in wanted}
         for log, replica in wanted.items():
             if log not in self._tasks:
                 kind = LeaderTask if isinstance(replica, Partition) else ReplicaTask
@@ -151,7 +151,7 @@ class Tiering:
         backoff = Backoff(self._tick_s, remote.interval_s)
         seen, sweeps, next_check_s, failure_count = 0, SweepTimer(remote.interval_s), 0.0, 0
         while True:
-            live = (one.node_id for one in image.brokers.values() if not one.is_fenced)
+            live = (broker.node_id for broker in image.brokers.values() if not broker.is_fenced)
             count = len(image.removed_topics) if min(live, default=-1) == self._node_id else 0
             if count != seen:
                 seen, sweeps = count, SweepTimer(remote.interval_s)
@@ -173,7 +173,10 @@ class Tiering:
             await anyio.sleep(backoff.pause(failure_count or 1))
 
     async def _record_store(self) -> None:
-        """Only the active controller can write, so its store becomes the cluster's."""
+        """Record the store's id in the metadata.
+
+        Only the active controller can write, so its store becomes the cluster's.
+        """
         if (owner := self._remote.owner) is None:
             return
         decide = partial(decide_store, cluster_id=owner.cluster_id, store_id=owner.store_id)
@@ -182,7 +185,10 @@ class Tiering:
                 await self._controller.change_for_client(decide)
 
     async def _delete_removed_topics(self) -> None:
-        """Only on a recorded deletion: metadata that does not know a topic may have gone back."""
+        """Delete the objects of deleted topics.
+
+        Only a recorded deletion counts: metadata that does not know a topic may have gone back.
+        """
         remote, image = self._remote, self._controller.image
         for folder in sorted(await remote.paths_in(TOPICS)):
             key = parse_directory_name(folder.rpartition("/")[2])

@@ -19,7 +19,10 @@ T = TypeVar("T")
 
 
 class StoreThreads:
-    """At most `count` threads. They are daemons, because Python joins an executor's when it exits."""
+    """Runs blocking calls in at most `count` threads.
+
+    The threads are daemons, because Python joins an executor's when it exits.
+    """
 
     def __init__(self, count: int) -> None:
         self._free = asyncio.Semaphore(count)
@@ -27,7 +30,7 @@ class StoreThreads:
     async def run(
         self, function: Callable[..., T], *arguments: object, timeout_s: float = TIMEOUT_S
     ) -> T:
-        """Call it in a thread, which goes on and stays counted if the caller gives up.
+        """Call `function` in a thread, which goes on and stays counted if the caller gives up.
 
         Raises ObjectStoreError if the call takes longer than `timeout_s`.
         """
