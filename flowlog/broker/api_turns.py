@@ -15,7 +15,10 @@ API_TURN_S: Final = 0.02
 
 
 class ApiTurns:
-    """Once a turn is used up, requests wait in order for a later pass of the event loop."""
+    """The time budget that all requests of one API share.
+
+    Once a turn is used up, requests wait in order for a later pass of the event loop.
+    """
 
     def __init__(self) -> None:
         self.is_used_up = False

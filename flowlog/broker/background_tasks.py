@@ -23,7 +23,7 @@ RECOVERED_S: Final = 600.0
 """A task that has run for so long starts again with the shortest pause."""
 
 failure_counts: Final = Counter[str]()
-"""Of this process, by the name of the task's function."""
+"""How often this process's tasks have failed, by the name of the task's function."""
 
 Arguments = TypeVarTuple("Arguments")
 
@@ -69,7 +69,9 @@ def report_failure(task: str, error: Exception) -> None:
 
 @contextmanager
 def changing(name: str) -> Iterator[None]:
-    """For the part of a repeated task that changes a log or the metadata, and must not stop midway.
+    """Guard the part of a repeated task that changes a log or the metadata.
+
+    That part must not stop midway.
 
     Such code is prepared only for KafkaError and OSError. Any other error stops the broker.
     """

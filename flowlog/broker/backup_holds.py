@@ -22,11 +22,20 @@ class BackupHolds:
     def __init__(self) -> None:
         self.run_id = uuid4()
         self.pauses: dict[UUID, asyncio.TimerHandle] = {}
-        """While there is one, connections `enqueue` instead of serving `WRITES`."""
+        """The timers that end the pauses of writes.
+
+        While there is one, connections `enqueue` instead of serving `WRITES`.
+        """
         self.holds: dict[UUID, asyncio.TimerHandle] = {}
-        """While there is one, the cleaner replaces no segment."""
+        """The timers that end the holds on compaction.
+
+        While there is one, the cleaner replaces no segment.
+        """
         self.retention_holds: dict[UUID, asyncio.TimerHandle] = {}
-        """While there is one, no remote record expires. That takes no space on the disk."""
+        """The timers that end the holds on remote retention.
+
+        While there is one, no remote record expires. That takes no space on the disk.
+        """
         self.cleanings: WeakKeyDictionary[object, int] = WeakKeyDictionary()
         """By log: how often the cleaner has replaced segments."""
         self._waiting: list[Callable[[], None]] = []

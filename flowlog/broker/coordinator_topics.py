@@ -77,7 +77,10 @@ SHARE_STATES: Final = CoordinatorTopic(
 COORDINATOR_TOPICS: Final = (OFFSETS, TRANSACTIONS, SHARE_STATES)
 
 FORMER_SEGMENT_BYTES: Final = str(100 * 2**20)
-"""Releases up to 0.2.0 gave these topics Kafka's default. A coordinator loads its whole newest segment."""
+"""The segment size that releases up to 0.2.0 gave these topics, which is Kafka's default.
+
+The size matters because a coordinator loads its whole newest segment.
+"""
 RETRY_S: Final = 5.0
 
 

@@ -10,7 +10,7 @@ BOUNDS_S: Final = (0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0,
 
 
 class Durations:
-    """Counts by bucket, not cumulative. One thread updates it."""
+    """A histogram of durations: counts by bucket, not cumulative. One thread updates it."""
 
     __slots__ = ("counts", "sum_s")
 

@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 
 
 class Accepted(Protocol):
-    """What serves a connection."""
+    """The object that serves an accepted connection, as the listener sees it."""
 
     def outermost(self) -> asyncio.BaseProtocol:
         """The protocol that gets the socket's bytes."""
@@ -39,7 +39,7 @@ class Accepted(Protocol):
 
 
 class Listener:
-    """Listens from `open` to `close`. Runs on the event loop's thread."""
+    """Accepts connections within the quota, from `open` to `close`, on the event loop's thread."""
 
     def __init__(
         self,

@@ -119,7 +119,7 @@ KEPT_BYTES_MIN: Final = 1024 * 1024
 _NAME: Final = attrgetter("name")
 REFUSED_TWICE: Final[Mapping[str, Callable[[Any], Any]]] = {
     "alter_client_quotas": lambda row: frozenset(
-        (e.entity_type, e.entity_name) for e in row.entity
+        (part.entity_type, part.entity_name) for part in row.entity
     ),
     "create_partitions": _NAME,
     "create_topics": _NAME,
@@ -181,7 +181,7 @@ def _refuse_if_large(api: Api, size_bytes: int, context: RequestContext) -> Any 
 
 def row_lists(name: str, request: Any) -> Lists | None:
     """Which of the API's lists this version of the request has; None: nothing to divide."""
-    return next((one for one in ROWS.get(name, ()) if getattr(request, one[0].split(".")[0])), None)
+    return next((lists for lists in ROWS.get(name, ()) if getattr(request, lists[0].split(".")[0])), None)
 
 
 def parts_of(request: Any, lists: Lists | None) -> Iterator[Any]:

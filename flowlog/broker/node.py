@@ -234,7 +234,7 @@ class Node:
         self.stamp = FolderStamp(directory.files, self._metadata_folder)
         log = directory.get(TOPIC_ID, 0)
         is_recreated = log is None or log.has_damage
-        has_partitions = any(one.topic_id != TOPIC_ID for one in directory.all())
+        has_partitions = any(stored.topic_id != TOPIC_ID for stored in directory.all())
         may_begin_cluster = not has_partitions or self.config.boolean(START_ANEW)
         if not may_begin_cluster and (log is None or is_recreated or not log.log_end_offset):
             self._report_lost_metadata()
@@ -263,7 +263,7 @@ class Node:
             group_commit=self.group_commit,
             clock=clock,
             remember_voters=directory.remember_voters,
-            bootstrap=[Address(one.host, one.port) for one in map(Endpoint.parse, servers)],
+            bootstrap=[Address(server.host, server.port) for server in map(Endpoint.parse, servers)],
             is_copy=self.stamp.is_copy,
             may_begin_cluster=may_begin_cluster,
             dialer=dialer_for(self.config, self.config.quorum_security),
@@ -322,7 +322,10 @@ class Node:
             )
 
     def _report_lost_metadata(self) -> None:
-        """A new cluster would not know the partitions here. Raises if no other voter is known."""
+        """Report that this folder has partitions, but a damaged or empty metadata log.
+
+        A new cluster would not know the partitions here. Raises if no other voter is known.
+        """
         problem = (
             f"{self.directory.paths[0]} has partitions, but its metadata log is damaged or empty"
         )
@@ -358,7 +361,7 @@ class Node:
         config, directory = self.config, self.directory
         if config.boolean(START_ANEW) or config.boolean(RESTORE):
             return f"it runs with {START_ANEW} or {RESTORE}, which are for one start only"
-        if any((one.advertised or one.bound).is_wildcard for one in config.listeners.values()):
+        if any((own.advertised or own.bound).is_wildcard for own in config.listeners.values()):
             return "it listens on every address, and has no --advertise"
         try:
             for listener in (config.quorum_security, config.client_listeners[0].security):
@@ -421,15 +424,15 @@ class Node:
         """Raise ConfigError if the broker last used another folder, with a partition's only complete replica."""
         before, directory = image.brokers.get(self.node_id), self.directory
         missing = {
-            f"{topic.name}-{one.index}": one.directories[one.replicas.index(self.node_id)]
+            f"{topic.name}-{partition.index}": partition.directories[partition.replicas.index(self.node_id)]
             for topic in image.topics.values()
-            for one in topic.partitions
-            if one.depends_on(self.node_id, image.brokers)
-            and not directory.has(topic.topic_id, one.index)
+            for partition in topic.partitions
+            if partition.depends_on(self.node_id, image.brokers)
+            and not directory.has(topic.topic_id, partition.index)
         }
         # Once the broker is unregistered, only its partitions tell which folders it had.
         known = missing.values() if before is None else before.directories
-        used = {one for one in known if one.int >= RESERVED_DIRECTORIES}
+        used = {folder_id for folder_id in known if folder_id.int >= RESERVED_DIRECTORIES}
         if missing and used and used.isdisjoint(directory.directory_ids):
             raise ConfigError(
                 f"{directory.paths[0]} is not the folder that broker {self.node_id} last used, which"
@@ -489,7 +492,7 @@ class Node:
 
     def _restore_partitions(self, log: PartitionMetadataLog, image: MetadataImage) -> None:
         """Serve the partitions that were added after this copy of the metadata was made."""
-        found = [(one.topic_id, one.partition) for one in self.directory.all()]
+        found = [(stored.topic_id, stored.partition) for stored in self.directory.all()]
         found += [
             key
             for key, stray in self.directory.strays().items()
@@ -500,7 +503,7 @@ class Node:
             logger.warning(
                 "restored %d partition(s) that the metadata lacked; check the settings of: %s",
                 len(records),
-                ", ".join(sorted({image.topics_by_id[one.topic_id].name for one in records})),
+                ", ".join(sorted({image.topics_by_id[record.topic_id].name for record in records})),
             )
 
     def _skip_used_producer_ids(self, log: PartitionMetadataLog, image: MetadataImage) -> None:
@@ -508,7 +511,7 @@ class Node:
 
         The new producer's first batches would pass for duplicates of the old one's, and be lost.
         """
-        used = (entry.producer_id for one in self.directory.all() for entry in one.producers)
+        used = (entry.producer_id for stored in self.directory.all() for entry in stored.producers)
         last_id = max(used, default=-1)
         if last_id >= image.next_producer_id:
             logger.warning(

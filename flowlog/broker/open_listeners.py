@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 
 
 class OpenListeners:
-    """Listens from `open` to `close`."""
+    """All listeners of a node, which listen from `open` to `close`."""
 
     def __init__(self, config: BrokerConfig, users: StoredUsers, clock: Clock) -> None:
         """Loads the certificates. Raises ConfigError."""
@@ -61,7 +61,10 @@ class OpenListeners:
         throttle_ms: Callable[[str], int],
         tasks: TaskGroup,
     ) -> None:
-        """`config` has the advertised addresses that joining has added. Raises FlowlogError."""
+        """Open all listeners.
+
+        `config` has the advertised addresses that joining has added. Raises FlowlogError.
+        """
         self._config = config
         per_address_max = config.integer("max.connections.per.ip")
         quota = ConnectionQuota(_connections_max(config), per_address_max, self._overrides)
@@ -94,21 +97,21 @@ class OpenListeners:
         return {name: Address(*listener.address) for name, listener in self._by_name.items()}
 
     def broker_endpoints(self) -> tuple[BrokerEndpoint, ...]:
-        """For this broker's registration."""
+        """The endpoints for this broker's registration."""
         return tuple(
-            BrokerEndpoint(one.name, *self._told(one), PROTOCOLS.index(one.security.protocol))
-            for one in self._config.client_listeners
+            BrokerEndpoint(listener.name, *self._told(listener), PROTOCOLS.index(listener.security.protocol))
+            for listener in self._config.client_listeners
         )
 
     def voter_endpoints(self) -> tuple[VoterEndpoint, ...]:
-        """For this node's entry among the voters.
+        """The endpoints for this node's entry among the voters.
 
         Apache Kafka looks a voter up by the name of its own controller listener, which must not be
         the name of a listener for brokers or clients. So a node without a controller listener also
         lists its inter-broker listener as CONTROLLER.
         """
         listeners = self._config.quorum_listeners
-        addresses = {one.quorum_name: self._told(one) for one in listeners}
+        addresses = {listener.quorum_name: self._told(listener) for listener in listeners}
         if not self._config.controller_names:
             addresses.setdefault(CONTROLLER, self._told(listeners[0]))
         return tuple(VoterEndpoint(name, *address) for name, address in addresses.items())
@@ -122,7 +125,10 @@ class OpenListeners:
         return address
 
     def _told(self, listener: ListenerConfig) -> Address:
-        """A certificate names the host as it was given, not the address that it stands for."""
+        """The address that a listener advertises.
+
+        A certificate names the host as it was given, not the address that it stands for.
+        """
         host, port = self._by_name[listener.name].address
         return listener.told(listener.bound.host if listener.security.has_tls else host, port)
 

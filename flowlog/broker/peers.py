@@ -240,7 +240,10 @@ class Peer:
             self._turn.release()
 
     async def _take_turn(self, timeout_s: float) -> None:
-        """This wait has its own timeout, so that a request is never sent without time for it."""
+        """Wait until the earlier requests on this connection are done.
+
+        This wait has its own timeout, so that a request is never sent without time for it.
+        """
         try:
             async with asyncio.timeout(timeout_s):
                 await self._turn.acquire()

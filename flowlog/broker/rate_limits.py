@@ -34,7 +34,7 @@ class Limit(NamedTuple):
 
 
 class Windows(NamedTuple):
-    """Usage is remembered for `number` windows of `size_ms` each."""
+    """The span over which usage is remembered: `number` windows of `size_ms` each."""
 
     number: int = 11
     size_ms: int = 1000
@@ -42,6 +42,8 @@ class Windows(NamedTuple):
 
 @dataclass(slots=True)
 class _Sample:
+    """The amount that an account has used in one window."""
+
     start_ms: int
     last_ms: int
     amount: float
@@ -134,7 +136,7 @@ class RateLimits:
         }
 
     def limits_of(self, user: str, client_id: str) -> dict[str, Limit]:
-        """For each quota, the most specific entity that sets it.
+        """A client's limits: for each quota, that of the most specific entity that sets it.
 
         A default gives each user or client id an account of its own. Clients that differ only in
         what the entity does not name share one.
@@ -198,5 +200,5 @@ class RateLimits:
 
 
 def _time_for(excess: float, limit: Limit) -> int:
-    """In milliseconds, as far as a response can carry them."""
+    """The throttle time for an excess, in milliseconds, up to what a response can carry."""
     return round(min(excess / limit.per_second * 1000, INT_MAX)) if excess > 0 else 0

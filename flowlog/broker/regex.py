@@ -43,7 +43,7 @@ _DESCRIPTIONS: Final = {
 
 
 class Pattern:
-    """One expression, for whole names."""
+    """A client's regular expression, which is matched against whole names."""
 
     def __init__(self, pattern: str) -> None:
         """Raises `ValueError` if the expression is invalid or too large."""
@@ -67,7 +67,10 @@ class Pattern:
 
 
 def _check(pattern: str) -> None:
-    """RE2 expands repeats and Unicode classes before it applies its limit, which can take seconds."""
+    """Raise ValueError for a pattern that is too large, or has an escape that RE2/J lacks.
+
+    RE2 expands repeats and Unicode classes before it applies its limit, which can take seconds.
+    """
     if len(pattern) > LENGTH_MAX:
         raise ValueError(f"the expression is too long: more than {LENGTH_MAX} characters")
     repeats = classes = 0

@@ -132,13 +132,13 @@ class BrokerServer:
 
     @property
     def advertised(self) -> dict[str, str]:
-        """By the name of a listener, the address that clients are told and its certificate names."""
+        """Each listener's address by its name, as clients are told and its certificate names it."""
         endpoints = self._listeners.broker_endpoints()
-        return {one.name: str(Address(one.host, one.port)) for one in endpoints}
+        return {endpoint.name: str(Address(endpoint.host, endpoint.port)) for endpoint in endpoints}
 
     @property
     def _first_listener(self) -> ListenerConfig:
-        return next(one for one in self.config.listeners.values() if one.is_for_clients)
+        return next(listener for listener in self.config.listeners.values() if listener.is_for_clients)
 
     @property
     def connection_count(self) -> int:
@@ -388,12 +388,12 @@ class BrokerServer:
         self._connection_closed.set()
 
     async def _disconnect_removed_users(self, records: Sequence[MetadataRecord]) -> None:
-        removals = (one for one in records if isinstance(one, RemoveUserScramCredentialRecord))
-        if removed := {(one.name, one.mechanism) for one in removals}:
+        removals = (record for record in records if isinstance(record, RemoveUserScramCredentialRecord))
+        if removed := {(record.name, record.mechanism) for record in removals}:
             for connection in tuple(self._connections):
                 if connection.login is not None:
                     connection.login.end_if_removed(removed)
-        if any(isinstance(one, AccessControlEntryRecord) for one in records):
+        if any(isinstance(record, AccessControlEntryRecord) for record in records):
             for connection in tuple(self._connections):
                 if connection.login is not None:
                     connection.login.end_if_denied()

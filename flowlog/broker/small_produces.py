@@ -61,7 +61,7 @@ class Written(msgspec.Struct):
     append_time_ms: int
     log_start_offset: int
     requests: list[tuple[Sender, SmallProduce, int]]
-    """With their base offsets."""
+    """Each request with its sender and its batch's base offset."""
     timing: tuple[Durations, float] | None
     """Where to count the requests once they are answered, and when they began."""
 

@@ -24,7 +24,7 @@ CACHED_NAME_MAX: Final = 249
 
 
 class Authorizer:
-    """The settings and entries that all connections share."""
+    """The access control settings and the ACLs, which all connections share."""
 
     def __init__(
         self,

@@ -76,7 +76,7 @@ async def delete(
         for wanted in filters:
             try:
                 found = find(image, wanted)
-                if len(deleted) + sum(one not in deleted for one in found) > DELETED_MAX:
+                if len(deleted) + sum(acl_key not in deleted for acl_key in found) > DELETED_MAX:
                     raise _invalid(f"one request can delete at most {DELETED_MAX} ACLs")
             except KafkaError as error:
                 outcomes.append(error)

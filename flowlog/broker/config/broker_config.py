@@ -118,14 +118,14 @@ class BrokerConfig:
 
     @cached_property
     def listeners(self) -> Mapping[str, ListenerConfig]:
-        """By name, in the order given."""
+        """All listeners by name, in the order given."""
         return read_listeners(self.properties)
 
     @cached_property
     def client_listeners(self) -> list[ListenerConfig]:
         """All but the controller listeners; the inter-broker listener comes first."""
-        found = (one for one in self.listeners.values() if one.is_for_clients)
-        return sorted(found, key=lambda one: not one.is_for_brokers)
+        found = (listener for listener in self.listeners.values() if listener.is_for_clients)
+        return sorted(found, key=lambda listener: not listener.is_for_brokers)
 
     @property
     def controller_names(self) -> list[str]:
@@ -139,7 +139,7 @@ class BrokerConfig:
 
     @property
     def quorum_security(self) -> ListenerSettings:
-        """Of the listener by which this node reaches the voters."""
+        """The settings of the listener by which this node reaches the voters."""
         name = next(iter(self.controller_names), self.client_listeners[0].name)
         return ListenerSettings.of(name, self.properties)
 
@@ -184,7 +184,7 @@ def refuse_outranked(flags: Mapping[str, str], settings: Mapping[str, str]) -> N
     start on an empty folder.
     """
     for name, stronger in OUTRANKED_BY.items():
-        rivals = [one for one in stronger if one in settings]
+        rivals = [rival for rival in stronger if rival in settings]
         if name not in flags or not rivals or not flags.keys().isdisjoint(stronger):
             continue
         alone, main = BrokerConfig(translate({name: flags[name]}).settings), stronger[0]

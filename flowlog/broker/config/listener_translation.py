@@ -56,7 +56,7 @@ def moved_listener(settings: Mapping[str, str], key: str, text: str) -> str:
             f"{text} could be the address of any of the listeners {', '.join(clients)}",
             hint=f"change the setting {key} instead of using --listen or --advertise",
         )
-    others = [one for one in endpoints(settings, key, host="").values() if one.name in controllers]
+    others = [endpoint for endpoint in endpoints(settings, key, host="").values() if endpoint.name in controllers]
     return ",".join((f"{clients[0]}://{text}", *map(str, others)))
 
 
@@ -94,8 +94,8 @@ def _translate_quorum(
         for key in (LISTENERS, ADVERTISED)
         for text in words(layer.get(key, ""))
     ]
-    ports = {str(one.port) for one in own if one.name in names}
-    hosts = {*THIS_MACHINE, *(one.host for one in own)}
+    ports = {str(endpoint.port) for endpoint in own if endpoint.name in names}
+    hosts = {*THIS_MACHINE, *(endpoint.host for endpoint in own)}
 
     def is_own(entry: str) -> bool:
         node_id, _, address = entry.rpartition("@")
@@ -114,7 +114,10 @@ def _translate_quorum(
 
 
 def _join_before_founding(settings: Settings) -> Notes:
-    """An only voter with an empty folder would found a cluster beside the one that it should join."""
+    """Ignore a voter list of only this node, if it is also told to join other nodes.
+
+    An only voter with an empty folder would found a cluster beside the one that it should join.
+    """
     voters, join = (words(settings.get(key, "")) for key in QUORUM)
     if join and len(voters) == 1:
         node_id, _, address = voters[0].partition("@")
@@ -128,18 +131,21 @@ def _drop_controller_listeners(settings: Settings) -> Notes:
     for key in (LISTENERS, ADVERTISED):
         found = endpoints(settings, key, host="").values()
         if key in settings:
-            _store(settings, key, [one for one in found if one.name not in names])
-        for one in found:
-            if key == LISTENERS and one.name in names:
-                yield f"{one} is not opened: controller traffic uses the client listener"
+            _store(settings, key, [endpoint for endpoint in found if endpoint.name not in names])
+        for endpoint in found:
+            if key == LISTENERS and endpoint.name in names:
+                yield f"{endpoint} is not opened: controller traffic uses the client listener"
 
 
 def _agree_on_name(settings: Settings) -> None:
-    """--listen and --advertise name no listener: the only one is meant, whatever a file calls it."""
+    """Give the only client listener the same name in all settings.
+
+    --listen and --advertise name no listener: the only one is meant, whatever a file calls it.
+    """
     controllers, protocols = controller_names(settings), protocol_map(settings)
-    [name] = (one for one in endpoints(settings, LISTENERS) if one not in controllers)
+    [name] = (listener for listener in endpoints(settings, LISTENERS) if listener not in controllers)
     advertised = endpoints(settings, ADVERTISED, host="")
-    told = [one for one in advertised if one not in controllers]
+    told = [listener for listener in advertised if listener not in controllers]
     if len(told) == 1 and protocol_of(told[0], settings) == PLAINTEXT:
         advertised[told[0]] = replace(advertised[told[0]], name=name)
         _store(settings, ADVERTISED, list(advertised.values()))
@@ -151,18 +157,18 @@ def _agree_on_name(settings: Settings) -> None:
 def _fill_in_hosts(settings: Settings) -> Notes:
     for key in (LISTENERS, ADVERTISED):
         found = list(endpoints(settings, key, host="").values())
-        for place, one in enumerate(found):
-            if one.host:
+        for place, endpoint in enumerate(found):
+            if endpoint.host:
                 continue
-            if not (weakness := ListenerSettings.of(one.name, settings).weakness):
+            if not (weakness := ListenerSettings.of(endpoint.name, settings).weakness):
                 host = "0.0.0.0" if key == LISTENERS else socket.getfqdn()
-                found[place] = replace(one, host=host)
+                found[place] = replace(endpoint, host=host)
                 continue
-            found[place] = replace(one, host=LOOPBACK)
+            found[place] = replace(endpoint, host=LOOPBACK)
             if key == LISTENERS:
                 yield (
-                    f"{one} has no host, so it listens on 127.0.0.1 only. With the host 0.0.0.0 and"
-                    f" --insecure, it accepts other machines {weakness}"
+                    f"{endpoint} has no host, so it listens on 127.0.0.1 only. With the host"
+                    f" 0.0.0.0 and --insecure, it accepts other machines {weakness}"
                 )
         if key in settings:
             _store(settings, key, found)
@@ -171,12 +177,12 @@ def _fill_in_hosts(settings: Settings) -> Notes:
 def _check_voter(settings: Settings) -> None:
     """A voter must be listed with the port of a listener that serves the quorum."""
     listeners, node_id = read_listeners(settings).values(), settings.get("node.id", "1")
-    own = [one for one in words(settings.get(VOTERS, "")) if one.partition("@")[0] == node_id]
+    own = [voter for voter in words(settings.get(VOTERS, "")) if voter.partition("@")[0] == node_id]
     if not own or not controller_names(settings):
         return
     port = own[0].rpartition(":")[2]
-    is_client_port = any(one.is_for_clients and str(one.bound.port) == port for one in listeners)
-    if is_client_port or not any(one.is_for_controllers for one in listeners):
+    is_client_port = any(listener.is_for_clients and str(listener.bound.port) == port for listener in listeners)
+    if is_client_port or not any(listener.is_for_controllers for listener in listeners):
         raise ConfigError(
             f"the voter {own[0]} is this node, which has no controller listener there",
             hint=f"list the addresses of the controller listeners, or remove {CONTROLLER_NAMES} to"
@@ -185,7 +191,10 @@ def _check_voter(settings: Settings) -> None:
 
 
 def _check_override_names(settings: Settings) -> None:
-    """A misspelled listener name would leave the listener without the protection asked for."""
+    """Raise ConfigError for a per-listener setting that names no listener.
+
+    A misspelled listener name would leave the listener without the protection asked for.
+    """
     known = {*protocol_map(settings), *controller_names(settings)}
     prefixes = tuple(f"{PREFIX}{name.lower()}." for name in known)
     for key in settings:
@@ -201,10 +210,10 @@ def _unused_security(settings: Settings) -> Notes:
     in_use = [ListenerSettings.of(name, settings) for name in names]
     given = [key.name for key in SECURITY_KEYS if settings.get(key.name, "").strip()]
     for start, is_used in (
-        ("ssl.", any(one.has_tls for one in in_use)),
-        ("sasl.enabled", any(one.has_sasl for one in in_use)),
+        ("ssl.", any(listener.has_tls for listener in in_use)),
+        ("sasl.enabled", any(listener.has_sasl for listener in in_use)),
     ):
-        if not is_used and (key := next((one for one in given if one.startswith(start)), "")):
+        if not is_used and (key := next((setting for setting in given if setting.startswith(start)), "")):
             yield f"{key} has no effect: no listener in {LISTENERS} has that protocol"
     prefixes = tuple(f"{PREFIX}{name.lower()}." for name in names)
     for key in settings:
@@ -213,10 +222,10 @@ def _unused_security(settings: Settings) -> Notes:
     for key in "super.users", "allow.everyone.if.no.acl.found":
         if settings.get(key, "").strip() and not settings.get("authorizer.class.name", "").strip():
             yield f"{key} has no effect: without authorizer.class.name, everyone may do everything"
-    for one in in_use:
-        if settings.get(CLIENT_AUTH, "none") != "none" and CLIENT_AUTH not in one.settings:
-            own_key = f"{PREFIX}{one.name.lower()}.{CLIENT_AUTH}"
-            yield f"{CLIENT_AUTH} does not apply to {one.name}, which uses SASL: set {own_key}"
+    for listener in in_use:
+        if settings.get(CLIENT_AUTH, "none") != "none" and CLIENT_AUTH not in listener.settings:
+            own_key = f"{PREFIX}{listener.name.lower()}.{CLIENT_AUTH}"
+            yield f"{CLIENT_AUTH} does not apply to {listener.name}, which uses SASL: set {own_key}"
 
 
 def _store(settings: Settings, key: str, found: list[Endpoint]) -> None:

@@ -99,7 +99,7 @@ class ListenerSettings:
         if not self.has_sasl:
             is_checked = self.has_tls and self.text(CLIENT_AUTH) == "required"
             return "" if is_checked else "without authentication"
-        if self.has_tls or all(one.startswith("SCRAM") for one in self.mechanisms):
+        if self.has_tls or all(name.startswith("SCRAM") for name in self.mechanisms):
             return ""
         return "with unencrypted passwords or tokens"
 
@@ -127,7 +127,10 @@ class ListenerConfig:
 
     @property
     def quorum_name(self) -> str:
-        """Its name among the voters. Apache Kafka's nodes look for CONTROLLER on a single port."""
+        """The listener's name among the voters.
+
+        Apache Kafka's nodes look for CONTROLLER on a single port.
+        """
         return CONTROLLER if self.name == PLAINTEXT and self.is_for_clients else self.name
 
     def told(self, host: str, port: int) -> Address:
@@ -169,7 +172,7 @@ def _inter_broker_name(settings: Mapping[str, str], clients: list[str]) -> str:
     if name and protocol and protocol_of(name, settings) != protocol:
         raise ConfigError(f"{keys[0]} and {keys[1]} contradict each other", hint="remove one")
     if not name and protocol:
-        name = next((one for one in clients if protocol_of(one, settings) == protocol), protocol)
+        name = next((listener for listener in clients if protocol_of(listener, settings) == protocol), protocol)
     if name and name not in clients:
         raise ConfigError(
             f"the inter-broker listener {name} is not among {', '.join(clients)}",
@@ -199,15 +202,15 @@ def controller_names(settings: Mapping[str, str]) -> list[str]:
 
 def protocol_map(settings: Mapping[str, str]) -> dict[str, str]:
     """The protocols by listener name. Kafka compares both in upper case."""
-    pairs = (one.split(":") for one in words(settings.get(PROTOCOL_MAP, "").upper()))
-    return {**{name: name for name in PROTOCOLS}, **{k.strip(): v.strip() for k, v in pairs}}
+    pairs = (entry.split(":") for entry in words(settings.get(PROTOCOL_MAP, "").upper()))
+    return {**{name: name for name in PROTOCOLS}, **{listener.strip(): protocol.strip() for listener, protocol in pairs}}
 
 
 def protocol_of(name: str, settings: Mapping[str, str]) -> str:
     """Raises ConfigError. A controller listener may go unmapped while nothing is secured."""
     protocols = protocol_map(settings)
     if name not in protocols and name in controller_names(settings):
-        in_use = {protocols.get(one, PLAINTEXT) for one in endpoints(settings, LISTENERS)}
+        in_use = {protocols.get(listener, PLAINTEXT) for listener in endpoints(settings, LISTENERS)}
         protocols[name] = PLAINTEXT if in_use <= {PLAINTEXT} else ""
     if protocols.get(name) not in PROTOCOLS:
         raise ConfigError(
@@ -219,7 +222,7 @@ def protocol_of(name: str, settings: Mapping[str, str]) -> str:
 
 def words(text: str) -> list[str]:
     """The items of a list."""
-    return [word for one in text.split(",") if (word := one.strip())]
+    return [word for part in text.split(",") if (word := part.strip())]
 
 
 def _with_overrides(settings: Mapping[str, str], prefix: str) -> dict[str, str]:

@@ -157,7 +157,7 @@ def settings(request: Any, response: Any) -> Iterator[Change]:
 
 def quotas(_: Any, response: Any) -> Iterator[Change]:
     for row in response.entries:
-        parts = (f"{one.entity_type}={one.entity_name or '<default>'}" for one in row.entity)
+        parts = (f"{part.entity_type}={part.entity_name or '<default>'}" for part in row.entity)
         yield Change(row, ", ".join(parts))
 
 

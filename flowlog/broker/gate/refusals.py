@@ -31,7 +31,7 @@ _UNKNOWN: Final = {
     **dict.fromkeys(("start_offset", "producer_epoch"), -1),
     "metadata": "",
 }
-"""For fields whose default would look like a real value."""
+"""The values that a refusal gives to fields whose default would look like a real value."""
 
 
 def refused_response(api: str, error: ErrorCode) -> Any:

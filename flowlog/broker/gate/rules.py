@@ -213,8 +213,8 @@ def authorized_operations(resource: Resource, path: str, field: str) -> Rule:
             if (bits := getattr(row, field)) == NOT_REQUESTED:
                 continue
             name = CLUSTER_NAME if resource is Resource.CLUSTER else name_of(row)
-            operations = (one for one in Operation if bits >> one & 1)
-            allowed = [one for one in operations if rights.may(one, resource, name)]
+            operations = (operation for operation in Operation if bits >> operation & 1)
+            allowed = [operation for operation in operations if rights.may(operation, resource, name)]
             if resource is Resource.CLUSTER and Operation.DESCRIBE not in allowed:
                 allowed = []
             setattr(row, field, bit_field(allowed))

@@ -1,0 +1,1 @@
+"""The broker's periodic work on its logs: retention, checkpoints, flushes and compaction."""

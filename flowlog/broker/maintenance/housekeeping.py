@@ -173,7 +173,7 @@ class Housekeeping:
 
     async def move_recovery_points(self) -> None:
         """Flush the logs that have many new batches, so that crash recovery can skip those too."""
-        logs = [one.log for one in self._node.partitions.local_replicas()]
+        logs = [replica.log for replica in self._node.partitions.local_replicas()]
         points: dict[PartitionLog, NextPoint | None] = {}
         try:
             for log in logs:
@@ -190,7 +190,10 @@ class Housekeeping:
                 log.point_file.tidy()
 
     async def _write_point(self, log: PartitionLog) -> NextPoint | None:
-        """A failure costs only time at the next start. A failed flush is reported by the flusher."""
+        """Flush a log and write its next recovery point; None if it gets none.
+
+        A failure costs only time at the next start. A failed flush is reported by the flusher.
+        """
         try:
             if (taken := log.point_file.take(log)) is None:
                 return None
@@ -227,7 +230,10 @@ class Housekeeping:
                 connection.close_if_slow_to_send(now_ms)
 
     async def _free_deleted_logs(self) -> None:
-        """A log and its reader form a reference cycle, and the collector rarely runs by itself."""
+        """Run the garbage collector once many logs have been deleted.
+
+        A log and its reader form a reference cycle, and the collector rarely runs by itself.
+        """
         deleted_count = self._node.directory.deleted_count
         if deleted_count - self._deleted_count > DELETED_LOGS_MAX:
             self._deleted_count = deleted_count

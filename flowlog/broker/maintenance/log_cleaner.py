@@ -40,6 +40,8 @@ holds back their removal.
 
 @dataclass(frozen=True, slots=True)
 class _Candidate:
+    """A log that is due for compaction, with the range to clean."""
+
     log: PartitionLog
     dirty: DirtyRange
     generation: int
@@ -97,7 +99,7 @@ class LogCleaner:
                 if (found := self._candidate(partition)) is not None:
                     due.append((found.dirty, partition))
                 await checkpoint()  # requests go first
-        return [one for _, one in sorted(due, key=lambda pair: _need(pair[0]), reverse=True)]
+        return [replica for _, replica in sorted(due, key=lambda pair: _need(pair[0]), reverse=True)]
 
     def _candidate(self, partition: Partition | Followed) -> _Candidate | None:
         log = partition.log

@@ -18,7 +18,10 @@ METRICS: Final = b"m"
 
 
 class Status(NamedTuple):
-    """`bootstrap` is empty until the broker serves. `why_not_ready` is empty if it is ready."""
+    """The broker's address and readiness, as it reports them to the HTTP process.
+
+    `bootstrap` is empty until the broker serves. `why_not_ready` is empty if it is ready.
+    """
 
     bootstrap: str
     why_not_ready: str

@@ -50,12 +50,12 @@ class Collector:
         self._isr_shrinks = 0
         self._elections = Counter({"true": 0, "false": 0})
         self._isr_sizes: dict[tuple[UUID, int], int] = {
-            (topic.topic_id, one.index): len(one.isr)
+            (topic.topic_id, partition.index): len(partition.isr)
             for topic in self._image.topics.values()
-            for one in topic.partitions
-            if len(one.isr) < len(one.replicas)
+            for partition in topic.partitions
+            if len(partition.isr) < len(partition.replicas)
         }
-        """Of the partitions whose ISR is not full."""
+        """The ISR sizes of the partitions whose ISR is not full."""
         self._node.controller.add_listener(self._on_metadata)
         self._disks: asyncio.Future[Snapshot] | None = None
         self._loop = asyncio.get_running_loop()
@@ -77,7 +77,7 @@ class Collector:
             return "the broker is stopping"
         if cluster is not None and (cluster.membership.is_fenced or cluster.is_outdated):
             return "the broker is fenced, or its metadata is out of date"
-        if all(one.is_offline for one in self._node.directory.statuses()):
+        if all(status.is_offline for status in self._node.directory.statuses()):
             return "every data directory is offline"
         if not self._has_caught_up and (count := self._replicas_behind()):
             return f"{count} replica(s) are catching up"
@@ -117,9 +117,9 @@ class Collector:
             "brokers_fenced": len(self._image.brokers) - live_count,
             "metadata_offset": self._image.offset,
             "isr_shrinks_total": self._isr_shrinks,
-            "log_dirs_offline": sum(one.is_offline for one in self._node.directory.statuses()),
+            "log_dirs_offline": sum(status.is_offline for status in self._node.directory.statuses()),
             "set_aside_records": sum(
-                one.offset_count for one in self._node.directory.aside() if one.is_reported
+                aside.offset_count for aside in self._node.directory.aside() if aside.is_reported
             ),
             "task_failures_total": failure_counts.total(),
             "connections": self._server.connection_count,
@@ -181,9 +181,12 @@ class Collector:
         return 0 if appended is None else self._services.clock.now_ms() - appended.time_ms
 
     async def _disk_space(self) -> Snapshot:
-        """Asked in a thread. A disk that hangs holds up one thread, and no scrape."""
+        """The disk space metrics, which are read in a thread.
+
+        A disk that hangs holds up one thread, and no scrape.
+        """
         if self._disks is None or self._disks.done():
-            paths = [one.path for one in self._node.directory.statuses() if not one.is_offline]
+            paths = [status.path for status in self._node.directory.statuses() if not status.is_offline]
             self._disks = asyncio.ensure_future(to_thread.run_sync(self._ask_disks, paths))
         done, _ = await asyncio.wait([self._disks], timeout=DISK_WAIT_S)
         return self._disks.result() if done else {}
@@ -202,8 +205,8 @@ class Collector:
         me, count = self._services.node_id, 0
         for topic_id, index in self._services.partitions.followed:
             if (topic := self._image.topics_by_id.get(topic_id)) is not None:
-                one = topic.partitions[index]
-                count += one.leader >= 0 and me not in one.isr and me not in one.adding_replicas
+                partition = topic.partitions[index]
+                count += partition.leader >= 0 and me not in partition.isr and me not in partition.adding_replicas
         return count
 
     async def _on_metadata(self, records: Sequence[MetadataRecord]) -> None:
@@ -228,7 +231,10 @@ class Collector:
         self._probe = self._loop.call_later(PROBE_S, self._on_probe, time.monotonic() + PROBE_S)
 
     def _on_probe(self, due_s: float) -> None:
-        """A long stall counts once for each probe that it held up."""
+        """Record how late the event loop ran a probe, and start the next one.
+
+        A long stall counts once for each probe that it held up.
+        """
         delay_s = max(0.0, time.monotonic() - due_s)
         self._delays.add(delay_s, 1 + int(delay_s / PROBE_S))
         self._start_probe()

@@ -33,7 +33,10 @@ Answers = dict[Position, tuple[Unread, int]]
 
 
 class GroupLags:
-    """A group has a lag in each topic for which it has committed an offset."""
+    """Measures the lag of the groups that this broker coordinates.
+
+    A group has a lag in each topic for which it has committed an offset.
+    """
 
     def __init__(self, services: Services) -> None:
         self._services = services
@@ -45,7 +48,10 @@ class GroupLags:
         self._peers.close()
 
     async def snapshot(self, slices: Slices) -> Snapshot:
-        """A topic is left out unless all its partitions are known: a partial lag would mislead."""
+        """Take the metrics of this broker's groups.
+
+        A topic is left out unless all its partitions are known: a partial lag would mislead.
+        """
         states: Counter[str] = Counter()
         positions: dict[tuple[str, str], list[Position]] = {}
         by_leader: defaultdict[int, dict[Position, None]] = defaultdict(dict)

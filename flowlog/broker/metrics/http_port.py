@@ -36,7 +36,11 @@ SEND_WAIT_S: Final = 30.0
 
 
 class HttpPort:
-    """Listens at once. The other methods are called on the broker's event loop."""
+    """Owns the HTTP port's socket, and runs the child process that serves it.
+
+    The socket listens from construction on. The other methods are called on the broker's event
+    loop.
+    """
 
     def __init__(self, address: str, access: HttpSettings, environment: Mapping[str, str]) -> None:
         """`environment`: more variables for the child. Raises ConfigError for a bad address."""
@@ -71,7 +75,7 @@ class HttpPort:
         self._collector, self._bootstrap = Collector(server), server.bootstrap
         if self._has_personal_logins:
             self._as_node = _node_properties(server)
-            first = next(one for one in server.config.listeners.values() if one.is_for_clients)
+            first = next(listener for listener in server.config.listeners.values() if listener.is_for_clients)
             if first.security.has_tls and first.advertised is not None:
                 self._bootstrap = server.advertised[first.name]
 
@@ -140,7 +144,7 @@ class HttpPort:
         return Status(self._bootstrap, self._collector.why_not_ready(), self._as_node)
 
     async def _metrics(self) -> Snapshot:
-        """Scrapes that arrive together share one snapshot."""
+        """The broker's metrics. Scrapes that arrive together share one snapshot."""
         if self._collector is None:
             return {"flowlog_broker_ready": [((), 0)]}
         if self._snapshot is None or self._snapshot.done():
@@ -149,7 +153,10 @@ class HttpPort:
 
 
 def _node_properties(server: BrokerServer) -> dict[str, str] | None:
-    """None unless the nodes know each other by certificates in PEM files, as after `init --secure`."""
+    """The client properties with which to connect as this node.
+
+    None unless the nodes know each other by certificates in PEM files, as after `init --secure`.
+    """
     for listener in server.config.client_listeners:
         key, ca = map(listener.security.text, ("ssl.keystore.location", "ssl.truststore.location"))
         is_pem = key.endswith(".pem") and ca.endswith(".pem")

@@ -18,10 +18,10 @@ async def tier_metrics(services: Services, slices: Slices) -> Snapshot:
     async for replica in slices.of(services.partitions.local_replicas()):
         report = report_tiers(tiering, [replica])
         is_failing |= bool(report.problems)
-        for one in report.partitions:
-            is_failing |= bool(one.problem)
-            label = one.topic if one.topic in topics or len(topics) < SERIES_MAX else OTHER
-            topics.setdefault(label, []).append(one)
+        for tiers in report.partitions:
+            is_failing |= bool(tiers.problem)
+            label = tiers.topic if tiers.topic in topics or len(topics) < SERIES_MAX else OTHER
+            topics.setdefault(label, []).append(tiers)
     found: Snapshot = {
         "remote_failing": [((), int(is_failing))],
         "remote_uploaded_bytes_total": [((), tiering.counters.uploaded_bytes)],
@@ -33,12 +33,12 @@ async def tier_metrics(services: Services, slices: Slices) -> Snapshot:
     }
     async for topic, led in slices.of(topics.items()):
         values = {
-            "remote_pending_bytes": sum(one.pending_bytes for one in led),
-            "remote_upload_lag_seconds": max(one.upload_lag_seconds for one in led),
+            "remote_pending_bytes": sum(tiers.pending_bytes for tiers in led),
+            "remote_upload_lag_seconds": max(tiers.upload_lag_seconds for tiers in led),
         }
-        if all(one.remote_bytes is not None for one in led):
-            values["remote_size_bytes"] = sum(one.remote_bytes or 0 for one in led)
-            values["remote_set_aside_bytes"] = sum(one.aside_bytes for one in led)
+        if all(tiers.remote_bytes is not None for tiers in led):
+            values["remote_size_bytes"] = sum(tiers.remote_bytes or 0 for tiers in led)
+            values["remote_set_aside_bytes"] = sum(tiers.aside_bytes for tiers in led)
         for name, value in values.items():
             found.setdefault(name, []).append(((topic,), value))
     return found

@@ -38,7 +38,7 @@ BATCH_BYTES: Final = 64 * 1024
 
 def check_is_surveyed(own: Survey, surveys: Sequence[Survey]) -> None:
     """Raise ConfigError unless one of `surveys` describes the folder as it is now."""
-    saved = [one for one in surveys if one.node_id == own.node_id]
+    saved = [survey for survey in surveys if survey.node_id == own.node_id]
     if not saved:
         raise ConfigError(
             f"none of the surveys is of this folder, which is node {own.node_id}'s",
@@ -91,7 +91,7 @@ def _home(files: FileSystem, paths: Sequence[str]) -> str | None:
 
 def _change_cluster(files: FileSystem, paths: Sequence[str], home: str, plan: Plan) -> int:
     """Give the directories the new cluster's id; return the node id."""
-    ours = {encode_topic_id(one) for survey in plan.surveys for one in survey.directory_ids}
+    ours = {encode_topic_id(directory_id) for survey in plan.surveys for directory_id in survey.directory_ids}
     with ExitStack() as locks:
         identities = {path: df.read_identity(files, path) or {} for path in paths}
         for path, identity in identities.items():
@@ -110,27 +110,27 @@ def _repair_logs(directory: LogManager, plan: Plan, node_id: int) -> None:
 
     A flush comes before each append: a power cut could otherwise leave a hole, which is damage.
     """
-    readable = [one for one in plan.partitions if one.kept.end_offset != UNREADABLE]
-    by_name = {(one.topic, one.index): one.kept.end_offset for one in readable}
-    by_id = {(one.topic_id, one.index): one.kept.end_offset for one in readable}
+    readable = [partition for partition in plan.partitions if partition.kept.end_offset != UNREADABLE]
+    by_name = {(partition.topic, partition.index): partition.kept.end_offset for partition in readable}
+    by_id = {(partition.topic_id, partition.index): partition.kept.end_offset for partition in readable}
     now_ms = plan.snapshot.last_timestamp_ms
-    for one in readable:
-        log = directory.get(one.topic_id, one.index)
-        if log is None or one.leader != node_id:
+    for partition in readable:
+        log = directory.get(partition.topic_id, partition.index)
+        if log is None or partition.leader != node_id:
             continue
-        _end_transactions(log, one, plan)
+        _end_transactions(log, partition, plan)
         entries: list[LogEntry] = []
-        if one.topic == TRANSACTIONS_TOPIC:
+        if partition.topic == TRANSACTIONS_TOPIC:
             entries = forget_transactions(log)
-        elif one.topic == OFFSETS_TOPIC:
+        elif partition.topic == OFFSETS_TOPIC:
             entries = rewind_groups(log, by_name)
-        elif one.topic == SHARE_STATE_TOPIC:
+        elif partition.topic == SHARE_STATE_TOPIC:
             entries = rewind_share_groups(log, by_id, now_ms)
         for records in _in_batches(entries, now_ms):
             log.flush()
             log.append_as_leader(
                 build_batch(records),
-                leader_epoch=one.leader_epoch,
+                leader_epoch=partition.leader_epoch,
                 now_ms=now_ms,
                 origin=AppendOrigin.COORDINATOR,
             )

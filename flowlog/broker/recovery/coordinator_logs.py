@@ -27,9 +27,9 @@ Rec = TypeVar("Rec")
 
 def read_transactions(log: PartitionLog) -> dict[bytes, Transaction]:
     """The transactions in a partition of `__transaction_state`, by their records' keys."""
-    latest = {one.key: one for one in read_entries(log) if isinstance(one, CoordinatorRecord)}
+    latest = {stored.key: stored for stored in read_entries(log) if isinstance(stored, CoordinatorRecord)}
     decoded = ((key, records.decode(entry)) for key, entry in latest.items())
-    return {key: one.transaction for key, one in decoded if one and one.transaction}
+    return {key: record.transaction for key, record in decoded if record and record.transaction}
 
 
 def forget_transactions(log: PartitionLog) -> list[LogEntry]:
@@ -44,7 +44,7 @@ def rewind_groups(log: PartitionLog, ends: Mapping[tuple[str, int], int]) -> lis
     """Records that move committed offsets back to `ends`, so that no new record is skipped."""
     shard = GroupShard(GroupContext(group_config(BrokerConfig())))
     _replay(shard, read_entries(log))
-    return [shard.encode(one) for one in rewind_to_ends(shard, ends).records]
+    return [shard.encode(record) for record in rewind_to_ends(shard, ends).records]
 
 
 def rewind_share_groups(
@@ -53,7 +53,7 @@ def rewind_share_groups(
     """As `rewind_groups`, for a partition of `__share_group_state`."""
     shard = ShareStateShard(share_state_config(BrokerConfig()), lambda *_: True)
     _replay(shard, read_entries(log))
-    return [shard.encode(one) for one in shard.rewind_to_ends(ends, Now(0, now_ms)).records]
+    return [shard.encode(record) for record in shard.rewind_to_ends(ends, Now(0, now_ms)).records]
 
 
 def _replay(machine: Machine[Rec], entries: Iterable[LogEntry]) -> None:

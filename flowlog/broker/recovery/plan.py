@@ -71,7 +71,7 @@ class PartitionPlan:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """All that `apply` needs, and what the operator is shown."""
+    """The recovered cluster: all that `apply` needs, and what the operator is shown."""
 
     surveys: tuple[Survey, ...]
     cluster_id: str
@@ -108,42 +108,42 @@ def make_plan(given: Sequence[Survey]) -> Plan:
         ConfigError: the surveys do not fit together, or something has to be settled first.
         FlowlogError: QUORUM_NOT_LOST.
     """
-    surveys = tuple(sorted(given, key=lambda one: one.node_id))
+    surveys = tuple(sorted(given, key=lambda survivor: survivor.node_id))
     _check_one_cluster(surveys)
-    source = max(surveys, key=lambda one: (one.metadata.epoch, one.metadata.end_offset))
+    source = max(surveys, key=lambda survivor: (survivor.metadata.epoch, survivor.metadata.end_offset))
     old = source.metadata.snapshot()
     voters = _old_voters(source, old)
     _check_quorum_is_lost(surveys, voters)
     image = old.image()
     cluster_id = successor_id(source.cluster_id, msgspec.json.encode(surveys))
-    now_ms = max(one.taken_ms for one in surveys)
-    first = min(surveys, key=lambda one: one.node_id not in voters)
+    now_ms = max(survivor.taken_ms for survivor in surveys)
+    first = min(surveys, key=lambda survivor: survivor.node_id not in voters)
     voter = _new_voter(first, voters, image)
-    known = {(t.topic_id, p.index) for t in image.topics.values() for p in t.partitions}
-    lost_nodes = sorted({*image.brokers, *voters} - {one.node_id for one in surveys})
+    known = {(old_topic.topic_id, old_partition.index) for old_topic in image.topics.values() for old_partition in old_topic.partitions}
+    lost_nodes = sorted({*image.brokers, *voters} - {survivor.node_id for survivor in surveys})
     unwritten = _add_topics(image, surveys, voter.node_id, cluster_id)
     copies: dict[Key, dict[int, Copy]] = {}
     for survey in surveys:
         for copy in survey.copies:
             copies.setdefault((copy.topic_id, copy.partition), {})[survey.node_id] = copy
-    nodes = [first.node_id, *(one.node_id for one in surveys if one is not first)]
-    with_disks = {one.node_id for one in surveys if _is_registered_folder(one, image)}
+    nodes = [first.node_id, *(survivor.node_id for survivor in surveys if survivor is not first)]
+    with_disks = {survivor.node_id for survivor in surveys if _is_registered_folder(survivor, image)}
     partitions = tuple(
         _plan_partition(
             topic,
-            one,
-            copies.get((topic.topic_id, one.index), {}),
+            partition,
+            copies.get((topic.topic_id, partition.index), {}),
             nodes,
             with_disks=set(nodes) if topic.topic_id in unwritten else with_disks,
-            is_known=(topic.topic_id, one.index) in known or topic.topic_id in unwritten,
+            is_known=(topic.topic_id, partition.index) in known or topic.topic_id in unwritten,
             now_ms=now_ms,
         )
         for _, topic in sorted(image.topics.items())
-        for one in topic.partitions
+        for partition in topic.partitions
     )
     _check_coordinators(partitions)
     snapshot_id = SnapshotId(
-        max(one.metadata.end_offset for one in surveys) + 1, source.metadata.epoch + 1
+        max(survivor.metadata.end_offset for survivor in surveys) + 1, source.metadata.epoch + 1
     )
     _rewrite(image, surveys, partitions, now_ms)
     snapshot = Snapshot(snapshot_id, list(image_records(image)), (voter,), last_timestamp_ms=now_ms)
@@ -151,59 +151,60 @@ def make_plan(given: Sequence[Survey]) -> Plan:
 
 
 def _check_one_cluster(surveys: Sequence[Survey]) -> None:
-    nodes = [one.node_id for one in surveys]
-    for one in surveys:
-        if one.cluster_id != surveys[0].cluster_id:
+    nodes = [survey.node_id for survey in surveys]
+    for survey in surveys:
+        if survey.cluster_id != surveys[0].cluster_id:
             raise ConfigError(
-                f"node {one.node_id} belongs to cluster {one.cluster_id}, but node {nodes[0]} to"
-                f" {surveys[0].cluster_id}"
+                f"node {survey.node_id} belongs to cluster {survey.cluster_id},"
+                f" but node {nodes[0]} to {surveys[0].cluster_id}"
             )
-        if nodes.count(one.node_id) > 1:
+        if nodes.count(survey.node_id) > 1:
             raise ConfigError(
-                f"there are two surveys of node {one.node_id}", hint="give only its latest"
+                f"there are two surveys of node {survey.node_id}", hint="give only its latest"
             )
 
 
 def _old_voters(source: Survey, old: Snapshot) -> dict[int, Voter]:
-    """By node id. A static list names no directories."""
+    """The old cluster's voters, by node id. A static list names no directories."""
     listed = BrokerConfig({VOTERS: source.voters}).voters
     static = [
         Voter(node, UNASSIGNED_DIRECTORY, (VoterEndpoint(CONTROLLER, *at),))
         for node, at in listed.items()
     ]
-    return {one.node_id: one for one in old.voters or static}
+    return {voter.node_id: voter for voter in old.voters or static}
 
 
 def _check_quorum_is_lost(surveys: Sequence[Survey], voters: Mapping[int, Voter]) -> None:
-    if not any(one.voters for one in surveys):
+    if not any(survey.voters for survey in surveys):
         raise FlowlogError(
             f"node {surveys[0].node_id} is a single broker, which has no quorum to lose",
             code="QUORUM_NOT_LOST",
             hint="start it: if something is missing, it says what to do",
         )
     able = [
-        one
-        for one in surveys
-        if one.node_id in voters
-        and one.metadata.is_intact
-        and voters[one.node_id].directory_id in (UNASSIGNED_DIRECTORY, *one.directory_ids)
+        survey
+        for survey in surveys
+        if survey.node_id in voters
+        and survey.metadata.is_intact
+        and voters[survey.node_id].directory_id in (UNASSIGNED_DIRECTORY, *survey.directory_ids)
     ]
     # Copies vote only once all voters have answered.
-    if 2 * sum(not one.is_copy for one in able) > len(voters) or len(able) == len(voters) > 0:
+    if 2 * sum(not survey.is_copy for survey in able) > len(voters) or len(able) == len(voters) > 0:
         raise FlowlogError(
-            f"the nodes {[one.node_id for one in able]} are a majority of the voters {sorted(voters)}",
+            f"the nodes {[survey.node_id for survey in able]} are a majority"
+            f" of the voters {sorted(voters)}",
             code="QUORUM_NOT_LOST",
             hint="start them, and replace the dead machines",
         )
 
 
 def _new_voter(survey: Survey, voters: Mapping[int, Voter], image: MetadataImage) -> Voter:
-    """With its last known address, which it corrects when it runs."""
+    """The new cluster's voter, with its last known address, which it corrects when it runs."""
     node_id = survey.node_id
     endpoints = voters[node_id].endpoints if node_id in voters else ()
     if not endpoints and node_id in image.brokers:
         registered = image.brokers[node_id].endpoints.values()
-        endpoints = tuple(VoterEndpoint(*one[:3]) for one in registered)
+        endpoints = tuple(VoterEndpoint(*endpoint[:3]) for endpoint in registered)
     unknown = (VoterEndpoint(CONTROLLER, "127.0.0.1", 9092),)
     return Voter(node_id, survey.directory_ids[0], endpoints or unknown)
 
@@ -216,7 +217,7 @@ def _add_topics(
     Those are the internal topics that were never used. A broker could not create them before
     there are enough brokers for their replication factor.
     """
-    settings = {name: text for one in surveys for name, text in one.settings.items()}
+    settings = {name: text for survivor in surveys for name, text in survivor.settings.items()}
     logs = {
         (copy.topic_id, copy.partition): copy.topic
         for survey in surveys
@@ -246,7 +247,10 @@ def _add_topics(
 
 
 def _is_registered_folder(survey: Survey, image: MetadataImage) -> bool:
-    """False for a node that was started on a new disk: the metadata describes its old one."""
+    """Whether the surveyed folder may be the one with which the node was registered.
+
+    False for a node that was started on a new disk: the metadata describes its old one.
+    """
     before = image.brokers.get(survey.node_id)
     known = set(before.directories if before else ())
     return not known or not known.isdisjoint(survey.directory_ids)
@@ -287,10 +291,11 @@ def _plan_partition(
 
 
 def _check_coordinators(partitions: Sequence[PartitionPlan]) -> None:
-    for one in partitions:
-        if one.topic in INTERNAL_TOPICS and one.kept.has_damage:
+    for partition in partitions:
+        if partition.topic in INTERNAL_TOPICS and partition.kept.has_damage:
             raise ConfigError(
-                f"the best log of {one.topic}-{one.index}, on node {one.leader}, is damaged",
+                f"the best log of {partition.topic}-{partition.index}, on node {partition.leader},"
+                " is damaged",
                 hint="run flowlog log salvage DATA_DIR --execute there, and begin again",
             )
 
@@ -310,28 +315,31 @@ def _rewrite(
     image.controllers.clear()
     for registration in registrations:
         image.apply(registration)
-    for one in partitions:
-        replicas = tuple(one.copies) or (one.leader,)
-        old = image.topics_by_id[one.topic_id].partitions[one.index]
+    for partition in partitions:
+        replicas = tuple(partition.copies) or (partition.leader,)
+        old = image.topics_by_id[partition.topic_id].partitions[partition.index]
         record = PartitionRecord(
-            partition_id=one.index,
-            topic_id=one.topic_id,
+            partition_id=partition.index,
+            topic_id=partition.topic_id,
             replicas=replicas,
-            isr=(one.leader,),
-            leader=one.leader,
-            leader_epoch=one.leader_epoch,
+            isr=(partition.leader,),
+            leader=partition.leader,
+            leader_epoch=partition.leader_epoch,
             partition_epoch=old.partition_epoch + 1,
             directories=tuple(image.brokers[node].new_directory for node in replicas),
         )
         image.apply(record)
-    used = max(next_block(image, now_ms).stop, *(one.last_producer_id + 1 for one in surveys))
+    used = max(next_block(image, now_ms).stop, *(survey.last_producer_id + 1 for survey in surveys))
     image.next_producer_id = used + SILENT_PRODUCERS
 
 
 def _registrations(
     image: MetadataImage, surveys: Sequence[Survey]
 ) -> Iterator[RegisterBrokerRecord]:
-    """Fenced, so that elections wait for a survivor that has not started yet."""
+    """The survivors' registrations.
+
+    They are fenced, so that elections wait for a survivor that has not started yet.
+    """
     for survey in surveys:
         before = image.brokers.get(survey.node_id)
         yield RegisterBrokerRecord(

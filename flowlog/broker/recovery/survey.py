@@ -89,7 +89,7 @@ class Metadata(msgspec.Struct, frozen=True):
 
 
 class Survey(msgspec.Struct, frozen=True, kw_only=True):
-    """One broker's folders. The metadata includes users' credentials."""
+    """A description of one broker's folders. The metadata includes users' credentials."""
 
     format: int
     taken_ms: int
@@ -153,7 +153,7 @@ def opened(
     broker_epoch = -1 if writes else directory.previous_broker_epoch
     is_clean = broker_epoch >= 0  # Otherwise it stays unclean, in case the old quorum returns.
     try:
-        if away := [one.path for one in directory.statuses() if one.is_offline]:
+        if away := [status.path for status in directory.statuses() if status.is_offline]:
             raise ConfigError(
                 f"{away[0]} is missing, and has partitions of this broker",
                 hint="give all its directories, separated by commas. If one is lost for good, start"
@@ -171,7 +171,7 @@ def take_survey(directory: LogManager, settings: dict[str, str], now_ms: int) ->
     identity = df.read_identity(files, home) or {}
     folder = f"{home}/{names.directory_name(TOPIC_ID, 0)}"
     logs = [log for log in directory.all() if log.topic_id != TOPIC_ID]
-    copies = {key: Copy(one.identity.topic, *key) for key, one in directory.strays().items()}
+    copies = {key: Copy(stray.identity.topic, *key) for key, stray in directory.strays().items()}
     for key in (*directory.lost(), *directory.log_keys()):
         found = (
             df.topic_of(files, f"{path}/{names.directory_name(*key)}") for path in directory.paths
@@ -188,7 +188,7 @@ def take_survey(directory: LogManager, settings: dict[str, str], now_ms: int) ->
         is_copy=FolderStamp(files, folder).is_copy,
         settings=settings,
         metadata=_read_metadata(files, folder, directory.get(TOPIC_ID, 0)),
-        last_producer_id=max((p.producer_id for log in logs for p in log.producers), default=-1),
+        last_producer_id=max((entry.producer_id for log in logs for entry in log.producers), default=-1),
         copies=tuple(copy for key, copy in sorted(copies.items()) if key[0] != TOPIC_ID),
     )
 
@@ -198,9 +198,9 @@ def _copy(log: PartitionLog) -> Copy:
     commits = []
     if log.topic == TRANSACTIONS_TOPIC and not has_damage:
         commits = [
-            Commit(*one.producer, one.bumps_epochs, tuple(sorted(one.partitions)))
-            for one in read_transactions(log).values()
-            if one.state is TransactionState.PREPARE_COMMIT
+            Commit(*transaction.producer, transaction.bumps_epochs, tuple(sorted(transaction.partitions)))
+            for transaction in read_transactions(log).values()
+            if transaction.state is TransactionState.PREPARE_COMMIT
         ]
     return Copy(
         log.topic,
@@ -215,9 +215,9 @@ def _copy(log: PartitionLog) -> Copy:
 
 
 def open_transactions(log: PartitionLog) -> list[OpenTransaction]:
-    """By producer id."""
+    """The log's open transactions, ordered by producer id."""
     entries = map(log.producers.get, sorted(log.producers.transactions.open))
-    return [OpenTransaction(one.producer_id, one.epoch) for one in entries if one is not None]
+    return [OpenTransaction(entry.producer_id, entry.epoch) for entry in entries if entry is not None]
 
 
 def _read_metadata(files: FileSystem, folder: str, log: PartitionLog | None) -> Metadata:

@@ -157,7 +157,10 @@ class TokenCheck:
 
 
 class BearerExchange:
-    """One message with the token. A refused client gets a challenge, and fails with its reply."""
+    """An OAUTHBEARER login, which takes one message with the token.
+
+    A refused client gets a challenge, and fails with its reply.
+    """
 
     def __init__(self, tokens: TokenCheck) -> None:
         self._tokens = tokens

@@ -16,7 +16,10 @@ from .jaas import jaas_key, jaas_options
 
 
 def tls_settings(listener: ListenerSettings) -> TlsSettings:
-    """For the listener, and for this node's connections to its namesakes. Raises ConfigError."""
+    """The TLS settings of a listener, and of this node's connections to listeners of that name.
+
+    Raises ConfigError.
+    """
     text = listener.text
     for file, pem in (
         ("ssl.keystore.location", "ssl.keystore.key"),

@@ -8,7 +8,7 @@ from flowlog.broker.peers import Dialer
 
 
 def dialer_for(config: BrokerConfig, listener: ListenerSettings) -> Dialer:
-    """For other nodes' listeners of this name. Raises ConfigError."""
+    """The `Dialer` for other nodes' listeners of this name. Raises ConfigError."""
     if listener.protocol == PLAINTEXT:
         return Dialer()
     from .credentials import secure_dialer

@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 
 class Guarded(Protocol):
-    """The connection."""
+    """The connection, as its `Login` locks, unlocks and ends it."""
 
     def lock(self) -> None: ...
 
@@ -39,7 +39,10 @@ class Guarded(Protocol):
 
 
 class Login:
-    """Lives as long as its connection, which begins locked."""
+    """The login and session of one connection.
+
+    It lives as long as the connection, which begins locked.
+    """
 
     def __init__(self, policy: LoginPolicy) -> None:
         self.policy = policy
@@ -167,7 +170,7 @@ class Login:
         self._timer.cancel()
         self._connection.unlock(f"User:{step.user}")
         limits = (self.policy.reauth_ms[self._mechanism] or None, step.lifetime_ms)
-        session_ms = min((max(1, one) for one in limits if one is not None), default=0)
+        session_ms = min((max(1, limit_ms) for limit_ms in limits if limit_ms is not None), default=0)
         session_ms = min(session_ms, SESSION_MS_MAX)
         if session_ms:
             self._timer = self._loop.call_later(session_ms / 1000, self._lock)

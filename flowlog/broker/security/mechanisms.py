@@ -54,7 +54,7 @@ class PlainExchange:
         except ValueError:
             raise RefusedError("a malformed message") from None
         expected = self._passwords.get(user, "")
-        digests = (hashlib.sha256(one.encode()).digest() for one in (password, expected))
+        digests = (hashlib.sha256(secret.encode()).digest() for secret in (password, expected))
         if not hmac.compare_digest(*digests) or not expected:
             raise RefusedError(_wrong(user, is_known=bool(expected)))
         if acts_as not in ("", user):
@@ -110,7 +110,7 @@ class ScramUsers:
 
 
 class ScramExchange:
-    """Two messages from the client: its name, then its proof."""
+    """A SCRAM login, which takes two messages from the client: its name, then its proof."""
 
     def __init__(self, users: ScramUsers) -> None:
         self._users = users
@@ -152,5 +152,8 @@ class ScramExchange:
 
 
 def _wrong(user: str, *, is_known: bool) -> str:
-    """An unknown name is not logged: it may be a password in the wrong field."""
+    """The reason to log for a failed login.
+
+    An unknown name is not logged: it may be a password in the wrong field.
+    """
     return f"wrong password for {user!r}" if is_known else "unknown user"

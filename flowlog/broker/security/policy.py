@@ -28,7 +28,10 @@ if TYPE_CHECKING:
 
 
 class LoginPolicy:
-    """Built at start, so that a wrong setting stops the broker before it opens its data."""
+    """The TLS and SASL that one listener demands of its connections.
+
+    It is built at start, so that a wrong setting stops the broker before it opens its data.
+    """
 
     def __init__(
         self, config: BrokerConfig, listener: ListenerConfig, users: StoredUsers, clock: Clock

@@ -13,7 +13,10 @@ _REFERENCE: Final = re.compile(r"\\(.)|\$(\d)|\$\{(\w+)\}")
 
 
 class PrincipalRules:
-    """Patterns and replacements are written as for Java: `$1` is the first group."""
+    """The rules that map a certificate's subject to a user name.
+
+    Patterns and replacements are written as for Java: `$1` is the first group.
+    """
 
     def __init__(self, text: str) -> None:
         """Raises ConfigError."""

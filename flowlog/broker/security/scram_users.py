@@ -92,8 +92,11 @@ def _parse(line: str) -> Credential:
 
 
 def decide_initial_users(users: Sequence[Credential], image: MetadataImage) -> Sequence[Credential]:
-    """Only for a cluster without users, so that a changed or removed one does not come back."""
+    """The initial users to create.
+
+    Only a cluster without users gets any, so that a changed or removed one does not come back.
+    """
     if image.scram_credentials or not users:
         return ()
-    logger.info("creating the initial users %s", ", ".join(sorted({one.name for one in users})))
+    logger.info("creating the initial users %s", ", ".join(sorted({user.name for user in users})))
     return users
