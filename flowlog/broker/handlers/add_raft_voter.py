@@ -34,15 +34,18 @@ async def handle(request: Any, context: RequestContext) -> Any:
 
 
 def _endpoints(request: Any, context: RequestContext) -> tuple[VoterEndpoint, ...]:
-    """Without controller listeners, the address that a client knows stands for the inter-broker one."""
-    given = tuple(VoterEndpoint(one.name, one.host, one.port) for one in request.listeners)
+    """The new voter's endpoints.
+
+    Without controller listeners, the address that a client knows stands for the inter-broker one.
+    """
+    given = tuple(VoterEndpoint(listener.name, listener.host, listener.port) for listener in request.listeners)
     config, broker = (
         context.services.config,
         context.services.metadata.brokers.get(request.voter_id),
     )
     own = config.client_listeners[0]
     if broker and len(given) == 1 and not config.controller_names and own.name in broker.endpoints:
-        addresses = {name: (one.host, one.port) for name, one in broker.endpoints.items()}
+        addresses = {name: (endpoint.host, endpoint.port) for name, endpoint in broker.endpoints.items()}
         if given[0][1:] in addresses.values():
             return (VoterEndpoint(own.quorum_name, *addresses[own.name]),)
     return given

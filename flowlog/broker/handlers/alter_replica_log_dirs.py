@@ -42,7 +42,7 @@ def handle(request: Any, context: RequestContext) -> Any:
 def _outcome(path: str, topic: str, index: int, context: RequestContext) -> ErrorCode:
     directories = context.services.partitions.directories
     if not Path(path).is_absolute() or str(Path(path)) not in {
-        d.path for d in directories.statuses()
+        status.path for status in directories.statuses()
     }:
         return ErrorCode.log_dir_not_found
     partition = context.services.partitions.of_topic(topic).get(index)

@@ -23,7 +23,7 @@ from flowlog.wire import messages
 API_KEY: Final = 51
 VERSIONS: Final = (0, 0)
 FIELD_BYTES_MAX: Final = 1024
-"""Of a name or a salt: every broker keeps them in memory."""
+"""The limit on the size of a name or a salt: every broker keeps them in memory."""
 
 
 async def handle(request: Any, context: RequestContext) -> Any:

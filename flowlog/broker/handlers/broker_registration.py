@@ -46,12 +46,12 @@ async def _register(request: Any, context: RequestContext) -> int:
         cluster_id=request.cluster_id,
         incarnation_id=request.incarnation_id,
         endpoints=tuple(
-            BrokerEndpoint(one.name, one.host, one.port, one.security_protocol)
-            for one in request.listeners
+            BrokerEndpoint(listener.name, listener.host, listener.port, listener.security_protocol)
+            for listener in request.listeners
         ),
         features=tuple(
-            FeatureRange(one.name, one.min_supported_version, one.max_supported_version)
-            for one in request.features
+            FeatureRange(feature.name, feature.min_supported_version, feature.max_supported_version)
+            for feature in request.features
         ),
         rack=request.rack,
         directories=tuple(request.log_dirs),

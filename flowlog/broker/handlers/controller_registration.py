@@ -26,12 +26,12 @@ async def handle(request: Any, context: RequestContext) -> Any:
         incarnation_id=request.incarnation_id or UUID(int=0),
         zk_migration_ready=False,
         end_points=tuple(
-            BrokerEndpoint(one.name, one.host, one.port, one.security_protocol)
-            for one in request.listeners
+            BrokerEndpoint(listener.name, listener.host, listener.port, listener.security_protocol)
+            for listener in request.listeners
         ),
         features=tuple(
-            FeatureRange(one.name, one.min_supported_version, one.max_supported_version)
-            for one in request.features
+            FeatureRange(feature.name, feature.min_supported_version, feature.max_supported_version)
+            for feature in request.features
         ),
     )
     try:

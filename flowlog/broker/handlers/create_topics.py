@@ -45,7 +45,10 @@ async def handle(request: Any, context: RequestContext) -> Any:
 
 
 def _new_topic(topic: Any, context: RequestContext) -> NewTopic:
-    """In a cluster, internal topics are allowed: Kafka brokers create them on a client's behalf."""
+    """The topic that a row of the request asks for.
+
+    In a cluster, internal topics are allowed: Kafka brokers create them on a client's behalf.
+    """
     is_internal = topic.name in INTERNAL_TOPICS and context.services.cluster is not None
     configs = {config.name: config.value for config in topic.configs}
     return NewTopic(

@@ -40,10 +40,10 @@ def handle(request: Any, context: RequestContext) -> Any:
         by_topic = by_folder.setdefault(directories.path_of(partition.log), {})
         by_topic.setdefault(partition.topic, []).append(partition)
     aside: dict[str, list[SetAside]] = {}
-    for one in directories.aside():
-        if one.is_reported:
-            path, _, name = one.path.rpartition("/")
-            row = SetAside(one.topic, one.partition, one.start_offset, one.end_offset, name)
+    for kept in directories.aside():
+        if kept.is_reported:
+            path, _, name = kept.path.rpartition("/")
+            row = SetAside(kept.topic, kept.partition, kept.start_offset, kept.end_offset, name)
             aside.setdefault(path, []).append(row)
     return m.DescribeLogDirsResponse(
         results=tuple(
@@ -56,7 +56,10 @@ def handle(request: Any, context: RequestContext) -> Any:
 
 
 def _tiers(request: Any, context: RequestContext) -> bytes:
-    """No topics in the request means all, because other brokers then have nothing to list."""
+    """The report on tiered storage as JSON; empty if this broker has no store.
+
+    No topics in the request means all, because other brokers then have nothing to list.
+    """
     services = context.services
     if services.tiering is None:
         return b""

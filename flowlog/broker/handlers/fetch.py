@@ -345,7 +345,7 @@ def _nearer_replica(
     if services.config.string("broker.rack") == rack:
         return None
     able = partition.replicas.in_sync_with(offset)
-    return next((n for n in able if n in brokers and brokers[n].rack == rack), None)
+    return next((node for node in able if node in brokers and brokers[node].rack == rack), None)
 
 
 def _copied_max(partition: Partition, wanted: FetchPartition, room_bytes: int) -> int:
@@ -433,7 +433,7 @@ def _serve_remote(served: Served, found: RemoteRecords, fetched: Fetched) -> Non
     row = served.row
     row.records = found.records
     if row.aborted_transactions is not None:
-        row.aborted_transactions = [(one.producer_id, one.first_offset) for one in found.aborted]
+        row.aborted_transactions = [(abort.producer_id, abort.first_offset) for abort in found.aborted]
     fetched.served.append(served)
     fetched.size_bytes += len(found.records)
     fetched.remote_bytes += len(found.records)

@@ -1,6 +1,6 @@
 """InitializeShareGroupState (API key 83): initialize or reset the states of share partitions.
 
-Version 0. Between brokers: here group and share coordinator are in one, and the API is for tools.
+Version 0. Sent by a group's coordinator on another broker, or by a tool.
 Source: InitializeShareGroupStateRequest.json in apache/kafka; KIP-932.
 """
 

@@ -34,7 +34,7 @@ BY_ID_SINCE: Final = 12
 
 
 def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
-    if context.version < BY_ID_SINCE and any(t.name is None for t in request.topics or ()):
+    if context.version < BY_ID_SINCE and any(topic.name is None for topic in request.topics or ()):
         return _all_refused(request)
     missing = topics_to_create(request, context)
     if missing:
@@ -44,7 +44,7 @@ def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
 
 async def _create_then_answer(names: list[str], request: Any, context: RequestContext) -> Any:
     outcomes = await context.services.topics.create([NewTopic(name) for name in names])
-    created_count = sum(one.partition_count for one in outcomes if not isinstance(one, KafkaError))
+    created_count = sum(created.partition_count for created in outcomes if not isinstance(created, KafkaError))
     throttling.admit_mutation(context, created_count, may_refuse=False)
     refused = {
         name: outcome.error_code
@@ -55,7 +55,10 @@ async def _create_then_answer(names: list[str], request: Any, context: RequestCo
 
 
 def _all_refused(request: Any) -> Any:
-    """Versions 10 and 11 have a topic id field, but do not support lookup by id alone."""
+    """A response that refuses every topic with INVALID_REQUEST.
+
+    Versions 10 and 11 have a topic id field, but do not support lookup by id alone.
+    """
     m = messages.metadata
     return m.MetadataResponse(
         topics=tuple(
@@ -108,7 +111,7 @@ def _topics(request: Any, context: RequestContext, refused: dict[str, ErrorCode]
     requested = request.topics
     operations = TOPIC_OPERATIONS if request.include_topic_authorized_operations else NOT_REQUESTED
     unreachable = {
-        one.node_id for one in image.live_brokers() if not context.address_of(one.node_id)
+        broker.node_id for broker in image.live_brokers() if not context.address_of(broker.node_id)
     }
     row_of = partial(
         _topic_row, operations=operations, unreachable=unreachable, version=context.version

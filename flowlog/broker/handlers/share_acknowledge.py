@@ -81,7 +81,7 @@ def _response(
             m.ShareAcknowledgeTopicResponse(
                 topic_id=topic_id,
                 partitions=tuple(
-                    _row(p, outcomes[p], leaders.get(p, NO_LEADER_HINT)) for p in partitions
+                    _row(key, outcomes[key], leaders.get(key, NO_LEADER_HINT)) for key in partitions
                 ),
             )
             for topic_id, partitions in by_topic(outcomes).items()

@@ -101,7 +101,7 @@ async def _fetch(request: Any, context: RequestContext, session: ShareSession) -
             throttling.record_fetched(context, sum(len(row.records) for row in rows))
         if request.share_session_epoch == INITIAL_EPOCH:
             included = {row.partition for row in rows}
-            rows = [*rows, *(SharedRecords(p) for p in session.partitions() if p not in included)]
+            rows = [*rows, *(SharedRecords(key) for key in session.partitions() if key not in included)]
     return _response(request, context, rows, outcomes)
 
 
@@ -138,7 +138,7 @@ def _response(
     for partition in outcomes:
         found.setdefault(partition, SharedRecords(partition))
     leaders = current_leaders(
-        {p: row.error or outcomes.get(p) for p, row in found.items()}, context
+        {key: row.error or outcomes.get(key) for key, row in found.items()}, context
     )
     return m.ShareFetchResponse(
         **error_fields(error),
@@ -147,8 +147,8 @@ def _response(
             m.ShareFetchableTopicResponse(
                 topic_id=topic_id,
                 partitions=tuple(
-                    _row(found[p], outcomes.get(p), leaders.get(p, NO_LEADER_HINT))
-                    for p in partitions
+                    _row(found[key], outcomes.get(key), leaders.get(key, NO_LEADER_HINT))
+                    for key in partitions
                 ),
             )
             for topic_id, partitions in by_topic(found).items()

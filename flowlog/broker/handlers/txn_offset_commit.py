@@ -127,4 +127,4 @@ def _by_partition(
     if error is ErrorCode.coordinator_load_in_progress and version < LOADING_SINCE:
         error = ErrorCode.coordinator_not_available
     errors = committed.rows or (error,) * len(rows)
-    return {(row.topic, row.partition): e for row, e in zip(rows, errors, strict=True)}
+    return {(row.topic, row.partition): code for row, code in zip(rows, errors, strict=True)}

@@ -35,8 +35,8 @@ async def handle(request: Any, context: RequestContext) -> Any:
                 row.leader_epoch,
                 row.start_offset,
                 tuple(
-                    StateBatch(b.first_offset, b.last_offset, b.delivery_state, b.delivery_count)
-                    for b in row.state_batches
+                    StateBatch(batch.first_offset, batch.last_offset, batch.delivery_state, batch.delivery_count)
+                    for batch in row.state_batches
                 ),
                 row.delivery_complete_count,
             ),

@@ -1,0 +1,1 @@
+"""What several handlers share, such as a request's context, parked requests and quotas."""

@@ -43,7 +43,10 @@ async def _record(completed: CompletedBackup, question: Question, context: Reque
 
 
 def _respond(question: Question, context: RequestContext, *, has_recorded: bool = False) -> Any:
-    """Nothing here waits, so the whole response is of one instant."""
+    """Set the backup's pause and holds, and answer its question.
+
+    Nothing here waits, so the whole response is of one instant.
+    """
     response, services = messages.describe_log_dirs.DescribeLogDirsResponse, context.services
     services.backups.pause(question.backup_id, question.pause_ms)
     services.backups.hold(question.backup_id, question.hold_ms)
@@ -69,16 +72,16 @@ def _respond(question: Question, context: RequestContext, *, has_recorded: bool 
 def _logs(services: Services) -> list[LogState]:
     return [
         LogState(
-            one.topic_id,
-            one.index,
-            one.leader_epoch,
-            one.log.log_start_offset,
-            one.log.log_end_offset,
-            _size_bytes(one.log, services),
-            one.log.config.is_compacted,
-            services.backups.cleanings.get(one.log, 0),
+            partition.topic_id,
+            partition.index,
+            partition.leader_epoch,
+            partition.log.log_start_offset,
+            partition.log.log_end_offset,
+            _size_bytes(partition.log, services),
+            partition.log.config.is_compacted,
+            services.backups.cleanings.get(partition.log, 0),
         )
-        for one in services.partitions
+        for partition in services.partitions
     ]
 
 
@@ -86,7 +89,7 @@ def _size_bytes(log: PartitionLog, services: Services) -> int:
     """About the size of both tiers. Uploads hardly change it, so they do not delay a cut."""
     if services.tiering is None or (status := services.tiering.status(log)) is None:
         return log.size_bytes
-    later = (one.size_bytes for one in log.segments if one.next_offset > status.remote_end_offset)
+    later = (segment.size_bytes for segment in log.segments if segment.next_offset > status.remote_end_offset)
     return status.remote_bytes + sum(later)
 
 

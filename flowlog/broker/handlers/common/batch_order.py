@@ -45,7 +45,10 @@ class _Last(NamedTuple):
     base_sequence: int
     error_code: int
     leader_epoch: int | None
-    """In which it was written; the error applies only in a later one. None if it was refused."""
+    """The leader epoch in which the batch was written; None if it was refused.
+
+    The error applies only in a later epoch.
+    """
 
 
 class BatchOrder(dict[int, _Last]):

@@ -153,9 +153,9 @@ class ClientListener:
     name: str = "PLAINTEXT"
     security_protocol: str = "PLAINTEXT"
     is_for_brokers: bool = True
-    """It is the inter-broker listener."""
+    """Whether this is the inter-broker listener."""
     is_for_clients: bool = True
-    """It is no controller listener."""
+    """True unless this is a controller listener."""
 
 
 @dataclass(slots=True)
@@ -182,7 +182,7 @@ class Client:
     follower_session: FollowerSession | None = None
     """Set if the client is a follower."""
     muted_until_ms: int = 0
-    """It has exceeded a quota, and none of its requests is served before this monotonic time."""
+    """The monotonic time before which no request is served, because a quota was exceeded."""
     unrecorded_s: float = 0.0
     """Time spent on its requests that `request_percentage` has not counted yet."""
     is_gone: bool = False
@@ -251,7 +251,10 @@ class RequestContext:
 
     @property
     def _told_listener(self) -> ListenerConfig:
-        """A node that came by a controller listener is told the inter-broker addresses."""
+        """The listener whose addresses the client is told.
+
+        A node that came by a controller listener is told the inter-broker addresses.
+        """
         listener = self.listener
         return listener if listener.is_for_clients else self.services.config.client_listeners[0]
 

@@ -58,7 +58,7 @@ class Parked(Generic[R]):
             self.end_wait()
 
     def __await__(self) -> Generator[Any, None, R]:
-        """For a request that has a task already."""
+        """Wait until the request is due, and answer it; for a request that has a task already."""
         due = asyncio.Event()
         waiter = ParkedWaiter(due.set)
         waiter.wait(self)
@@ -104,7 +104,10 @@ class ParkedFetch(Parked[R]):
     __slots__ = ("_missing_bytes", "reads_committed")
 
     def watch(self, missing_bytes: int, *, reads_committed: bool) -> None:
-        """With `reads_committed`, only records below the last stable offset count."""
+        """Wait for `missing_bytes` more to become readable in the partitions.
+
+        With `reads_committed`, only records below the last stable offset count.
+        """
         self._missing_bytes = missing_bytes
         self.reads_committed = reads_committed
         for partition in self._partitions:

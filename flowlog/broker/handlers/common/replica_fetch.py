@@ -112,8 +112,8 @@ def _may_gather(rows: list[Row], request: FetchRequest, context: RequestContext)
     """Whether these are records of one partition. A throttle would count them twice."""
     if len(rows) != 1:
         return False
-    [(one, row)] = rows
-    partition, throttle = one.partition, context.cluster.leader_throttle
+    [(tracked, row)] = rows
+    partition, throttle = tracked.partition, context.cluster.leader_throttle
     return (
         partition is not None
         and bool(row.records)
@@ -144,40 +144,40 @@ def _read_partitions(
     now_ms = context.services.clock.monotonic_ms()
     must_note = session.maybe_review(now_ms) or is_new
     rows, size_bytes = [], 0
-    for one in tuple(session.active):
-        wanted, partition = one.wanted, one.partition
+    for tracked in tuple(session.active):
+        wanted, partition = tracked.wanted, tracked.partition
         row = FetchPartitionResult(wanted.index)
         try:
             if partition is None or not partition.is_led_here:
-                partition = context.services.partitions.find_by_id(one.topic_id, wanted.index)
-                one.attach(partition)
+                partition = context.services.partitions.find_by_id(tracked.topic_id, wanted.index)
+                tracked.attach(partition)
                 row.diverging_epoch = note_fetch(partition, wanted, request, context, now_ms)
             elif must_note or partition.leader_epoch != wanted.current_leader_epoch:
                 row.diverging_epoch = note_fetch(partition, wanted, request, context, now_ms)
             row.high_watermark = partition.high_watermark
             row.log_start_offset = partition.log.log_start_offset
             if row.diverging_epoch is not None:
-                one.attach(None)
+                tracked.attach(None)
                 size_bytes += request.min_bytes  # Return it without waiting.
             elif wanted.fetch_offset < partition.log.log_end_offset:
                 room_bytes = min(wanted.max_bytes, request.max_bytes - size_bytes)
-                row.records = records = _read_records(one, partition, room_bytes, request, context)
+                row.records = records = _read_records(tracked, partition, room_bytes, request, context)
                 size_bytes += _size_of(records)
             else:
-                partition.watch_appends(one)
+                partition.watch_appends(tracked)
                 if wanted.high_watermark < wanted.fetch_offset:  # It waits for a commit.
-                    if one.is_news(partition.high_watermark):
+                    if tracked.is_news(partition.high_watermark):
                         size_bytes += request.min_bytes
                     else:
-                        partition.watch(one)
+                        partition.watch(tracked)
         except KafkaError as error:
             row = FetchPartitionResult(wanted.index, error.error_code)
-            one.attach(None)
+            tracked.attach(None)
             size_bytes += request.min_bytes
         except OSError:  # Storage has logged it.
             row = FetchPartitionResult(wanted.index, ErrorCode.kafka_storage_error)
-            one.attach(None)
-        rows.append((one, row))
+            tracked.attach(None)
+        rows.append((tracked, row))
     return rows, size_bytes
 
 
@@ -217,7 +217,7 @@ def note_fetch(
 
 
 def _read_records(
-    one: SessionPartition,
+    tracked: SessionPartition,
     partition: Partition,
     room_bytes: int,
     request: FetchRequest,
@@ -230,9 +230,9 @@ def _read_records(
         room_bytes = min(room_bytes, throttle.available_bytes())
     if room_bytes <= 0:
         return b""  # Nor do more records end the wait.
-    partition.watch_appends(one)  # These may be fewer than `min_bytes`.
+    partition.watch_appends(tracked)  # These may be fewer than `min_bytes`.
     try:
-        records = partition.log.reader.read_tail(one.wanted.fetch_offset, room_bytes)
+        records = partition.log.reader.read_tail(tracked.wanted.fetch_offset, room_bytes)
     except OSError as error:
         logger.error("%s: cannot read: %s", partition.log.name, error, extra=RARELY)
         raise KafkaError(ErrorCode.kafka_storage_error) from error

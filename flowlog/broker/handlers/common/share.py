@@ -129,7 +129,10 @@ def _invalid(message: str) -> KafkaError:
 
 
 def share_enabled(context: RequestContext) -> bool:
-    """If False, all member and admin requests for share groups get UNSUPPORTED_VERSION."""
+    """Whether the cluster has share groups turned on.
+
+    If False, all member and admin requests for share groups get UNSUPPORTED_VERSION.
+    """
     return level(context.services.metadata, SHARE_VERSION) >= 1
 
 

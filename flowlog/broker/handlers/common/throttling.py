@@ -48,7 +48,10 @@ def limits_of(context: RequestContext) -> Mapping[str, Limit]:
 
 
 def _may_be_broker(context: RequestContext) -> bool:
-    """Without ACLs a client's word is taken: it could as well remove its quota."""
+    """Whether the client may pass for another broker of the cluster.
+
+    Without ACLs a client's word is taken: it could as well remove its quota.
+    """
     services = context.services
     return services.cluster is not None and (
         services.authorizer is None

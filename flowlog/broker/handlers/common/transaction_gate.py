@@ -40,7 +40,7 @@ NO_ADMISSIONS: Final[Admissions] = {}
 
 
 class TransactionGate(Protocol):
-    """The coordinator's side."""
+    """The interface through which a leader asks a transaction's coordinator to admit batches."""
 
     async def admit(
         self,
@@ -84,7 +84,7 @@ def admitted(admissions: Admissions, key: BatchKey) -> Verification:
 
 
 class BatchVerification:
-    """The transactional batches of one request; used once."""
+    """Verifies the transactional batches of one request; used once."""
 
     def __init__(self, gate: TransactionGate | None, version: int) -> None:
         self._gate = gate
