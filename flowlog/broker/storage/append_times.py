@@ -21,7 +21,10 @@ THIN_AFTER: Final = 64
 
 
 class AppendTime(NamedTuple):
-    """`is_late`: the record was there at this time, but may have been appended long before."""
+    """The time at which a record was appended.
+
+    `is_late`: the record was there at this time, but may have been appended long before.
+    """
 
     time_ms: int
     is_late: bool

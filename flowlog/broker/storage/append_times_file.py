@@ -36,7 +36,10 @@ logger = logging.getLogger(__name__)
 
 
 class _Row(NamedTuple):
-    """The samples cover the offsets below `end_offset`. Arrays are little-endian int64."""
+    """One log's samples, which cover the offsets below `end_offset`.
+
+    Arrays are little-endian int64.
+    """
 
     topic_id: bytes
     partition: int

@@ -117,7 +117,7 @@ def read_offsets(files: FileSystem, directory: str, name: str) -> dict[LogKey, i
 def _read_by_log(files: FileSystem, path: str, parse: Callable[[str], T]) -> dict[LogKey, T] | None:
     try:
         rows = decode_checkpoint(read_file(files, path), fields=3)
-        return {(decode_topic_id(topic_id), int(p)): parse(text) for topic_id, p, text in rows}
+        return {(decode_topic_id(topic_id), int(index)): parse(text) for topic_id, index, text in rows}
     except FileNotFoundError:
         return None
     except (CorruptCheckpointError, ValueError) as error:
@@ -173,7 +173,7 @@ def finish_id_change(files: FileSystem, directories: Iterable[str]) -> None:
 
 def voter_ids(voters: str) -> set[str]:
     """The ids in a list such as `1@a:9092,2@b:9092` or `1,2`."""
-    return {one.partition("@")[0].strip() for one in voters.split(",")} - {""}
+    return {voter.partition("@")[0].strip() for voter in voters.split(",")} - {""}
 
 
 def known_voter_ids(identity: Mapping[str, str]) -> set[str]:
@@ -252,10 +252,10 @@ def read_places(files: FileSystem, directory: str) -> dict[LogKey, LogPlace]:
     except CorruptCheckpointError:  # Or an earlier version wrote it, without the logs' ids.
         rows = [[*row, NOT_KNOWN] for row in _read_good_rows(files, directory, PLACES, fields=4)]
     return {
-        (decode_topic_id(topic_id), int(p)): LogPlace(
+        (decode_topic_id(topic_id), int(index)): LogPlace(
             directory_id, int(flushed_to), log_id.removeprefix(NOT_KNOWN)
         )
-        for topic_id, p, directory_id, flushed_to, log_id in rows
+        for topic_id, index, directory_id, flushed_to, log_id in rows
     }
 
 
@@ -304,8 +304,8 @@ def last_written_ms(files: FileSystem, directory: str) -> int:
     """
     first, others = {*CHECKPOINTS, CLEAN_MARKER}, {META_PROPERTIES, DIRECTORY_IDS, PLACES}
     entries = files.list_dir(directory)
-    return max((e.modified_ms for e in entries if e.name in first), default=0) or max(
-        (e.modified_ms for e in entries if e.name in others or parse_directory_name(e.name)),
+    return max((entry.modified_ms for entry in entries if entry.name in first), default=0) or max(
+        (entry.modified_ms for entry in entries if entry.name in others or parse_directory_name(entry.name)),
         default=0,
     )
 

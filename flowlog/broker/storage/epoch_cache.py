@@ -16,7 +16,10 @@ UNDEFINED_OFFSET: Final = -1
 
 
 class LeaderEpochCache:
-    """Entries (epoch, start offset), both ascending. `version` counts changes."""
+    """The offset at which each leader epoch of a log begins.
+
+    Entries (epoch, start offset), both ascending. `version` counts changes.
+    """
 
     def __init__(self, entries: Iterable[tuple[int, int]] = ()) -> None:
         self._epochs: list[int] = []

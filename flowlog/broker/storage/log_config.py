@@ -76,7 +76,10 @@ class LogConfig:
 
     @cached_property
     def drops_remote_part(self) -> bool:
-        """Only on request: a topic whose settings were lost keeps its remote records."""
+        """Whether the log's remote records are to be deleted.
+
+        That happens only on request: a topic whose settings were lost keeps its remote records.
+        """
         return self.remote_log_delete_on_disable and not self.remote_storage_enable
 
     @cached_property

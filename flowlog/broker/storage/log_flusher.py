@@ -181,7 +181,7 @@ class LogFlusher:
         """Lower the recovery point before a truncation, and invalidate running flushes."""
         self.generation += 1
         self.recovery_point = min(self.recovery_point, offset)
-        self._sealed = [s for s in self._sealed if s.next_offset <= offset]
+        self._sealed = [segment for segment in self._sealed if segment.next_offset <= offset]
 
     def restart(self, offset: int) -> None:
         """Reset after the log was durably emptied and now starts at `offset`."""

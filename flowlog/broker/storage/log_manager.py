@@ -110,14 +110,14 @@ class LogManager:
         files = files or OsFiles()
         df.finish_id_change(files, map(os.path.abspath, paths))
         survey = DirectorySurvey(
-            files, [os.path.abspath(p) for p in paths], starts_anew=starts_anew
+            files, [os.path.abspath(location) for location in paths], starts_anew=starts_anew
         )
         found = survey.check_consistent()
         if found[0].error is not None:
             raise found[0].error
         places = LogPlaces(files, found[0].path, starts_anew=starts_anew)
         cluster_id = cluster_id or next(
-            (f.identity.get("cluster.id") for f in found if f.identity), new_cluster_id
+            (folder.identity.get("cluster.id") for folder in found if folder.identity), new_cluster_id
         )
         open_one = partial(
             LogDirectory.open,
@@ -131,19 +131,19 @@ class LogManager:
         opened: list[LogDirectory] = []
         missing: list[str] = []
         with ExitStack() as stack:
-            for one in found:
-                others = [other.path for other in found if other is not one and not other.error]
+            for surveyed in found:
+                others = [other.path for other in found if other is not surveyed and not other.error]
                 identity = None
-                if one.identity is None and one.logs:
+                if surveyed.identity is None and surveyed.logs:
                     identity = df.new_identity(
                         cluster_id=cluster_id,
                         node_id=node_id,
-                        directory_id=places.id_of(one.path),
+                        directory_id=places.id_of(surveyed.path),
                     )
                 try:
-                    places.check_mounted(one, found)
+                    places.check_mounted(surveyed, found)
                     directory = open_one(
-                        one.path,
+                        surveyed.path,
                         cluster_id=cluster_id,
                         identity=identity,
                         others=others,
@@ -151,8 +151,8 @@ class LogManager:
                 except OSError as error:
                     if not opened:
                         raise
-                    logger.warning("%s: %s", one.path, error.strerror or error)
-                    missing.append(one.path)
+                    logger.warning("%s: %s", surveyed.path, error.strerror or error)
+                    missing.append(surveyed.path)
                     continue
                 stack.callback(directory.close, clean=False)
                 opened.append(directory)
@@ -173,7 +173,7 @@ class LogManager:
         missing += [path or name for name, path in places.gone.items() if path not in missing]
         if missing:
             here = [directory.path for directory in opened]
-            names = [f"the disk that was at {p}" if p in here else p for p in missing]
+            names = [f"the disk that was at {location}" if location in here else location for location in missing]
             report_missing(names, len(places.lost))
         manager = cls(opened, places, missing=missing)
         for directory in opened:
@@ -189,7 +189,7 @@ class LogManager:
 
     def check_anew_finished(self) -> None:
         """Raises ConfigError if an earlier start with `starts_anew` never got to `finish_anew`."""
-        if any(self.files.exists(f"{d.path}/{df.ANEW_UNFINISHED}") for d in self._directories):
+        if any(self.files.exists(f"{directory.path}/{df.ANEW_UNFINISHED}") for directory in self._directories):
             raise ConfigError(
                 f"the last start with {df.START_ANEW} did not finish, so groups could skip records",
                 hint=f"repeat that start, with -X {df.START_ANEW}=true",
@@ -242,7 +242,7 @@ class LogManager:
         first = self._directories[METADATA_DIRECTORY]
         if topic_id in self.reserved:
             return first
-        usable = [d for d in self._directories if d.health.failure is None]
+        usable = [candidate for candidate in self._directories if candidate.health.failure is None]
         return min(usable, key=len, default=first)
 
     def get(self, topic_id: uuid.UUID, partition: int) -> PartitionLog | None:
@@ -254,7 +254,7 @@ class LogManager:
 
     def is_damaged(self, topic_id: uuid.UUID, partition: int) -> bool:
         """Whether the log is offline because its files are damaged."""
-        return any(d.is_damaged(topic_id, partition) for d in self._directories)
+        return any(directory.is_damaged(topic_id, partition) for directory in self._directories)
 
     def is_lost(self, topic_id: uuid.UUID, partition: int) -> bool:
         """Whether a log that `get` does not find had records, and so must not be recreated."""
@@ -305,11 +305,11 @@ class LogManager:
 
     def aside(self) -> list[Aside]:
         """What is held or reported, in the directories that are online."""
-        online = (d for d in self._directories if d.health.failure is None)
+        online = (folder for folder in self._directories if folder.health.failure is None)
         return [aside for directory in online for aside in directory.aside.all()]
 
     def keeper(self, log: PartitionLog, *, is_reported: bool) -> Keep:
-        """For a truncation of `log`: sets aside what it removes."""
+        """The callback for a truncation of `log`, which sets aside what that removes."""
         store = self._directory_of(log.directory).aside
         return partial(store.keep_tail, log, is_reported=is_reported)
 
@@ -330,29 +330,29 @@ class LogManager:
         self._directory_of(aside.path).discard_aside(aside)
 
     def _directory_of(self, folder: str) -> LogDirectory:
-        return next(d for d in self._directories if d.path == folder.rpartition("/")[0])
+        return next(directory for directory in self._directories if directory.path == folder.rpartition("/")[0])
 
     # Stray logs
 
     def strays(self) -> dict[df.LogKey, StrayLog]:
         """Logs that were set aside."""
-        return {key: stray for d in self._directories for key, stray in d.strays.items()}
+        return {key: stray for directory in self._directories for key, stray in directory.strays.items()}
 
     def set_aside(self, topic_id: uuid.UUID, partition: int) -> str:
         """Rename a log of an unknown topic to a stray name; return the new path.
 
         Raises StorageError.
         """
-        [directory] = [d for d in self._directories if d.has(topic_id, partition)]
+        [directory] = [holder for holder in self._directories if holder.has(topic_id, partition)]
         return directory.set_aside(topic_id, partition)
 
     def restore_stray(self, topic_id: uuid.UUID, partition: int) -> None:
         """Serve a log again that was set aside. Raises StorageError."""
         key = topic_id, partition
-        holders = [d for d in self._directories if key in d.strays]
+        holders = [holder for holder in self._directories if key in holder.strays]
         place = self._places.place_of(key)
         if place is not None:
-            holders.sort(key=lambda d: not place.may_be(d.strays[key].identity.log_id))
+            holders.sort(key=lambda holder: not place.may_be(holder.strays[key].identity.log_id))
         directory = holders[0]
         directory.restore_stray(*key)
         self._places.lost.pop(key, None)
@@ -380,7 +380,7 @@ class LogManager:
         Normally the time of the last checkpoint. If the clock jumped ahead less than an hour ago,
         checkpoints carry untrusted times, and a restart must not make them trusted.
         """
-        return self._trusted_ahead_ms(now_ms) or max(d.last_used_ms for d in self._directories)
+        return self._trusted_ahead_ms(now_ms) or max(directory.last_used_ms for directory in self._directories)
 
     def _trusted_ahead_ms(self, now_ms: int) -> int | None:
         first = self._directories[METADATA_DIRECTORY]
@@ -398,10 +398,10 @@ class LogManager:
     @property
     def directory_ids(self) -> tuple[uuid.UUID, ...]:
         """The ids of the open directories, sorted."""
-        return tuple(sorted(decode_topic_id(d.directory_id) for d in self._directories))
+        return tuple(sorted(decode_topic_id(directory.directory_id) for directory in self._directories))
 
     def statuses(self) -> list[DirectoryStatus]:
-        found = [DirectoryStatus(d.path, d.health.failure is not None) for d in self._directories]
+        found = [DirectoryStatus(directory.path, directory.health.failure is not None) for directory in self._directories]
         return found + [DirectoryStatus(path, is_offline=True) for path in self._missing]
 
     async def keep_log_start(self, log: PartitionLog) -> None:
@@ -445,7 +445,7 @@ class LogManager:
     def close(self, *, clean: bool = True, broker_epoch: int = -1) -> None:
         """Close every directory as `LogDirectory.close` does; raises the first error at the end."""
         failed: OSError | None = None
-        steps: list[Callable[[], None]] = [partial(d.close, clean=clean) for d in self._directories]
+        steps: list[Callable[[], None]] = [partial(opened.close, clean=clean) for opened in self._directories]
         if clean:  # Flush all first: each directory records the recovery points of all.
             flushes = [directory.flush_to_close for directory in self._directories]
             if broker_epoch >= 0:

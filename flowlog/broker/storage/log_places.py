@@ -93,7 +93,7 @@ class LogPlaces:
         """
         if found.error is not None:
             raise found.error
-        if found.is_empty and (gone := self._holders() - {self._id_in(one) for one in every}):
+        if found.is_empty and (gone := self._holders() - {self._id_in(other) for other in every}):
             paths = ", ".join(sorted(self._known.get(name) or name for name in gone))
             what = f"it is empty, and {paths} is missing; is its disk mounted?"
             raise FileNotFoundError(errno.ENOENT, what)
@@ -136,19 +136,19 @@ class LogPlaces:
                     here.values(),
                 )
         holders = self._holders()
-        self.gone = {n: path for n, path in self._known.items() if n in holders - here.keys()}
+        self.gone = {known_id: path for known_id, path in self._known.items() if known_id in holders - here.keys()}
         new = self._newest
         of_this_boot = _decode_lines(self._new, boot_id=self._boot_id)
         for key, place in {**self._places, **new}.items():
-            directory = next((d for d in directories if d.has(*key)), None)
+            directory = next((folder for folder in directories if folder.has(*key)), None)
             if directory is not None:
                 self._check_age(directory, key, place, here.values())
             elif any(
                 # Set aside where it was served: its topic was not known. Elsewhere it is a copy.
-                key in d.strays
-                and d.directory_id == place.directory_id
-                and place.may_be(d.strays[key].identity.log_id)
-                for d in directories
+                key in folder.strays
+                and folder.directory_id == place.directory_id
+                and place.may_be(folder.strays[key].identity.log_id)
+                for folder in directories
             ):
                 continue
             elif key not in new or place.directory_id not in here or key in of_this_boot:

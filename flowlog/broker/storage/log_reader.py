@@ -480,11 +480,11 @@ class LogReader:
         return transactions.index
 
 
-def _later(one: TimestampOffset | None, other: TimestampOffset | None) -> TimestampOffset | None:
-    """The record with the larger timestamp; `one` if they are the same."""
-    if one is None or (other is not None and other.timestamp_ms > one.timestamp_ms):
+def _later(first: TimestampOffset | None, other: TimestampOffset | None) -> TimestampOffset | None:
+    """The record with the larger timestamp; `first` if they are the same."""
+    if first is None or (other is not None and other.timestamp_ms > first.timestamp_ms):
         return other
-    return one
+    return first
 
 
 def _find_first_at(

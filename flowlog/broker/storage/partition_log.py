@@ -74,7 +74,7 @@ BATCH_BYTES_MAX: Final = 2**31 - 1
 NEVER_CLEAN: Final = -1
 
 _Markers = dict[int, EndTransactionMarker | None]
-"""Of control batches, by offset."""
+"""The markers of control batches, by offset."""
 
 _max_timestamp_ms: Final = attrgetter("max_timestamp_ms")
 
@@ -82,7 +82,7 @@ logger = logging.getLogger(__name__)
 
 
 class AppendOrigin(enum.Enum):
-    """A client's batches are checked in full, the broker's own are trusted."""
+    """Who wrote a batch: a client's batches are checked in full, the broker's own are trusted."""
 
     CLIENT = "client"
     COORDINATOR = "coordinator"
@@ -678,7 +678,7 @@ class PartitionLog:
         For a replicated partition: this replica fetches the rest from the others.
         """
         self.check_open()
-        damages = ((i, s.damaged[0]) for i, s in enumerate(self.segments) if s.damaged)
+        damages = ((i, checked.damaged[0]) for i, checked in enumerate(self.segments) if checked.damaged)
         index, damage = next(damages)
         try:
             self._keep_and_cut(Cut(index, damage.position, damage.start_offset), keep)
@@ -858,7 +858,10 @@ class PartitionLog:
             raise self.errors.translate("apply retention to", error) from error
 
     def _mark_tiered(self, is_tiered: bool) -> None:
-        """Two files have the mark: without it the log start would jump, and remote records expire."""
+        """Store whether the log is tiered.
+
+        Two files have the mark: without it the log start would jump, and remote records expire.
+        """
         if is_tiered == self.is_tiered:
             return
         files, mark = self.environment.files, f"{self.directory}/{REMOTE_PART}"
@@ -999,8 +1002,8 @@ class PartitionLog:
         if not self.has_files:
             return ""
         return encode_closed(
-            ClosedSegment(s.base_offset, s.size_bytes, s.transactions.size_bytes)
-            for s in self.segments
+            ClosedSegment(segment.base_offset, segment.size_bytes, segment.transactions.size_bytes)
+            for segment in self.segments
         )
 
 

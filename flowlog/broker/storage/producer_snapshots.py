@@ -139,7 +139,7 @@ class SnapshotStore:
     @classmethod
     def of(cls, files: FileSystem, directory: str, names: Iterable[str]) -> SnapshotStore:
         parsed = (parse(name) for name in names)
-        offsets = (p[0] for p in parsed if p is not None and p[1] == PRODUCER_SNAPSHOT)
+        offsets = (parts[0] for parts in parsed if parts is not None and parts[1] == PRODUCER_SNAPSHOT)
         return cls(files, directory, offsets)
 
     def path(self, offset: int) -> str:
@@ -160,25 +160,25 @@ class SnapshotStore:
             self.offsets.sort()
 
     def remove_above(self, offset: int) -> None:
-        self._remove([o for o in self.offsets if o > offset])
+        self._remove([stored for stored in self.offsets if stored > offset])
 
     def remove_below(self, offset: int) -> None:
         """Remove snapshots below `offset`, except the newest, from which recovery starts."""
-        self._remove([o for o in self.offsets[:-1] if o < offset])
+        self._remove([stored for stored in self.offsets[:-1] if stored < offset])
 
     def remove_all(self) -> None:
         self._remove(list(self.offsets))
 
     def keep(self, wanted: set[int]) -> None:
         """Remove all but those at `wanted` and the newest."""
-        self._remove([o for o in self.offsets[:-1] if o not in wanted])
+        self._remove([stored for stored in self.offsets[:-1] if stored not in wanted])
 
     def newest(self, now_ms: int, *, at_most: int = NO_BOUND) -> tuple[int, ProducerStateTable]:
         """The newest whole snapshot as of `at_most` or before; (-1, empty) if there is none.
 
         Corrupt snapshots are removed.
         """
-        for offset in [o for o in reversed(self.offsets) if o <= at_most]:
+        for offset in [stored for stored in reversed(self.offsets) if stored <= at_most]:
             try:
                 return offset, decode_snapshot(
                     read_file(self._files, self.path(offset)), now_ms=now_ms

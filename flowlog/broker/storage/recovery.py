@@ -364,7 +364,7 @@ class LogRecovery:
 
         Else a log that seems to be longer has a damaged offset: no checksum covers those.
         """
-        segment = next((s for s in reversed(segments) if s.base_offset <= offset), segments[0])
+        segment = next((candidate for candidate in reversed(segments) if candidate.base_offset <= offset), segments[0])
         next_offset = segment.base_offset
         with suppress(CorruptBatchError):
             for located in walk_headers(segment.log, 0, segment.size_bytes):
@@ -388,7 +388,7 @@ class LogRecovery:
         good_to = min(self._checkpointed.recovery_point, self._put_back or 2**63)
         if self._reads_all:
             good_to = 0
-        good = [s for s in segments[:-1] if s.next_offset < good_to]
+        good = [sealed for sealed in segments[:-1] if sealed.next_offset < good_to]
         unverified = segments[len(good) :]
         ends = [segment.base_offset for segment in unverified[1:]]
         self._epochs.truncate_from_end(self._choose_scan_start(unverified[0], good_to))

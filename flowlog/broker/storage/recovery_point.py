@@ -41,12 +41,15 @@ logger = logging.getLogger(__name__)
 
 CHECKSUM_BYTES: Final = 4
 DUE_BATCHES: Final = 256
-"""A scan costs by the batch, so a log with a few large ones is not flushed for a new point."""
+"""The number of new batches after which a new point is due.
+
+A scan costs by the batch, so a log with a few large ones is not flushed for a new point.
+"""
 DUE_BYTES: Final = 32 * 1024
 
 
 class RecoveryPoint(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A segment up to `end_offset` and `size_bytes`, both exclusive."""
+    """What is known of a segment up to `end_offset` and `size_bytes`, both exclusive."""
 
     base_offset: int
     end_offset: int
@@ -58,7 +61,7 @@ class RecoveryPoint(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     aborted: list[AbortedTransaction]
     producers: bytes
     ended: list[CompletedTransaction]
-    """Their markers were above the high watermark. A snapshot leaves them out."""
+    """Transactions whose markers were above the high watermark. A snapshot leaves them out."""
 
     def fits(self, segment: LogSegment) -> bool:
         """Whether this segment still begins with the batches of the point. Raises OSError."""
@@ -84,7 +87,7 @@ class RecoveryPoint(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class NextPoint(NamedTuple):
-    """A point on its way to the disk."""
+    """A recovery point on its way to the disk."""
 
     segment: LogSegment
     generation: int
@@ -94,7 +97,10 @@ class NextPoint(NamedTuple):
 
 
 class RecoveryPointFile:
-    """One log's file. A new point takes `take`, `write`, a flush, a checkpoint, and `publish`."""
+    """The `recovery-point` file of one log.
+
+    A new point takes `take`, `write`, a flush, a checkpoint, and `publish`.
+    """
 
     __slots__ = ("_base_offset", "_directory", "_end_offset", "_file_bytes", "_files", "_position")
 
@@ -143,7 +149,7 @@ class RecoveryPointFile:
         if last is None or segment.damaged:
             return None
         offsets, times = segment.complete_indexes()
-        one, two, three, four = map(_little_endian, _arrays(offsets, times))
+        last_offsets, positions, timestamps, time_offsets = map(_little_endian, _arrays(offsets, times))
         has_aborted = segment.transactions.has_any
         point = RecoveryPoint(
             segment.base_offset,
@@ -151,7 +157,7 @@ class RecoveryPointFile:
             segment.size_bytes,
             last.position,
             segment.log.pread(HEADER_BYTES, last.position),
-            (one, two, three, four),
+            (last_offsets, positions, timestamps, time_offsets),
             list(log.reader.transaction_index(segment)) if has_aborted else [],
             encode_snapshot(log.producers),
             list(log.producers.transactions),

@@ -92,7 +92,7 @@ def _next_headers(log: PartitionLog, offset: int, end_offset: int) -> list[Recor
 
 def _may_have_markers(log: PartitionLog) -> bool:
     producers = log.producers
-    return len(producers) > HEADERS_AT_ONCE or any(one.coordinator_epoch >= 0 for one in producers)
+    return len(producers) > HEADERS_AT_ONCE or any(producer.coordinator_epoch >= 0 for producer in producers)
 
 
 def _headers_from(log: PartitionLog, offset: int) -> Iterator[RecordBatchView]:
@@ -104,8 +104,8 @@ def _headers_from(log: PartitionLog, offset: int) -> Iterator[RecordBatchView]:
 
 def _waiting(log: PartitionLog, headers: list[RecordBatchView]) -> list[RecordBatchView]:
     """The batches with records that are not aborted."""
-    batches = [one for one in headers if one.record_count and not one.is_control]
-    if not any(one.is_transactional for one in batches):
+    batches = [header for header in headers if header.record_count and not header.is_control]
+    if not any(header.is_transactional for header in batches):
         return batches
     aborted = log.reader.aborted_transactions(batches[0].base_offset, batches[-1].next_offset)
     return [batch for batch in batches if not _is_aborted(batch, aborted)]
@@ -121,7 +121,7 @@ def first_waiting(records: bytes, aborted: Sequence[AbortedTransaction]) -> int 
 
 def _is_aborted(batch: RecordBatchView, aborted: Sequence[AbortedTransaction]) -> bool:
     return batch.is_transactional and any(
-        one.producer_id == batch.producer_id
-        and one.first_offset <= batch.base_offset <= one.last_offset
-        for one in aborted
+        abort.producer_id == batch.producer_id
+        and abort.first_offset <= batch.base_offset <= abort.last_offset
+        for abort in aborted
     )

@@ -58,7 +58,7 @@ class _Age(NamedTuple):
 
 
 class WrittenLogs:
-    """The file of one data directory, and its copies."""
+    """The `written-logs` file of one data directory, and its copies."""
 
     def __init__(
         self,
@@ -200,8 +200,8 @@ class WrittenLogs:
 def _segments(log: PartitionLog, from_offset: int) -> str:
     """Encode the segments; the active one's transaction index is in memory and counts as 0."""
     return encode_closed(
-        ClosedSegment(s.base_offset, s.size_bytes, s.transactions.size_bytes if s.is_sealed else 0)
-        for s in log.segments.from_offset(from_offset)
+        ClosedSegment(segment.base_offset, segment.size_bytes, segment.transactions.size_bytes if segment.is_sealed else 0)
+        for segment in log.segments.from_offset(from_offset)
     )
 
 

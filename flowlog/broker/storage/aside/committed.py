@@ -12,7 +12,7 @@ from .folder import Aside, read_batches
 
 
 class CommittedBatches:
-    """Reads one folder, and counts what it leaves out. Raises OSError."""
+    """Reads the committed batches of one folder, and counts what it leaves out. Raises OSError."""
 
     def __init__(self, files: ReadableFiles, aside: Aside, others: Sequence[Aside]) -> None:
         """`others`: a tail may be set aside in steps, and its markers lie in a later part."""
@@ -73,7 +73,7 @@ class CommittedBatches:
         part: Aside | None = self._aside
         while part is not None:
             yield from read_batches(self._files, part)
-            following = [one for one in self._others if _continues(part, one)]
+            following = [other for other in self._others if _continues(part, other)]
             part = following[0] if len(following) == 1 else None
 
 

@@ -34,7 +34,10 @@ NOTE: Final = "aside.properties"
 
 @dataclass(frozen=True, slots=True)
 class Aside:
-    """The offsets `[start_offset, end_offset)` of a partition, in the folder `path`."""
+    """Records that were set aside in the folder `path`.
+
+    They are the offsets `[start_offset, end_offset)` of a partition.
+    """
 
     path: str
     topic: str
@@ -136,7 +139,7 @@ def read_batches(files: ReadableFiles, aside: Aside) -> Iterator[RecordBatchView
 def segment_files(files: ReadableFiles, path: str) -> list[tuple[int, str]]:
     """The base offset and path of each `.log` file, in order. Raises OSError."""
     parsed = ((names.parse(entry.name), entry.name) for entry in files.list_dir(path))
-    return sorted((one[0], f"{path}/{name}") for one, name in parsed if one and one[1] == names.LOG)
+    return sorted((parts[0], f"{path}/{name}") for parts, name in parsed if parts and parts[1] == names.LOG)
 
 
 def _intact_batches(files: ReadableFiles, path: str) -> Iterator[RecordBatchView]:

@@ -38,7 +38,10 @@ logger = logging.getLogger(__name__)
 
 
 class AsideStore:
-    """Its methods raise OSError. An operator may remove a folder at any time."""
+    """The set-aside folders of one data directory.
+
+    Its methods raise OSError. An operator may remove a folder at any time.
+    """
 
     def __init__(self, files: FileSystem, directory: str) -> None:
         self._files = files
@@ -62,7 +65,7 @@ class AsideStore:
         key = log.topic_id, log.partition
         suffix = names.ASIDE_SUFFIX if is_reported else names.HELD_SUFFIX
         aside = _describe(log, self._free_path(key, suffix), cut.end_offset)
-        if any(self._has_tail(one, aside, log, cut) for one in self.all()):
+        if any(self._has_tail(existing, aside, log, cut) for existing in self.all()):
             return
         draft = self._free_path(key, names.DELETED_SUFFIX)
         self._files.make_dir(draft)
@@ -111,7 +114,7 @@ class AsideStore:
             self._check_room(first.size_bytes - cut.position)
             path = f"{folder}/{names.file_name(cut.end_offset, names.LOG)}"
             copy_bytes(self._files, first.log, path, cut.position, first.size_bytes)
-        for segment in (one for one in linked if one.size_bytes):
+        for segment in (later for later in linked if later.size_bytes):
             path = f"{folder}/{names.file_name(segment.base_offset, names.LOG)}"
             segment.log.sync()
             try:
@@ -121,7 +124,10 @@ class AsideStore:
                 copy_bytes(self._files, segment.log, path, 0, segment.size_bytes)
 
     def _check_room(self, size_bytes: int) -> None:
-        """A copy that fills the disk would make other logs' writes fail."""
+        """Raise OSError unless the disk has room for a copy of this size, and some to spare.
+
+        A copy that fills the disk would make other logs' writes fail.
+        """
         if self._files.free_bytes(self._directory) < size_bytes + SPARE_BYTES:
             raise OSError(errno.ENOSPC, f"{size_bytes:,} more bytes must be free on the disk")
 
@@ -174,7 +180,7 @@ def mark_deleted(files: FileSystem, aside: Aside) -> str:
 
 
 def _free_path(files: FileSystem, directory: str, key: tuple[UUID, int], suffix: str) -> str:
-    paths = (f"{directory}/{names.directory_name(*key)}.{n}{suffix}" for n in count())
+    paths = (f"{directory}/{names.directory_name(*key)}.{number}{suffix}" for number in count())
     return next(path for path in paths if not files.exists(path))
 
 

@@ -148,7 +148,7 @@ def clean(files: FileSystem, job: CleaningJob, pace: Pace) -> Iterator[CleanedGr
     aborted = AbortedData(job.aborted)
     offsets = _build_map(files, job, aborted, pace)
     cleaner = BatchCleaner(job, offsets, aborted)
-    inputs = deque(s for s in job.segments if s.base_offset < offsets.end_offset)
+    inputs = deque(segment for segment in job.segments if segment.base_offset < offsets.end_offset)
     while inputs:
         yield _clean_group(files, job, inputs, cleaner, offsets.end_offset, pace)
 

@@ -72,7 +72,7 @@ class CleanedGroup(msgspec.Struct, frozen=True):
 
 
 class JobEnd(msgspec.Struct, frozen=True):
-    """Sent after the last group of a job; `error` is empty on success."""
+    """The message that follows the last group of a job; `error` is empty on success."""
 
     error: str = ""
     is_end: bool = True

@@ -18,7 +18,7 @@ from flowlog.broker.storage.segment.segment import LogSegment
 
 @dataclass(frozen=True, slots=True)
 class DirtyRange:
-    """Offsets [first_dirty, first_uncleanable) have not been cleaned yet and may be."""
+    """The offsets [first_dirty, first_uncleanable), which have not been cleaned yet and may be."""
 
     first_dirty_offset: int
     first_uncleanable_offset: int
@@ -156,7 +156,7 @@ def _dirty_range(
         return None
     uncleanable = min(cleanable[-1].next_offset, end_offset)
     first_dirty = cleaned_to if first_offset <= cleaned_to <= uncleanable else first_offset
-    dirty = [s for s in cleanable if s.next_offset > first_dirty]
+    dirty = [facts for facts in cleanable if facts.next_offset > first_dirty]
     dirty_bytes = sum(segment.size_bytes for segment in dirty)
     if first_dirty >= uncleanable or not dirty_bytes:
         return None
@@ -164,7 +164,7 @@ def _dirty_range(
     return DirtyRange(
         first_dirty_offset=first_dirty,
         first_uncleanable_offset=uncleanable,
-        clean_bytes=sum(s.size_bytes for s in cleanable if s.next_offset <= first_dirty),
+        clean_bytes=sum(facts.size_bytes for facts in cleanable if facts.next_offset <= first_dirty),
         dirty_bytes=dirty_bytes,
         is_overdue=now_ms - earliest_ms > config.max_compaction_lag_ms,
     )

@@ -47,7 +47,7 @@ def swap_in(log: PartitionLog, group: CleanedGroup, *, is_stale: bool = False) -
     """
     first = log.segments.index_of(group.replaced[0])
     old = [] if first is None else list(log.segments)[first : first + len(group.replaced)]
-    if is_stale or log.is_closed or tuple(s.base_offset for s in old) != group.replaced:
+    if is_stale or log.is_closed or tuple(source.base_offset for source in old) != group.replaced:
         _discard(log, group)
         return False
     assert first is not None

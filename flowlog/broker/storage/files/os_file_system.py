@@ -315,7 +315,10 @@ class OsFiles:
 
 
 def _maybe_lock_directory(fd: int) -> None:
-    """Not every file system has locks for directories; raises BlockingIOError if it is taken."""
+    """Lock a directory, where that is possible.
+
+    Not every file system has locks for directories; raises BlockingIOError if it is taken.
+    """
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:

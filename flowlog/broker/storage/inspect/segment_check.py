@@ -61,7 +61,7 @@ def time_entries(data: bytes, base_offset: int) -> list[TimeEntry]:
 
 
 class OffsetIndexCheck:
-    """An `.index` file: each entry's position starts a batch that ends with its offset."""
+    """Checks an `.index` file: each entry's position starts a batch that ends with its offset."""
 
     def __init__(self, path: str, data: bytes, base_offset: int) -> None:
         self._path = path

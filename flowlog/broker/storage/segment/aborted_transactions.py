@@ -28,7 +28,10 @@ _last_offset: Final = attrgetter("last_offset")
 
 
 class AbortedTransaction(NamedTuple):
-    """Offsets are inclusive except `last_stable_offset`; `last_offset` is the marker's."""
+    """A transaction that was aborted: one entry of the index.
+
+    Offsets are inclusive except `last_stable_offset`; `last_offset` is the marker's.
+    """
 
     producer_id: int
     first_offset: int

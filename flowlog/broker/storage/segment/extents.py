@@ -99,7 +99,10 @@ class RecentBatches:
 
 
 class CheckedExtents:
-    """Disjoint ranges `[start, end)` in order, each with the offset that its last batch ends at.
+    """The byte ranges of a segment's file that have been checked.
+
+    They are disjoint ranges `[start, end)` in order, each with the offset that its last batch ends
+    at.
 
     Consumers read sequentially, so ranges merge and there are rarely more than a few.
     """

@@ -348,7 +348,10 @@ def _slice_by_index(
 
 
 def _check_gap(segment: LogSegment, start_offset: int, end: int) -> None:
-    """No batch holds `start_offset`: compaction leaves such gaps, but so does a damaged header."""
+    """Verify the batches around a gap in the offsets.
+
+    No batch holds `start_offset`: compaction leaves such gaps, but so does a damaged header.
+    """
     position = segment.indexes()[0].position_for(start_offset)
     if not segment.checked.covers(position, end):
         RangeCheck.of(segment, position, end, segment.base_offset).run_inline()

@@ -32,7 +32,7 @@ from .survey import ScanStart, SegmentSurvey
 
 
 class LogSegment:
-    """Batches from `base_offset` to `next_offset` (exclusive), dense or with gaps.
+    """A segment: the batches from `base_offset` to `next_offset` (exclusive), perhaps with gaps.
 
     Invariant: every batch below `next_offset` is readable; unflushed ones may vanish in a crash.
     """
@@ -193,7 +193,7 @@ class LogSegment:
 
     def good_until(self, position: int) -> int:
         """Where the next damage after `position` starts; the end of the file if none is known."""
-        return next((d.position for d in self.damaged if d.position > position), self.size_bytes)
+        return next((damage.position for damage in self.damaged if damage.position > position), self.size_bytes)
 
     def headers(self, position: int, end: int | None = None) -> Iterator[Located]:
         """Every batch in `[position, end)`, headers only, stepping over damage that is known.
@@ -248,7 +248,7 @@ class LogSegment:
     def _has_timestamp(self) -> bool:
         """Whether a batch has one. The empty batches of a salvage do not."""
         with suppress(CorruptBatchError):
-            return any(one.header.max_timestamp_ms != NO_TIMESTAMP for one in self.headers(0))
+            return any(batch.header.max_timestamp_ms != NO_TIMESTAMP for batch in self.headers(0))
         return False
 
     def rebuild_wrong_indexes(self) -> None:

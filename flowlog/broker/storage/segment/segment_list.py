@@ -9,7 +9,7 @@ from .segment import LogSegment
 
 
 class SegmentList:
-    """Never empty. `active` is the last."""
+    """The segments of one log, in order. There is at least one, and `active` is the last."""
 
     def __init__(self, segments: list[LogSegment]) -> None:
         assert segments, "a log has at least one segment"
