@@ -32,7 +32,7 @@ _NOTHING: Final[_SentOffsets] = (-1, -1, -1)
 
 
 class FetchSession:
-    """The partitions of one client, in the order in which they are read."""
+    """A fetch session: the partitions of one client, in the order in which they are read."""
 
     __slots__ = (
         "_sent",
@@ -140,7 +140,10 @@ UNUSED_MS: Final = 120_000
 
 
 class FetchSessions:
-    """At most `slots_max` sessions. A client that gets none continues with full fetches."""
+    """A broker's fetch sessions, at most `slots_max` of them.
+
+    A client that gets none continues with full fetches.
+    """
 
     def __init__(
         self,

@@ -70,7 +70,7 @@ OUT_OF_RANGE: Final = ErrorCode.offset_out_of_range
 MOVED: Final = ErrorCode.offset_moved_to_tiered_storage
 
 FindRemotePart = Callable[[Followed, int], Awaitable[RemotePart]]
-"""For a replica and its leader's local start. Raises FlowlogError."""
+"""Finds the remote part of a replica, given its leader's local start. Raises FlowlogError."""
 
 _turn_of: Final = attrgetter("turn")
 
@@ -97,7 +97,7 @@ class _Session:
 
 
 class ReplicaFetcher:
-    """Runs from `run` until cancelled."""
+    """Copies records from the leaders into this broker's follower replicas, while `run` runs."""
 
     def __init__(
         self,
@@ -151,13 +151,13 @@ class ReplicaFetcher:
         for session in self._sessions.values():
             session.is_over = True
         known, self._epochs = self._epochs, {}
-        for key, one in self._partitions.followed.items():
-            self._epochs[key] = one.leader_epoch
-            if known.get(key) != one.leader_epoch:
-                one.retry_ms = one.backoff_ms = 0
-                one.failure = None
-                if one.leader in self._long_polls:
-                    self._long_polls[one.leader].cancel()
+        for key, replica in self._partitions.followed.items():
+            self._epochs[key] = replica.leader_epoch
+            if known.get(key) != replica.leader_epoch:
+                replica.retry_ms = replica.backoff_ms = 0
+                replica.failure = None
+                if replica.leader in self._long_polls:
+                    self._long_polls[replica.leader].cancel()
         leaders = {followed.leader for followed in self._partitions.followed.values()}
         for leader in leaders - self._running - {-1}:
             self._running.add(leader)
@@ -167,9 +167,9 @@ class ReplicaFetcher:
         """The replicas whose fetches have all failed for some seconds."""
         before_ms = self._clock.monotonic_ms() - STALLED_MS
         return [
-            StalledReplica(one.topic, one.index, one.leader, one.failure[1])
-            for one in self._partitions.followed.values()
-            if one.failure and one.failure[0] <= before_ms
+            StalledReplica(replica.topic, replica.index, replica.leader, replica.failure[1])
+            for replica in self._partitions.followed.values()
+            if replica.failure and replica.failure[0] <= before_ms
         ]
 
     async def _keep_replicating(self, leader: int) -> None:
@@ -181,24 +181,24 @@ class ReplicaFetcher:
     async def _replicate_from(self, leader: int) -> None:
         """Fetch from one broker for as long as it leads a partition that we follow."""
         is_answered = True
-        while led := [one for one in self._partitions.followed.values() if one.leader == leader]:
+        while led := [replica for replica in self._partitions.followed.values() if replica.leader == leader]:
             address = self._address_of(leader)
             now_ms = self._clock.monotonic_ms()
-            wanted = [one for one in led if one.retry_ms <= now_ms and self._max_bytes(one)]
-            retries_ms = (one.retry_ms - now_ms for one in led if one.retry_ms > now_ms)
+            wanted = [replica for replica in led if replica.retry_ms <= now_ms and self._max_bytes(replica)]
+            retries_ms = (replica.retry_ms - now_ms for replica in led if replica.retry_ms > now_ms)
             wait_ms = min((MAX_WAIT_MS if is_answered else 0, *retries_ms))
             if address is None or not wanted:
                 self._note_failure(wanted, "it has no address for the inter-broker listener")
                 await asyncio.sleep(min(RECONNECT_S, max(wait_ms, SOON_MS) / 1000))
                 continue
-            if trimmed := [one for one in wanted if one.has_unsynced_start]:
+            if trimmed := [replica for replica in wanted if replica.has_unsynced_start]:
                 await self._sync_all(trimmed, self._sync_start)
                 continue
-            if unflushed := [one for one in wanted if one.log.flusher.must_flush_before_ack]:
+            if unflushed := [replica for replica in wanted if replica.log.flusher.must_flush_before_ack]:
                 await self._sync_all(unflushed, self._sync_end)
                 continue
             try:
-                if unsure := [one for one in wanted if one.may_be_forked]:
+                if unsure := [replica for replica in wanted if replica.may_be_forked]:
                     await self._compare_all(self._peers.at(address), leader, unsure)
                     continue
                 is_steady = wait_ms == MAX_WAIT_MS and len(wanted) == len(led)
@@ -213,20 +213,20 @@ class ReplicaFetcher:
 
     async def _compare_all(self, peer: Peer, leader: int, unsure: list[Followed]) -> None:
         """Set aside the records that differ from the leader's. Raises PeerError."""
-        for one in unsure:
-            if one.leader != leader:
+        for replica in unsure:
+            if replica.leader != leader:
                 continue
             try:
-                fork = await find_fork(one.log, partial(self._batch_of_leader, peer, one))
+                fork = await find_fork(replica.log, partial(self._batch_of_leader, peer, replica))
                 if fork is None:
-                    one.may_be_forked = False
+                    replica.may_be_forked = False
                 else:
-                    with changing(one.log.name):
-                        self._partitions.truncate(one, fork, leader_end=fork, is_fork=True)
+                    with changing(replica.log.name):
+                        self._partitions.truncate(replica, fork, leader_end=fork, is_fork=True)
             except PeerError:
                 raise
             except (KafkaError, OSError) as error:
-                self._back_off(one, error)
+                self._back_off(replica, error)
 
     async def _batch_of_leader(
         self, peer: Peer, followed: Followed, own: RecordBatchView
@@ -260,7 +260,10 @@ class ReplicaFetcher:
     async def _sync_all(
         self, unflushed: list[Followed], sync: Callable[[Followed], Awaitable[None]]
     ) -> None:
-        """A fetch acknowledges the log start and end offsets, so they are synced first."""
+        """Sync the replicas concurrently, and back off from each that fails.
+
+        A fetch acknowledges the log start and end offsets, so they are synced first.
+        """
 
         async def flush(followed: Followed) -> None:
             try:
@@ -269,8 +272,8 @@ class ReplicaFetcher:
                 self._back_off(followed, error)
 
         async with anyio.create_task_group() as flushes:
-            for one in unflushed:
-                flushes.start_soon(flush, one)
+            for replica in unflushed:
+                flushes.start_soon(flush, replica)
 
     async def _sync_start(self, followed: Followed) -> None:
         start_offset = followed.log.log_start_offset
@@ -283,14 +286,17 @@ class ReplicaFetcher:
     def _begin_session(
         self, leader: int, wanted: list[Followed], wait_ms: int, *, is_steady: bool
     ) -> _Session:
-        """Unless all partitions are fetched without a pause or a throttle, it lasts for one fetch."""
+        """Begin a fetch session with a leader.
+
+        Unless all partitions are fetched without a pause or a throttle, it lasts for one fetch.
+        """
         is_steady = is_steady and not any(map(self._throttle_of, wanted))
         previous = self._sessions.get(leader)
         session = self._sessions[leader] = _Session(
             NO_SESSION if previous is None else previous.session_id,
             INITIAL_EPOCH if is_steady else FINAL_EPOCH,
             wait_ms,
-            {(one.topic_id, one.index): one.leader_epoch for one in wanted},
+            {(replica.topic_id, replica.index): replica.leader_epoch for replica in wanted},
             sorted(wanted, key=_turn_of),
         )
         return session
@@ -334,11 +340,11 @@ class ReplicaFetcher:
 
     async def _flush_changed(self, session: _Session) -> None:
         """Flush what the next request acknowledges; end the session if anything changed meanwhile."""
-        unflushed = [one for one in session.changed if one.log.flusher.must_flush_before_ack]
+        unflushed = [replica for replica in session.changed if replica.log.flusher.must_flush_before_ack]
         await self._sync_all(unflushed, self._sync_end)
-        for one in session.changed:
-            is_current = self._current(session, (one.topic_id, one.index)) is one
-            if not is_current or one.log.flusher.must_flush_before_ack:
+        for replica in session.changed:
+            is_current = self._current(session, (replica.topic_id, replica.index)) is replica
+            if not is_current or replica.log.flusher.must_flush_before_ack:
                 session.is_over = True
 
     def _current(self, session: _Session, key: tuple[UUID | None, int]) -> Followed | None:
@@ -395,8 +401,8 @@ class ReplicaFetcher:
 
     def _note_failure(self, replicas: list[Followed], reason: object) -> None:
         now_ms = self._clock.monotonic_ms()
-        for one in replicas:
-            one.failure = one.failure[0] if one.failure else now_ms, str(reason)
+        for replica in replicas:
+            replica.failure = replica.failure[0] if replica.failure else now_ms, str(reason)
 
     def _back_off(self, followed: Followed, error: Exception) -> None:
         self._note_failure([followed], error)
@@ -425,21 +431,21 @@ class ReplicaFetcher:
     def _request(self, session: _Session) -> Buffer:
         may_be_throttled = session.epoch == FINAL_EPOCH
         topics: dict[bytes, list[Wanted]] = {}
-        for one in session.changed:
-            log = one.log
+        for replica in session.changed:
+            log = replica.log
             row = (
-                one.index,
-                one.leader_epoch,
+                replica.index,
+                replica.leader_epoch,
                 log.log_end_offset,
                 log.epochs.latest_epoch,
                 log.log_start_offset,
-                self._max_bytes(one) if may_be_throttled else self._partition_bytes,
+                self._max_bytes(replica) if may_be_throttled else self._partition_bytes,
             )
             # A leader answers at once if the reported high watermark is old. That costs up to one
             # more fetch for each write, so it is reported only for consumers of this replica.
-            is_read = one.reader is not None and self._clock.monotonic_ms() < one.read_until_ms
-            high_watermark = one.high_watermark if is_read else HIGH_WATERMARK_UNSUPPORTED
-            topics.setdefault(one.topic_id.bytes, []).append((row, high_watermark))
+            is_read = replica.reader is not None and self._clock.monotonic_ms() < replica.read_until_ms
+            high_watermark = replica.high_watermark if is_read else HIGH_WATERMARK_UNSUPPORTED
+            topics.setdefault(replica.topic_id.bytes, []).append((row, high_watermark))
         return write_follower_request(
             topics,
             replica_id=self._node_id,

@@ -113,9 +113,9 @@ class FollowerSession:
         self._add(request)
         for topic in request.forgotten_topics:
             for index in topic.partitions:
-                if one := self._partitions.pop((topic.name or topic.topic_id, index), None):
-                    one.attach(None)
-                    self.active.pop(one, None)
+                if tracked := self._partitions.pop((topic.name or topic.topic_id, index), None):
+                    tracked.attach(None)
+                    self.active.pop(tracked, None)
         if len(self._partitions) > partitions_max:  # It has accumulated nonexistent partitions.
             self.close()
             raise KafkaError(ErrorCode.fetch_session_id_not_found)
@@ -124,12 +124,12 @@ class FollowerSession:
         for topic in request.topics:
             for wanted in topic.partitions:
                 key = topic.name or topic.topic_id, wanted.index
-                one = self._partitions.get(key)
-                if one is None:
-                    one = SessionPartition(self, topic.name, topic.topic_id, wanted)
-                    self._partitions[key] = one
-                one.wanted = wanted
-                self.active[one] = None
+                tracked = self._partitions.get(key)
+                if tracked is None:
+                    tracked = SessionPartition(self, topic.name, topic.topic_id, wanted)
+                    self._partitions[key] = tracked
+                tracked.wanted = wanted
+                self.active[tracked] = None
 
     def maybe_review(self, now_ms: int) -> bool:
         """Make all partitions active if that is due; return whether it was."""
@@ -144,30 +144,31 @@ class FollowerSession:
         topics: list[FetchTopicResult] = []
         topic_rows: list[FetchPartitionResult] = []
         active, previous = self.active, None
-        for one, row in rows:
+        for tracked, row in rows:
             offsets = row.high_watermark, row.log_start_offset
-            if one.partition is None:
-                one.sent = None
+            if tracked.partition is None:
+                tracked.sent = None
             elif row.records:
-                one.sent = offsets
-                active[one] = active.pop(one)  # It is read last next time, so that none is starved.
+                tracked.sent = offsets
+                # It is read last next time, so that none is starved.
+                active[tracked] = active.pop(tracked)
             else:
-                end_offset = one.partition.log.log_end_offset
-                if one.wanted.fetch_offset == row.high_watermark == end_offset:
-                    del active[one]
-                if offsets == one.sent:
+                end_offset = tracked.partition.log.log_end_offset
+                if tracked.wanted.fetch_offset == row.high_watermark == end_offset:
+                    del active[tracked]
+                if offsets == tracked.sent:
                     continue
-                one.sent = offsets
-            if (one.name, one.topic_id) != previous:
-                previous, topic_rows = (one.name, one.topic_id), []
-                topics.append(FetchTopicResult(one.name, one.topic_id, topic_rows))
+                tracked.sent = offsets
+            if (tracked.name, tracked.topic_id) != previous:
+                previous, topic_rows = (tracked.name, tracked.topic_id), []
+                topics.append(FetchTopicResult(tracked.name, tracked.topic_id, topic_rows))
             topic_rows.append(row)
         return topics
 
     def close(self) -> None:
         """Stop watching the partitions."""
-        for one in self._partitions.values():
-            one.attach(None)
+        for tracked in self._partitions.values():
+            tracked.attach(None)
         self._partitions.clear()
         self.active.clear()
         self.session_id, self.waiter = NO_SESSION, None

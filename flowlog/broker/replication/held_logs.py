@@ -36,7 +36,7 @@ logger = logging.getLogger(__name__)
 
 
 class HeldLogs:
-    """Runs from `run` until cancelled."""
+    """Checks the held logs of dropped replicas against their leaders, while `run` runs."""
 
     def __init__(
         self,
@@ -86,9 +86,10 @@ class HeldLogs:
         return topic.partitions[held.partition]
 
     def _is_early(self, held: Aside, partition: PartitionImage) -> bool:
-        """A replica that is being refilled waits for that, since the leader may be damaged too.
+        """Whether it is too early to settle a held log.
 
-        Unless it needs the room.
+        A replica that is being refilled waits for that, since the leader may be damaged too. It
+        does not wait if it needs the room.
         """
         if partition.leader == NO_LEADER or not self._partitions.may_lead:
             return True

@@ -191,7 +191,7 @@ class Partition:
                 if isinstance(records, StoredRecords)
                 else end_offset_of(records)
             )
-            return [(a.producer_id, a.first_offset) for a in aborted if a.first_offset < end_offset]
+            return [(abort.producer_id, abort.first_offset) for abort in aborted if abort.first_offset < end_offset]
         return []
 
     def check_leader_epoch(self, current_leader_epoch: int) -> None:
@@ -235,8 +235,8 @@ class Partition:
             self._is_checking = False
         self.log.check_open()
         epoch, end_offset = self.end_offset_for(leader_epoch)
-        damaged = (one for segment in self.log.segments for one in segment.damaged)
-        starts = (one.start_offset for one in damaged if one.end_offset > self.log.log_start_offset)
+        damaged = (damage for segment in self.log.segments for damage in segment.damaged)
+        starts = (damage.start_offset for damage in damaged if damage.end_offset > self.log.log_start_offset)
         return epoch, min(end_offset, next(starts, end_offset))
 
     def append(

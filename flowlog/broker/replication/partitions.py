@@ -131,16 +131,19 @@ class Followed:
     turn: int = 0
     """Partitions are fetched in this order, so that a backlog of some does not starve the others."""
     is_copy: bool = False
-    """It comes from a copied folder, and has not been in sync since.
+    """Whether the replica comes from a copied folder, and has not been in sync since.
 
     Compaction keeps tombstones and markers for replicas that are behind, but not for a backup.
     """
     has_unsynced_start: bool = False
-    """Its log start offset has moved, and is not on disk yet. A fetch would confirm that offset."""
+    """Whether the log start has moved, and is not on disk yet. A fetch would confirm it."""
     may_be_forked: bool = False
-    """Its last batch must be compared with the leader's before it is fetched; see `forks`."""
+    """Whether the last batch must be compared with the leader's before a fetch; see `forks`."""
     waits_for_store: bool = False
-    """It ends before the leader's local start, and remote storage is asked where to continue."""
+    """Whether remote storage is being asked where to continue.
+
+    That happens when the replica ends before the leader's local start.
+    """
 
     @property
     def last_stable_offset(self) -> int:
@@ -303,7 +306,10 @@ class Partitions:
         followed.may_be_forked = image is not None and self._may_be_forked(log, image)
 
     def _may_be_forked(self, log: PartitionLog, image: PartitionImage) -> bool:
-        """Metadata that went back reaches a broker only as a snapshot: its log would be refused."""
+        """Whether the log may differ from the leader's at the same offsets and epochs.
+
+        Metadata that went back reaches a broker only as a snapshot: its log would be refused.
+        """
         return (
             self._node_id not in image.isr
             and log.local_start_offset < log.log_end_offset
@@ -320,8 +326,8 @@ class Partitions:
 
     def replicated_logs(self) -> list[PartitionLog]:
         """The logs of followers, and of leaders that have followers."""
-        led = (one.log for one in self if one.replicas is not None)
-        return [*led, *(one.log for one in self.followed.values())]
+        led = (partition.log for partition in self if partition.replicas is not None)
+        return [*led, *(replica.log for replica in self.followed.values())]
 
     def are_all_in_sync(self, log: PartitionLog) -> bool:
         """Whether every replica of the log's partition is in the ISR."""
@@ -492,7 +498,7 @@ class Partitions:
             if number % RECORDS_AT_ONCE == 0:
                 await anyio.lowlevel.checkpoint()
             match record:
-                case RegisterBrokerRecord(incarnation_id=one) if one == self.incarnation_id:
+                case RegisterBrokerRecord(incarnation_id=registered) if registered == self.incarnation_id:
                     self.may_lead = True
                 case PartitionRecord() | PartitionChangeRecord():
                     if (topic := self._image.topics_by_id.get(record.topic_id)) is not None:

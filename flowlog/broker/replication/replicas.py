@@ -39,7 +39,10 @@ class FollowerState:
 
 
 class Replicas:
-    """Kept by the leader of a partition with followers, for one leader epoch."""
+    """A leader's view of its followers' progress and of the ISR, for one leader epoch.
+
+    Only a partition with followers has one.
+    """
 
     __slots__ = (
         "_followers",
@@ -88,9 +91,9 @@ class Replicas:
     def in_sync_with(self, offset: int) -> list[int]:
         """The followers in sync that have everything below `offset`."""
         return [
-            n
-            for n, follower in self._followers.items()
-            if n in self.isr and follower.end_offset >= offset
+            node
+            for node, follower in self._followers.items()
+            if node in self.isr and follower.end_offset >= offset
         ]
 
     def broker_epoch_of(self, node_id: int) -> int:

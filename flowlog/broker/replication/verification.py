@@ -62,7 +62,10 @@ class Verifications:
         return known
 
     def watch(self, producer_id: int) -> Callable[[], bool]:
-        """For a group's offsets, which have no sequences: tells whether a marker has come since."""
+        """A function that tells whether a marker of the producer has come since this call.
+
+        This is for a group's offsets, which have no sequences.
+        """
         known = self._by_producer.get(producer_id) or Verification(-1, -1, is_implicit=False)
         self._remember(producer_id, known)
         return lambda: self._by_producer.get(producer_id) is not known
