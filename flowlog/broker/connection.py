@@ -109,7 +109,9 @@ class Connection(asyncio.BufferedProtocol):
         self._services = services
         self._apis = services.apis
         if not (listener.is_for_clients and listener.is_for_controllers):
-            self._apis = {key: api for key, api in self._apis.items() if is_served_on(listener, key)}
+            self._apis = {
+                key: api for key, api in self._apis.items() if is_served_on(listener, key)
+            }
         self._listener = listener
         self._quotas = services.metadata.quotas
         self._pauses = services.backups.pauses

@@ -181,7 +181,9 @@ def _refuse_if_large(api: Api, size_bytes: int, context: RequestContext) -> Any 
 
 def row_lists(name: str, request: Any) -> Lists | None:
     """Which of the API's lists this version of the request has; None: nothing to divide."""
-    return next((lists for lists in ROWS.get(name, ()) if getattr(request, lists[0].split(".")[0])), None)
+    return next(
+        (lists for lists in ROWS.get(name, ()) if getattr(request, lists[0].split(".")[0])), None
+    )
 
 
 def parts_of(request: Any, lists: Lists | None) -> Iterator[Any]:

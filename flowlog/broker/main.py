@@ -145,7 +145,9 @@ async def _serve(config: BrokerConfig, http: HttpPort | None) -> None:
 
 def _announce(config: BrokerConfig, server: BrokerServer) -> None:
     shown = []
-    for listener in sorted(config.listeners.values(), key=lambda configured: not configured.is_for_clients):
+    for listener in sorted(
+        config.listeners.values(), key=lambda configured: not configured.is_for_clients
+    ):
         host, port = server.addresses[listener.name]
         weakness = listener.security.weakness
         if weakness and not ipaddress.ip_address(host.partition("%")[0]).is_loopback:

@@ -263,7 +263,9 @@ class Node:
             group_commit=self.group_commit,
             clock=clock,
             remember_voters=directory.remember_voters,
-            bootstrap=[Address(server.host, server.port) for server in map(Endpoint.parse, servers)],
+            bootstrap=[
+                Address(server.host, server.port) for server in map(Endpoint.parse, servers)
+            ],
             is_copy=self.stamp.is_copy,
             may_begin_cluster=may_begin_cluster,
             dialer=dialer_for(self.config, self.config.quorum_security),
@@ -424,7 +426,9 @@ class Node:
         """Raise ConfigError if the broker last used another folder, with a partition's only complete replica."""
         before, directory = image.brokers.get(self.node_id), self.directory
         missing = {
-            f"{topic.name}-{partition.index}": partition.directories[partition.replicas.index(self.node_id)]
+            f"{topic.name}-{partition.index}": partition.directories[
+                partition.replicas.index(self.node_id)
+            ]
             for topic in image.topics.values()
             for partition in topic.partitions
             if partition.depends_on(self.node_id, image.brokers)

@@ -99,7 +99,9 @@ class OpenListeners:
     def broker_endpoints(self) -> tuple[BrokerEndpoint, ...]:
         """The endpoints for this broker's registration."""
         return tuple(
-            BrokerEndpoint(listener.name, *self._told(listener), PROTOCOLS.index(listener.security.protocol))
+            BrokerEndpoint(
+                listener.name, *self._told(listener), PROTOCOLS.index(listener.security.protocol)
+            )
             for listener in self._config.client_listeners
         )
 

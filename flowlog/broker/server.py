@@ -138,7 +138,9 @@ class BrokerServer:
 
     @property
     def _first_listener(self) -> ListenerConfig:
-        return next(listener for listener in self.config.listeners.values() if listener.is_for_clients)
+        return next(
+            listener for listener in self.config.listeners.values() if listener.is_for_clients
+        )
 
     @property
     def connection_count(self) -> int:
@@ -388,7 +390,9 @@ class BrokerServer:
         self._connection_closed.set()
 
     async def _disconnect_removed_users(self, records: Sequence[MetadataRecord]) -> None:
-        removals = (record for record in records if isinstance(record, RemoveUserScramCredentialRecord))
+        removals = (
+            record for record in records if isinstance(record, RemoveUserScramCredentialRecord)
+        )
         if removed := {(record.name, record.mechanism) for record in removals}:
             for connection in tuple(self._connections):
                 if connection.login is not None:

@@ -148,7 +148,10 @@ class ConfigAdmin:
             ]
             if resource_type == ResourceType.TOPIC:
                 check_tiering(
-                    image, self._view.given, name, {setting.name: setting.value for setting in changes}
+                    image,
+                    self._view.given,
+                    name,
+                    {setting.name: setting.value for setting in changes},
                 )
             records: list[MetadataRecord] = [*changes]
             for setting in changes:

@@ -57,7 +57,9 @@ class ClusterTopics(TopicAdmin):
             return [error] * len(new_topics)
         rows = {row.name: row for row in response.topics}
         outcomes = [_outcome(rows.get(topic.name)) for topic in new_topics]
-        await self._wait_until_seen([outcome.name for outcome in outcomes if isinstance(outcome, CreatedTopic)])
+        await self._wait_until_seen(
+            [outcome.name for outcome in outcomes if isinstance(outcome, CreatedTopic)]
+        )
         return outcomes
 
     async def _wait_until_seen(self, names: Sequence[str]) -> None:

@@ -96,7 +96,11 @@ class IsrKeeper:
         if now_ms < self._health_check_ms:
             return {}
         self._health_check_ms = now_ms + HEALTH_CHECK_MS
-        self._paused_until_ms = {paused: until_ms for paused, until_ms in self._paused_until_ms.items() if until_ms > now_ms}
+        self._paused_until_ms = {
+            paused: until_ms
+            for paused, until_ms in self._paused_until_ms.items()
+            if until_ms > now_ms
+        }
         proposals: Proposals = {}
         stalled = self._group_commit.stalled()
         for partition in self._partitions:

@@ -44,7 +44,9 @@ async def confirm_leadership(
                     partition_epoch=replicas.partition_epoch,
                 )
             )
-    topics = tuple(m.TopicData(topic_id=topic_id, partitions=tuple(rows[topic_id])) for topic_id in rows)
+    topics = tuple(
+        m.TopicData(topic_id=topic_id, partitions=tuple(rows[topic_id])) for topic_id in rows
+    )
     request = m.AlterPartitionRequest(broker_id=node_id, broker_epoch=broker_epoch, topics=topics)
     try:
         response = await controller.call(ALTER_PARTITION, VERSION, request, timeout_s=TIMEOUT_S)

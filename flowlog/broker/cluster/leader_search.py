@@ -121,7 +121,11 @@ class LeaderSearch:
         ends: dict[Key, dict[int, tuple[int, int]]] = {}
 
         async def query(node_id: int) -> None:
-            own = [(topic, leaderless) for topic, leaderless in found if node_id in candidates_of(image, leaderless)]
+            own = [
+                (topic, leaderless)
+                for topic, leaderless in found
+                if node_id in candidates_of(image, leaderless)
+            ]
             for key, end in (await self._query(node_id, own)).items():
                 ends.setdefault(key, {})[node_id] = end
 
@@ -167,7 +171,10 @@ class LeaderSearch:
                 for row in topic.partitions
                 if not row.error_code
             }
-            epochs = {(own_topic.topic_id, own_partition.index): own_partition.leader_epoch for own_topic, own_partition in own}
+            epochs = {
+                (own_topic.topic_id, own_partition.index): own_partition.leader_epoch
+                for own_topic, own_partition in own
+            }
             return ends | await ends_by_fetch(
                 peer, {key: epochs[key] for key in epochs.keys() - ends.keys()}
             )

@@ -191,7 +191,9 @@ class RemoteShareStates:
     async def read(self, key: SharePartitionKey, *, leader_epoch: int) -> ShareState:
         row = await self._request(READ, key, leader_epoch=leader_epoch)
         batches = tuple(
-            StateBatch(batch.first_offset, batch.last_offset, batch.delivery_state, batch.delivery_count)
+            StateBatch(
+                batch.first_offset, batch.last_offset, batch.delivery_state, batch.delivery_count
+            )
             for batch in row.state_batches
         )
         return ShareState(row.state_epoch, row.start_offset, leader_epoch, batches)

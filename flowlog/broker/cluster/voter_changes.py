@@ -90,7 +90,9 @@ class VoterChanges:
             await self._check_reachable(voter)
             await self.upgrade()  # A fixed list cannot change.
         voters = self._quorum.voters
-        places = {Key(listed.node_id, listed.directory_id): place for place, listed in enumerate(voters)}
+        places = {
+            Key(listed.node_id, listed.directory_id): place for place, listed in enumerate(voters)
+        }
         place = places.get(Key(voter.node_id, voter.directory_id))
         if place is None:
             raise KafkaError(ErrorCode.voter_not_found)
@@ -175,7 +177,9 @@ class VoterChanges:
             current_leader_epoch=self._quorum.leader_epoch,
             voter_id=voter.node_id,
             voter_directory_id=voter.directory_id,
-            listeners=tuple(m.Listener(name=name, host=host, port=port) for name, host, port in voter.endpoints),
+            listeners=tuple(
+                m.Listener(name=name, host=host, port=port) for name, host, port in voter.endpoints
+            ),
             k_raft_version_feature=m.KRaftVersionFeature(
                 min_supported_version=0, max_supported_version=KRAFT_VERSION_MAX
             ),

@@ -56,7 +56,11 @@ def moved_listener(settings: Mapping[str, str], key: str, text: str) -> str:
             f"{text} could be the address of any of the listeners {', '.join(clients)}",
             hint=f"change the setting {key} instead of using --listen or --advertise",
         )
-    others = [endpoint for endpoint in endpoints(settings, key, host="").values() if endpoint.name in controllers]
+    others = [
+        endpoint
+        for endpoint in endpoints(settings, key, host="").values()
+        if endpoint.name in controllers
+    ]
     return ",".join((f"{clients[0]}://{text}", *map(str, others)))
 
 
@@ -143,7 +147,9 @@ def _agree_on_name(settings: Settings) -> None:
     --listen and --advertise name no listener: the only one is meant, whatever a file calls it.
     """
     controllers, protocols = controller_names(settings), protocol_map(settings)
-    [name] = (listener for listener in endpoints(settings, LISTENERS) if listener not in controllers)
+    [name] = (
+        listener for listener in endpoints(settings, LISTENERS) if listener not in controllers
+    )
     advertised = endpoints(settings, ADVERTISED, host="")
     told = [listener for listener in advertised if listener not in controllers]
     if len(told) == 1 and protocol_of(told[0], settings) == PLAINTEXT:
@@ -181,7 +187,9 @@ def _check_voter(settings: Settings) -> None:
     if not own or not controller_names(settings):
         return
     port = own[0].rpartition(":")[2]
-    is_client_port = any(listener.is_for_clients and str(listener.bound.port) == port for listener in listeners)
+    is_client_port = any(
+        listener.is_for_clients and str(listener.bound.port) == port for listener in listeners
+    )
     if is_client_port or not any(listener.is_for_controllers for listener in listeners):
         raise ConfigError(
             f"the voter {own[0]} is this node, which has no controller listener there",
@@ -213,7 +221,9 @@ def _unused_security(settings: Settings) -> Notes:
         ("ssl.", any(listener.has_tls for listener in in_use)),
         ("sasl.enabled", any(listener.has_sasl for listener in in_use)),
     ):
-        if not is_used and (key := next((setting for setting in given if setting.startswith(start)), "")):
+        if not is_used and (
+            key := next((setting for setting in given if setting.startswith(start)), "")
+        ):
             yield f"{key} has no effect: no listener in {LISTENERS} has that protocol"
     prefixes = tuple(f"{PREFIX}{name.lower()}." for name in names)
     for key in settings:

@@ -172,7 +172,10 @@ def _inter_broker_name(settings: Mapping[str, str], clients: list[str]) -> str:
     if name and protocol and protocol_of(name, settings) != protocol:
         raise ConfigError(f"{keys[0]} and {keys[1]} contradict each other", hint="remove one")
     if not name and protocol:
-        name = next((listener for listener in clients if protocol_of(listener, settings) == protocol), protocol)
+        name = next(
+            (listener for listener in clients if protocol_of(listener, settings) == protocol),
+            protocol,
+        )
     if name and name not in clients:
         raise ConfigError(
             f"the inter-broker listener {name} is not among {', '.join(clients)}",
@@ -203,7 +206,10 @@ def controller_names(settings: Mapping[str, str]) -> list[str]:
 def protocol_map(settings: Mapping[str, str]) -> dict[str, str]:
     """The protocols by listener name. Kafka compares both in upper case."""
     pairs = (entry.split(":") for entry in words(settings.get(PROTOCOL_MAP, "").upper()))
-    return {**{name: name for name in PROTOCOLS}, **{listener.strip(): protocol.strip() for listener, protocol in pairs}}
+    return {
+        **{name: name for name in PROTOCOLS},
+        **{listener.strip(): protocol.strip() for listener, protocol in pairs},
+    }
 
 
 def protocol_of(name: str, settings: Mapping[str, str]) -> str:

@@ -107,7 +107,9 @@ def _message(record: ControlRecord) -> tuple[int, Any]:
                 version=0,
                 leader_id=record.leader_id,
                 voters=tuple(m.Voter(voter_id=node_id) for node_id in record.voters),
-                granting_voters=tuple(m.Voter(voter_id=node_id) for node_id in record.granting_voters),
+                granting_voters=tuple(
+                    m.Voter(voter_id=node_id) for node_id in record.granting_voters
+                ),
             )
         case SnapshotHeader():
             return 3, messages.snapshot_header_record.SnapshotHeaderRecord(
@@ -131,7 +133,9 @@ def _voter_message(voter: Voter) -> Any:
     return m.Voter(
         voter_id=voter.node_id,
         voter_directory_id=voter.directory_id,
-        endpoints=tuple(m.Endpoint(name=name, host=host, port=port) for name, host, port in voter.endpoints),
+        endpoints=tuple(
+            m.Endpoint(name=name, host=host, port=port) for name, host, port in voter.endpoints
+        ),
         k_raft_version_feature=m.KRaftVersionFeature(
             min_supported_version=voter.min_kraft_version,
             max_supported_version=voter.max_kraft_version,
@@ -176,7 +180,10 @@ def _voter(message: Any) -> Voter:
     return Voter(
         message.voter_id,
         message.voter_directory_id or UUID(int=0),
-        tuple(VoterEndpoint(endpoint.name, endpoint.host, endpoint.port) for endpoint in message.endpoints),
+        tuple(
+            VoterEndpoint(endpoint.name, endpoint.host, endpoint.port)
+            for endpoint in message.endpoints
+        ),
         message.k_raft_version_feature.min_supported_version,
         message.k_raft_version_feature.max_supported_version,
     )

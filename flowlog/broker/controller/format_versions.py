@@ -46,7 +46,9 @@ def _paths(files: FileSystem, folder: str) -> list[str]:
     except OSError:
         return []
     snapshots = [snapshot.file_name for snapshot in find_snapshots(names)[-1:]]
-    return [f"{folder}/{name}" for name in (*snapshots, *(file for file in names if file.endswith(LOG)))]
+    return [
+        f"{folder}/{name}" for name in (*snapshots, *(file for file in names if file.endswith(LOG)))
+    ]
 
 
 def _feature_levels(encoded: bytes) -> Iterator[tuple[str, int]]:

@@ -149,8 +149,14 @@ def _elect(
     last_known: tuple[int, ...] = ()
     if rules.keeps_elr and len(in_sync) < min(rules.min_isr, len(replicas)):
         before = dict.fromkeys((*partition.elr, *partition.isr))
-        elr = tuple(replica for replica in before if replica in replicas and replica not in in_sync and replica not in lost)
-        last_known = _with_new(partition.last_known_elr, [replica for replica in before if replica in lost])
+        elr = tuple(
+            replica
+            for replica in before
+            if replica in replicas and replica not in in_sync and replica not in lost
+        )
+        last_known = _with_new(
+            partition.last_known_elr, [replica for replica in before if replica in lost]
+        )
     recovery = partition.recovery_state
     leader = _choose(partition, replicas, in_sync, may_lead)
     if leader == NO_LEADER and not in_sync:
@@ -222,7 +228,11 @@ def clear_elr(
     compared. A partition without a leader keeps its eligible replicas, because it needs one of them.
     """
     if topic_name is None:
-        names = [candidate for candidate in image.topics if MIN_ISR not in image.overrides(ResourceType.TOPIC, candidate)]
+        names = [
+            candidate
+            for candidate in image.topics
+            if MIN_ISR not in image.overrides(ResourceType.TOPIC, candidate)
+        ]
     else:
         names = [topic_name] if topic_name in image.topics else []
         min_isr = min_isr or image.overrides(ResourceType.BROKER, "").get(MIN_ISR)
@@ -326,7 +336,10 @@ def give_up_absent_replicas(image: MetadataImage) -> list[PartitionChangeRecord]
     """Where unclean elections are allowed, have the running replicas compare their logs."""
     return [
         PartitionChangeRecord(
-            partition.index, topic.topic_id, eligible_leader_replicas=(), last_known_elr=partition.replicas
+            partition.index,
+            topic.topic_id,
+            eligible_leader_replicas=(),
+            last_known_elr=partition.replicas,
         )
         for topic in image.topics.values()
         if rules_of(image, topic.name).allows_unclean
@@ -345,7 +358,9 @@ def finish_moves(image: MetadataImage) -> list[PartitionChangeRecord]:
         change_isr(topic.topic_id, partition, partition.isr, may_lead, rules_of(image, topic.name))
         for topic in image.topics.values()
         for partition in topic.partitions
-        if partition.removing_replicas and partition.leader != NO_LEADER and _is_moved(partition, partition.isr)
+        if partition.removing_replicas
+        and partition.leader != NO_LEADER
+        and _is_moved(partition, partition.isr)
     )
     return [record for record in records if record is not None]
 

@@ -185,7 +185,10 @@ class PartitionMetadataLog:
         now_ms = self._now_ms()
         return self._append(
             build_batch(
-                [Record(key=None, value=encode_record(record), timestamp_ms=now_ms) for record in records]
+                [
+                    Record(key=None, value=encode_record(record), timestamp_ms=now_ms)
+                    for record in records
+                ]
             )
         )
 

@@ -116,7 +116,9 @@ def difference(image: MetadataImage, later: MetadataImage) -> list[MetadataRecor
         for node_id, broker in image.brokers.items()
         if node_id not in later.brokers
     ]
-    kept = {(setting.resource_type, setting.resource_name, setting.name) for setting in later.configs()}
+    kept = {
+        (setting.resource_type, setting.resource_name, setting.name) for setting in later.configs()
+    }
     records += [
         structs.replace(setting, value=None)
         for setting in image.configs()
@@ -329,7 +331,9 @@ class SnapshotFolder:
 
     def epoch_before(self, end_offset: int) -> int:
         """The epoch of the last record before an offset where a snapshot ends; else 0."""
-        return next((snapshot.epoch for snapshot in self.ids if snapshot.end_offset == end_offset), 0)
+        return next(
+            (snapshot.epoch for snapshot in self.ids if snapshot.end_offset == end_offset), 0
+        )
 
     def read(self, snapshot_id: SnapshotId) -> bytes:
         """Raises OSError."""

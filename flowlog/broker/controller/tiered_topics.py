@@ -23,7 +23,10 @@ STORE_ID: Final = "flowlog.remote.storage.id"
 
 def supported_features(*, has_store: bool) -> tuple[FeatureRange, ...]:
     """The features that a broker registers."""
-    ranges = (FeatureRange(feature.name, feature.min_level, feature.max_level) for feature in FEATURES.values())
+    ranges = (
+        FeatureRange(feature.name, feature.min_level, feature.max_level)
+        for feature in FEATURES.values()
+    )
     return (*ranges, HAS_STORE) if has_store else tuple(ranges)
 
 
@@ -60,7 +63,11 @@ def decide_store(image: MetadataImage, *, cluster_id: str, store_id: str) -> lis
 
 def check_all_have_stores(image: MetadataImage) -> None:
     """Raise ConfigError unless a topic can become tiered. A broker that is down counts too."""
-    if lacking := [node_id for node_id, broker in image.brokers.items() if HAS_STORE.name not in broker.features]:
+    if lacking := [
+        node_id
+        for node_id, broker in image.brokers.items()
+        if HAS_STORE.name not in broker.features
+    ]:
         raise ConfigError(
             f"{TOPIC_ENABLE}=true needs a store on every broker, and broker {min(lacking)} has none",
             hint="start it with --remote-storage, or drain and unregister it. Apache Kafka and"

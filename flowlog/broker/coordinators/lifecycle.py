@@ -120,7 +120,9 @@ class Coordinators:
         await abort_open_transactions(
             self.transactions, self._partitions, self.markers, only_hanging=False
         )
-        await self.groups.rewind_to_ends({(partition.topic, partition.index): end for partition, end in ends})
+        await self.groups.rewind_to_ends(
+            {(partition.topic, partition.index): end for partition, end in ends}
+        )
         await self.share_states.rewind_to_ends(
             {(partition.log.topic_id, partition.index): end for partition, end in ends}
         )

@@ -214,7 +214,9 @@ def authorized_operations(resource: Resource, path: str, field: str) -> Rule:
                 continue
             name = CLUSTER_NAME if resource is Resource.CLUSTER else name_of(row)
             operations = (operation for operation in Operation if bits >> operation & 1)
-            allowed = [operation for operation in operations if rights.may(operation, resource, name)]
+            allowed = [
+                operation for operation in operations if rights.may(operation, resource, name)
+            ]
             if resource is Resource.CLUSTER and Operation.DESCRIBE not in allowed:
                 allowed = []
             setattr(row, field, bit_field(allowed))

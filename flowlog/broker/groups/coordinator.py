@@ -256,7 +256,9 @@ class GroupCoordinator(Coordinator[GroupShard]):
             if self.share.is_share_group(group_id):
                 return self.share.delete_group(group_id)
         return self._write(
-            group_id, lambda shard, _: offset_requests.delete_group(shard, group_id), lambda error: error
+            group_id,
+            lambda shard, _: offset_requests.delete_group(shard, group_id),
+            lambda error: error,
         )
 
     def describe(self, group_id: str) -> GroupView:

@@ -246,7 +246,9 @@ Records = tuple[GroupsRecord, ...]
 def tombstones(group: Group, offsets: OffsetStore) -> Records:
     """Tombstones for a group and all its offsets."""
     group_id = group.group_id
-    rows = [OffsetRecord(group_id, topic, index, None) for topic, index, _ in offsets.rows(group_id)]
+    rows = [
+        OffsetRecord(group_id, topic, index, None) for topic, index, _ in offsets.rows(group_id)
+    ]
     rows += [OffsetRecord(group_id, *row, None) for row in offsets.pending_only(group_id)]
     return (*rows, *group.tombstones())
 

@@ -309,7 +309,9 @@ class GroupShard:
                 group_id, classic_members.leave(ConsumerDraft(group, now), members)
             )
         unknown = ErrorCode.unknown_member_id
-        left = tuple(LeaveOutcome(member.member_id, member.group_instance_id, unknown) for member in members)
+        left = tuple(
+            LeaveOutcome(member.member_id, member.group_instance_id, unknown) for member in members
+        )
         return Decision(LeaveResult(ErrorCode.none, left))
 
     def consumer_heartbeat(self, request: ConsumerHeartbeat, now: Now) -> HeartbeatDecision:

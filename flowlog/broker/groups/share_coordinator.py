@@ -251,7 +251,9 @@ class ShareGroupCoordinator:
                 topic_ids = {topic_id for topic_id in gone if topic_id is not None}
                 if topic_ids:
                     await self._delete_states(shard, group, topic_ids)
-                    await self._decide(shard, group_id, lambda change: states.deleted(change, topic_ids))
+                    await self._decide(
+                        shard, group_id, lambda change: states.deleted(change, topic_ids)
+                    )
         except KafkaError as error:
             return DeletedOffsets(error.error_code, error.message)
         return DeletedOffsets(ErrorCode.none, None, rows)
@@ -274,7 +276,9 @@ class ShareGroupCoordinator:
         group = self._group(group_id)
         if not isinstance(group, ShareGroup):
             return {}
-        return {topic_id: named.partitions for topic_id, named in group.state.states.initialized.items()}
+        return {
+            topic_id: named.partitions for topic_id, named in group.state.states.initialized.items()
+        }
 
     async def summaries(
         self, keys: Iterable[SharePartitionKey]
@@ -286,7 +290,9 @@ class ShareGroupCoordinator:
         """Remove a deleted topic from the state metadata of the shard's share groups."""
         for group_id, group in tuple(shard.machine.groups.items()):
             if isinstance(group, ShareGroup) and topic_id in states.known_topics(group):
-                await self._decide(shard, group_id, lambda change: states.deleted(change, {topic_id}))
+                await self._decide(
+                    shard, group_id, lambda change: states.deleted(change, {topic_id})
+                )
 
     # Internals.
 

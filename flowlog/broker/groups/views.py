@@ -124,7 +124,9 @@ ConsumerGroupView: TypeAlias = ModernGroupView[ConsumerMemberView]
 
 def describe_consumer_group(group: ConsumerGroup) -> ConsumerGroupView:
     assignor = preferred_assignor(group.state, group.context.config.consumer_assignors)
-    return _describe(group, assignor, (_consumer_member(group, member_id) for member_id in group.state.members))
+    return _describe(
+        group, assignor, (_consumer_member(group, member_id) for member_id in group.state.members)
+    )
 
 
 def _consumer_member(group: ConsumerGroup, member_id: str) -> ConsumerMemberView:
@@ -170,7 +172,9 @@ ShareGroupView: TypeAlias = ModernGroupView[ShareMemberView]
 
 
 def describe_share_group(group: ShareGroup) -> ShareGroupView:
-    return _describe(group, SIMPLE, (_share_member(group, member_id) for member_id in group.state.members))
+    return _describe(
+        group, SIMPLE, (_share_member(group, member_id) for member_id in group.state.members)
+    )
 
 
 def _share_member(group: ShareGroup, member_id: str) -> ShareMemberView:

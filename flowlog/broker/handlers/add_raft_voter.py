@@ -38,14 +38,18 @@ def _endpoints(request: Any, context: RequestContext) -> tuple[VoterEndpoint, ..
 
     Without controller listeners, the address that a client knows stands for the inter-broker one.
     """
-    given = tuple(VoterEndpoint(listener.name, listener.host, listener.port) for listener in request.listeners)
+    given = tuple(
+        VoterEndpoint(listener.name, listener.host, listener.port) for listener in request.listeners
+    )
     config, broker = (
         context.services.config,
         context.services.metadata.brokers.get(request.voter_id),
     )
     own = config.client_listeners[0]
     if broker and len(given) == 1 and not config.controller_names and own.name in broker.endpoints:
-        addresses = {name: (endpoint.host, endpoint.port) for name, endpoint in broker.endpoints.items()}
+        addresses = {
+            name: (endpoint.host, endpoint.port) for name, endpoint in broker.endpoints.items()
+        }
         if given[0][1:] in addresses.values():
             return (VoterEndpoint(own.quorum_name, *addresses[own.name]),)
     return given

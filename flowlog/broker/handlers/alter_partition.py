@@ -40,7 +40,10 @@ async def handle(request: Any, context: RequestContext) -> Any:
                     leader=request.broker_id,
                     leader_epoch=row.leader_epoch,
                     partition_epoch=row.partition_epoch,
-                    isr=tuple((replica.broker_id, replica.broker_epoch) for replica in row.new_isr_with_epochs),
+                    isr=tuple(
+                        (replica.broker_id, replica.broker_epoch)
+                        for replica in row.new_isr_with_epochs
+                    ),
                     recovery_state=row.leader_recovery_state,
                 )
                 decided = decide_isr(image, topic.topic_id, row.partition_index, isr_request)

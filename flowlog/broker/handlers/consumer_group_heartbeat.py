@@ -51,7 +51,9 @@ def _heartbeat(request: Any, context: RequestContext) -> ConsumerHeartbeat:
         topics=None if names is None else frozenset(names),
         regex=request.subscribed_topic_regex,
         assignor=request.server_assignor,
-        owned=None if owned is None else {topic.topic_id: frozenset(topic.partitions) for topic in owned},
+        owned=None
+        if owned is None
+        else {topic.topic_id: frozenset(topic.partitions) for topic in owned},
         may_describe=context.rights.may_describe_topic if context.services.authorizer else None,
     )
 

@@ -64,7 +64,10 @@ async def _group(group: Any, context: RequestContext) -> Any:
     ]
     summaries = await services.groups.share.summaries(keys)
     ends = await _end_offsets(requested, services)
-    rows = [_topic(group.group_id, requested_id, requested[requested_id], summaries, ends, context) for requested_id in requested]
+    rows = [
+        _topic(group.group_id, requested_id, requested[requested_id], summaries, ends, context)
+        for requested_id in requested
+    ]
     return m.DescribeShareGroupOffsetsResponseGroup(
         group_id=group.group_id, topics=(*rows, *unknown)
     )
@@ -75,7 +78,9 @@ def _requested(group: Any, context: RequestContext) -> tuple[dict[UUID, list[int
     if group.topics is None:
         ready = context.services.groups.share.initialized_partitions(group.group_id)
         known = context.services.metadata.topics_by_id
-        return {ready_id: sorted(indexes) for ready_id, indexes in ready.items() if ready_id in known}, []
+        return {
+            ready_id: sorted(indexes) for ready_id, indexes in ready.items() if ready_id in known
+        }, []
     requested: dict[UUID, list[int]] = {}
     unknown: list[Any] = []
     for wanted in group.topics:

@@ -23,7 +23,8 @@ def handle(request: Any, context: RequestContext) -> Any:
     def end(row: Any) -> Any:
         assert context.services.cluster is not None
         successors = tuple(
-            Key(candidate.candidate_id, candidate.candidate_directory_id) for candidate in row.preferred_candidates
+            Key(candidate.candidate_id, candidate.candidate_directory_id)
+            for candidate in row.preferred_candidates
         )
         answer = context.services.cluster.quorum.on_end_epoch(
             EndEpoch(row.leader_id, row.leader_epoch, successors)

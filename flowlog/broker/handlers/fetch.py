@@ -433,7 +433,9 @@ def _serve_remote(served: Served, found: RemoteRecords, fetched: Fetched) -> Non
     row = served.row
     row.records = found.records
     if row.aborted_transactions is not None:
-        row.aborted_transactions = [(abort.producer_id, abort.first_offset) for abort in found.aborted]
+        row.aborted_transactions = [
+            (abort.producer_id, abort.first_offset) for abort in found.aborted
+        ]
     fetched.served.append(served)
     fetched.size_bytes += len(found.records)
     fetched.remote_bytes += len(found.records)

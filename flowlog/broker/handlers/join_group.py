@@ -45,7 +45,10 @@ def _join(request: Any, context: RequestContext) -> Join:
         if rebalance_timeout_ms == NOT_GIVEN
         else rebalance_timeout_ms,
         protocol_type=request.protocol_type,
-        protocols=tuple(MemberProtocol(protocol.name, bytes(protocol.metadata)) for protocol in request.protocols),
+        protocols=tuple(
+            MemberProtocol(protocol.name, bytes(protocol.metadata))
+            for protocol in request.protocols
+        ),
         new_member_id=f"{(request.group_instance_id or client_id)[:NAME_CHARS_MAX]}-{uuid4()}",
         reason=request.reason or "not provided",
         needs_member_id_first=context.version >= MEMBER_ID_FIRST_SINCE,

@@ -44,7 +44,9 @@ def handle(request: Any, context: RequestContext) -> Any | Awaitable[Any]:
 
 async def _create_then_answer(names: list[str], request: Any, context: RequestContext) -> Any:
     outcomes = await context.services.topics.create([NewTopic(name) for name in names])
-    created_count = sum(created.partition_count for created in outcomes if not isinstance(created, KafkaError))
+    created_count = sum(
+        created.partition_count for created in outcomes if not isinstance(created, KafkaError)
+    )
     throttling.admit_mutation(context, created_count, may_refuse=False)
     refused = {
         name: outcome.error_code

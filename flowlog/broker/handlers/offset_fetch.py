@@ -114,7 +114,8 @@ def _rows(
             error_code=ErrorCode.unstable_offset_commit if partition in unstable else error,
         )
         for partition, committed in (
-            (index, NO_OFFSET if found is None or index in unstable else found) for index, found in rows.items()
+            (index, NO_OFFSET if found is None or index in unstable else found)
+            for index, found in rows.items()
         )
     )
 
@@ -124,7 +125,10 @@ def _rows(
 
 def distinct_groups(groups: Sequence[Any]) -> tuple[Any, ...]:
     """Drop repeated queries for all offsets of a group: a few bytes each, with a large response."""
-    rows = {group.group_id if group.topics is None else place: group for place, group in enumerate(groups)}
+    rows = {
+        group.group_id if group.topics is None else place: group
+        for place, group in enumerate(groups)
+    }
     return tuple(rows.values())
 
 

@@ -101,7 +101,10 @@ async def _fetch(request: Any, context: RequestContext, session: ShareSession) -
             throttling.record_fetched(context, sum(len(row.records) for row in rows))
         if request.share_session_epoch == INITIAL_EPOCH:
             included = {row.partition for row in rows}
-            rows = [*rows, *(SharedRecords(key) for key in session.partitions() if key not in included)]
+            rows = [
+                *rows,
+                *(SharedRecords(key) for key in session.partitions() if key not in included),
+            ]
     return _response(request, context, rows, outcomes)
 
 

@@ -31,7 +31,10 @@ async def handle(request: Any, context: RequestContext) -> Any:
     voter = Voter(
         request.voter_id,
         request.voter_directory_id or UUID(int=0),
-        tuple(VoterEndpoint(listener.name, listener.host, listener.port) for listener in request.listeners),
+        tuple(
+            VoterEndpoint(listener.name, listener.host, listener.port)
+            for listener in request.listeners
+        ),
         levels.min_supported_version,
         levels.max_supported_version,
     )

@@ -35,7 +35,12 @@ async def handle(request: Any, context: RequestContext) -> Any:
                 row.leader_epoch,
                 row.start_offset,
                 tuple(
-                    StateBatch(batch.first_offset, batch.last_offset, batch.delivery_state, batch.delivery_count)
+                    StateBatch(
+                        batch.first_offset,
+                        batch.last_offset,
+                        batch.delivery_state,
+                        batch.delivery_count,
+                    )
                     for batch in row.state_batches
                 ),
                 row.delivery_complete_count,

@@ -99,7 +99,9 @@ class LogCleaner:
                 if (found := self._candidate(partition)) is not None:
                     due.append((found.dirty, partition))
                 await checkpoint()  # requests go first
-        return [replica for _, replica in sorted(due, key=lambda pair: _need(pair[0]), reverse=True)]
+        return [
+            replica for _, replica in sorted(due, key=lambda pair: _need(pair[0]), reverse=True)
+        ]
 
     def _candidate(self, partition: Partition | Followed) -> _Candidate | None:
         log = partition.log

@@ -117,7 +117,9 @@ class Collector:
             "brokers_fenced": len(self._image.brokers) - live_count,
             "metadata_offset": self._image.offset,
             "isr_shrinks_total": self._isr_shrinks,
-            "log_dirs_offline": sum(status.is_offline for status in self._node.directory.statuses()),
+            "log_dirs_offline": sum(
+                status.is_offline for status in self._node.directory.statuses()
+            ),
             "set_aside_records": sum(
                 aside.offset_count for aside in self._node.directory.aside() if aside.is_reported
             ),
@@ -186,7 +188,9 @@ class Collector:
         A disk that hangs holds up one thread, and no scrape.
         """
         if self._disks is None or self._disks.done():
-            paths = [status.path for status in self._node.directory.statuses() if not status.is_offline]
+            paths = [
+                status.path for status in self._node.directory.statuses() if not status.is_offline
+            ]
             self._disks = asyncio.ensure_future(to_thread.run_sync(self._ask_disks, paths))
         done, _ = await asyncio.wait([self._disks], timeout=DISK_WAIT_S)
         return self._disks.result() if done else {}
@@ -206,7 +210,11 @@ class Collector:
         for topic_id, index in self._services.partitions.followed:
             if (topic := self._image.topics_by_id.get(topic_id)) is not None:
                 partition = topic.partitions[index]
-                count += partition.leader >= 0 and me not in partition.isr and me not in partition.adding_replicas
+                count += (
+                    partition.leader >= 0
+                    and me not in partition.isr
+                    and me not in partition.adding_replicas
+                )
         return count
 
     async def _on_metadata(self, records: Sequence[MetadataRecord]) -> None:

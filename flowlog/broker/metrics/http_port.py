@@ -75,7 +75,9 @@ class HttpPort:
         self._collector, self._bootstrap = Collector(server), server.bootstrap
         if self._has_personal_logins:
             self._as_node = _node_properties(server)
-            first = next(listener for listener in server.config.listeners.values() if listener.is_for_clients)
+            first = next(
+                listener for listener in server.config.listeners.values() if listener.is_for_clients
+            )
             if first.security.has_tls and first.advertised is not None:
                 self._bootstrap = server.advertised[first.name]
 

@@ -301,7 +301,9 @@ class Quorum:
         if not self.voters:
             found = dict(self._fixed)
         else:
-            found = {voter.node_id: at for voter in self.voters if (at := self.pick(voter.endpoints))}
+            found = {
+                voter.node_id: at for voter in self.voters if (at := self.pick(voter.endpoints))
+            }
         if self.node_id in found and (self.voters or len(found) == 1):
             found[self.node_id] = self.own_address or found[self.node_id]
         return found
@@ -313,7 +315,9 @@ class Quorum:
 
     def pick(self, endpoints: Sequence[Any]) -> Address | None:
         """Of a node's listeners, the one that this node connects to: by name, or else the first."""
-        named = [endpoint for endpoint in endpoints if endpoint.name == self.listener_name] or endpoints
+        named = [
+            endpoint for endpoint in endpoints if endpoint.name == self.listener_name
+        ] or endpoints
         return Address(named[0].host, named[0].port) if named else None
 
     def leader_address_on(self, listener_name: str) -> Address | None:
@@ -325,7 +329,10 @@ class Quorum:
             return self.leader_address
         listed = (voter.endpoints for voter in self.voters if voter.node_id == self.leader_id)
         endpoints = self.endpoints if self.leader_id == self.node_id else next(listed, ())
-        return next((Address(*endpoint[1:]) for endpoint in endpoints if endpoint.name == listener_name), None)
+        return next(
+            (Address(*endpoint[1:]) for endpoint in endpoints if endpoint.name == listener_name),
+            None,
+        )
 
     @property
     def leader_address(self) -> Address | None:

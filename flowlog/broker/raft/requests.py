@@ -102,7 +102,9 @@ def _begin_request(
         cluster_id=cluster_id,
         voter_id=node_id,
         topics=(topic,),
-        leader_endpoints=tuple(m.LeaderEndpoint(name=name, host=host, port=port) for name, host, port in here),
+        leader_endpoints=tuple(
+            m.LeaderEndpoint(name=name, host=host, port=port) for name, host, port in here
+        ),
     )
 
 

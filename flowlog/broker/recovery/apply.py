@@ -91,7 +91,11 @@ def _home(files: FileSystem, paths: Sequence[str]) -> str | None:
 
 def _change_cluster(files: FileSystem, paths: Sequence[str], home: str, plan: Plan) -> int:
     """Give the directories the new cluster's id; return the node id."""
-    ours = {encode_topic_id(directory_id) for survey in plan.surveys for directory_id in survey.directory_ids}
+    ours = {
+        encode_topic_id(directory_id)
+        for survey in plan.surveys
+        for directory_id in survey.directory_ids
+    }
     with ExitStack() as locks:
         identities = {path: df.read_identity(files, path) or {} for path in paths}
         for path, identity in identities.items():
@@ -110,9 +114,15 @@ def _repair_logs(directory: LogManager, plan: Plan, node_id: int) -> None:
 
     A flush comes before each append: a power cut could otherwise leave a hole, which is damage.
     """
-    readable = [partition for partition in plan.partitions if partition.kept.end_offset != UNREADABLE]
-    by_name = {(partition.topic, partition.index): partition.kept.end_offset for partition in readable}
-    by_id = {(partition.topic_id, partition.index): partition.kept.end_offset for partition in readable}
+    readable = [
+        partition for partition in plan.partitions if partition.kept.end_offset != UNREADABLE
+    ]
+    by_name = {
+        (partition.topic, partition.index): partition.kept.end_offset for partition in readable
+    }
+    by_id = {
+        (partition.topic_id, partition.index): partition.kept.end_offset for partition in readable
+    }
     now_ms = plan.snapshot.last_timestamp_ms
     for partition in readable:
         log = directory.get(partition.topic_id, partition.index)

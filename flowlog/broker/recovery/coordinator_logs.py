@@ -27,7 +27,9 @@ Rec = TypeVar("Rec")
 
 def read_transactions(log: PartitionLog) -> dict[bytes, Transaction]:
     """The transactions in a partition of `__transaction_state`, by their records' keys."""
-    latest = {stored.key: stored for stored in read_entries(log) if isinstance(stored, CoordinatorRecord)}
+    latest = {
+        stored.key: stored for stored in read_entries(log) if isinstance(stored, CoordinatorRecord)
+    }
     decoded = ((key, records.decode(entry)) for key, entry in latest.items())
     return {key: record.transaction for key, record in decoded if record and record.transaction}
 

@@ -110,7 +110,9 @@ def make_plan(given: Sequence[Survey]) -> Plan:
     """
     surveys = tuple(sorted(given, key=lambda survivor: survivor.node_id))
     _check_one_cluster(surveys)
-    source = max(surveys, key=lambda survivor: (survivor.metadata.epoch, survivor.metadata.end_offset))
+    source = max(
+        surveys, key=lambda survivor: (survivor.metadata.epoch, survivor.metadata.end_offset)
+    )
     old = source.metadata.snapshot()
     voters = _old_voters(source, old)
     _check_quorum_is_lost(surveys, voters)
@@ -119,7 +121,11 @@ def make_plan(given: Sequence[Survey]) -> Plan:
     now_ms = max(survivor.taken_ms for survivor in surveys)
     first = min(surveys, key=lambda survivor: survivor.node_id not in voters)
     voter = _new_voter(first, voters, image)
-    known = {(old_topic.topic_id, old_partition.index) for old_topic in image.topics.values() for old_partition in old_topic.partitions}
+    known = {
+        (old_topic.topic_id, old_partition.index)
+        for old_topic in image.topics.values()
+        for old_partition in old_topic.partitions
+    }
     lost_nodes = sorted({*image.brokers, *voters} - {survivor.node_id for survivor in surveys})
     unwritten = _add_topics(image, surveys, voter.node_id, cluster_id)
     copies: dict[Key, dict[int, Copy]] = {}
@@ -127,7 +133,9 @@ def make_plan(given: Sequence[Survey]) -> Plan:
         for copy in survey.copies:
             copies.setdefault((copy.topic_id, copy.partition), {})[survey.node_id] = copy
     nodes = [first.node_id, *(survivor.node_id for survivor in surveys if survivor is not first)]
-    with_disks = {survivor.node_id for survivor in surveys if _is_registered_folder(survivor, image)}
+    with_disks = {
+        survivor.node_id for survivor in surveys if _is_registered_folder(survivor, image)
+    }
     partitions = tuple(
         _plan_partition(
             topic,

@@ -188,7 +188,9 @@ def take_survey(directory: LogManager, settings: dict[str, str], now_ms: int) ->
         is_copy=FolderStamp(files, folder).is_copy,
         settings=settings,
         metadata=_read_metadata(files, folder, directory.get(TOPIC_ID, 0)),
-        last_producer_id=max((entry.producer_id for log in logs for entry in log.producers), default=-1),
+        last_producer_id=max(
+            (entry.producer_id for log in logs for entry in log.producers), default=-1
+        ),
         copies=tuple(copy for key, copy in sorted(copies.items()) if key[0] != TOPIC_ID),
     )
 
@@ -198,7 +200,11 @@ def _copy(log: PartitionLog) -> Copy:
     commits = []
     if log.topic == TRANSACTIONS_TOPIC and not has_damage:
         commits = [
-            Commit(*transaction.producer, transaction.bumps_epochs, tuple(sorted(transaction.partitions)))
+            Commit(
+                *transaction.producer,
+                transaction.bumps_epochs,
+                tuple(sorted(transaction.partitions)),
+            )
             for transaction in read_transactions(log).values()
             if transaction.state is TransactionState.PREPARE_COMMIT
         ]
@@ -217,7 +223,9 @@ def _copy(log: PartitionLog) -> Copy:
 def open_transactions(log: PartitionLog) -> list[OpenTransaction]:
     """The log's open transactions, ordered by producer id."""
     entries = map(log.producers.get, sorted(log.producers.transactions.open))
-    return [OpenTransaction(entry.producer_id, entry.epoch) for entry in entries if entry is not None]
+    return [
+        OpenTransaction(entry.producer_id, entry.epoch) for entry in entries if entry is not None
+    ]
 
 
 def _read_metadata(files: FileSystem, folder: str, log: PartitionLog | None) -> Metadata:

@@ -181,10 +181,16 @@ class ReplicaFetcher:
     async def _replicate_from(self, leader: int) -> None:
         """Fetch from one broker for as long as it leads a partition that we follow."""
         is_answered = True
-        while led := [replica for replica in self._partitions.followed.values() if replica.leader == leader]:
+        while led := [
+            replica for replica in self._partitions.followed.values() if replica.leader == leader
+        ]:
             address = self._address_of(leader)
             now_ms = self._clock.monotonic_ms()
-            wanted = [replica for replica in led if replica.retry_ms <= now_ms and self._max_bytes(replica)]
+            wanted = [
+                replica
+                for replica in led
+                if replica.retry_ms <= now_ms and self._max_bytes(replica)
+            ]
             retries_ms = (replica.retry_ms - now_ms for replica in led if replica.retry_ms > now_ms)
             wait_ms = min((MAX_WAIT_MS if is_answered else 0, *retries_ms))
             if address is None or not wanted:
@@ -194,7 +200,9 @@ class ReplicaFetcher:
             if trimmed := [replica for replica in wanted if replica.has_unsynced_start]:
                 await self._sync_all(trimmed, self._sync_start)
                 continue
-            if unflushed := [replica for replica in wanted if replica.log.flusher.must_flush_before_ack]:
+            if unflushed := [
+                replica for replica in wanted if replica.log.flusher.must_flush_before_ack
+            ]:
                 await self._sync_all(unflushed, self._sync_end)
                 continue
             try:
@@ -340,7 +348,9 @@ class ReplicaFetcher:
 
     async def _flush_changed(self, session: _Session) -> None:
         """Flush what the next request acknowledges; end the session if anything changed meanwhile."""
-        unflushed = [replica for replica in session.changed if replica.log.flusher.must_flush_before_ack]
+        unflushed = [
+            replica for replica in session.changed if replica.log.flusher.must_flush_before_ack
+        ]
         await self._sync_all(unflushed, self._sync_end)
         for replica in session.changed:
             is_current = self._current(session, (replica.topic_id, replica.index)) is replica
@@ -443,7 +453,9 @@ class ReplicaFetcher:
             )
             # A leader answers at once if the reported high watermark is old. That costs up to one
             # more fetch for each write, so it is reported only for consumers of this replica.
-            is_read = replica.reader is not None and self._clock.monotonic_ms() < replica.read_until_ms
+            is_read = (
+                replica.reader is not None and self._clock.monotonic_ms() < replica.read_until_ms
+            )
             high_watermark = replica.high_watermark if is_read else HIGH_WATERMARK_UNSUPPORTED
             topics.setdefault(replica.topic_id.bytes, []).append((row, high_watermark))
         return write_follower_request(

@@ -191,7 +191,11 @@ class Partition:
                 if isinstance(records, StoredRecords)
                 else end_offset_of(records)
             )
-            return [(abort.producer_id, abort.first_offset) for abort in aborted if abort.first_offset < end_offset]
+            return [
+                (abort.producer_id, abort.first_offset)
+                for abort in aborted
+                if abort.first_offset < end_offset
+            ]
         return []
 
     def check_leader_epoch(self, current_leader_epoch: int) -> None:
@@ -236,7 +240,11 @@ class Partition:
         self.log.check_open()
         epoch, end_offset = self.end_offset_for(leader_epoch)
         damaged = (damage for segment in self.log.segments for damage in segment.damaged)
-        starts = (damage.start_offset for damage in damaged if damage.end_offset > self.log.log_start_offset)
+        starts = (
+            damage.start_offset
+            for damage in damaged
+            if damage.end_offset > self.log.log_start_offset
+        )
         return epoch, min(end_offset, next(starts, end_offset))
 
     def append(

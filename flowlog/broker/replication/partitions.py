@@ -498,7 +498,9 @@ class Partitions:
             if number % RECORDS_AT_ONCE == 0:
                 await anyio.lowlevel.checkpoint()
             match record:
-                case RegisterBrokerRecord(incarnation_id=registered) if registered == self.incarnation_id:
+                case RegisterBrokerRecord(incarnation_id=registered) if (
+                    registered == self.incarnation_id
+                ):
                     self.may_lead = True
                 case PartitionRecord() | PartitionChangeRecord():
                     if (topic := self._image.topics_by_id.get(record.topic_id)) is not None:

@@ -170,7 +170,9 @@ class Login:
         self._timer.cancel()
         self._connection.unlock(f"User:{step.user}")
         limits = (self.policy.reauth_ms[self._mechanism] or None, step.lifetime_ms)
-        session_ms = min((max(1, limit_ms) for limit_ms in limits if limit_ms is not None), default=0)
+        session_ms = min(
+            (max(1, limit_ms) for limit_ms in limits if limit_ms is not None), default=0
+        )
         session_ms = min(session_ms, SESSION_MS_MAX)
         if session_ms:
             self._timer = self._loop.call_later(session_ms / 1000, self._lock)

@@ -49,12 +49,16 @@ class PartitionCommitLog:
 
     def _append_records(self, records: Sequence[CoordinatorRecord]) -> int:
         now_ms = self._clock.now_ms()
-        rows = [Record(key=record.key, value=record.value, timestamp_ms=now_ms) for record in records]
+        rows = [
+            Record(key=record.key, value=record.value, timestamp_ms=now_ms) for record in records
+        ]
         producer = records[0].producer
         if producer is None:
             batch = build_batch(rows)
         else:
-            assert {record.producer for record in records} == {producer}, "one transaction in a batch"
+            assert {record.producer for record in records} == {producer}, (
+                "one transaction in a batch"
+            )
             batch = build_batch(
                 rows,
                 producer_id=producer.producer_id,

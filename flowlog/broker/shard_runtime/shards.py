@@ -143,7 +143,9 @@ class Shards(Generic[M]):
 
     def __iter__(self) -> Iterator[ShardRuntime[M]]:
         """Every shard that is loading or served."""
-        return (shard for shard in tuple(self._shards.values()) if shard.state is not ShardState.CLOSED)
+        return (
+            shard for shard in tuple(self._shards.values()) if shard.state is not ShardState.CLOSED
+        )
 
     async def run(self) -> None:
         """Serve deadlines and commits until cancelled."""
@@ -157,8 +159,12 @@ class Shards(Generic[M]):
                 self._tasks = None
 
     def _next_deadline_ms(self) -> int | None:
-        deadlines = (shard.machine.next_deadline_ms() for shard in self if shard.state is ShardState.ACTIVE)
-        return min((deadline_ms for deadline_ms in deadlines if deadline_ms is not None), default=None)
+        deadlines = (
+            shard.machine.next_deadline_ms() for shard in self if shard.state is ShardState.ACTIVE
+        )
+        return min(
+            (deadline_ms for deadline_ms in deadlines if deadline_ms is not None), default=None
+        )
 
     async def _serve_deadlines(self) -> None:
         while True:

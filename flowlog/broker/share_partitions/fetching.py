@@ -190,7 +190,9 @@ class ShareFetch:
                 continue
             rows.append(row)
             left_bytes -= len(row.records)
-            left_records -= sum(acquired.last_offset - acquired.first_offset + 1 for acquired in row.acquired)
+            left_records -= sum(
+                acquired.last_offset - acquired.first_offset + 1 for acquired in row.acquired
+            )
         return rows
 
     async def _take_from(

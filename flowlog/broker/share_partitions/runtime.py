@@ -134,7 +134,8 @@ def interpret(
 
 def _is_aborted(batch: RecordBatchView, aborted: Sequence[AbortedTransaction]) -> bool:
     return batch.is_transactional and any(
-        abort.producer_id == batch.producer_id and abort.first_offset <= batch.base_offset <= abort.last_offset
+        abort.producer_id == batch.producer_id
+        and abort.first_offset <= batch.base_offset <= abort.last_offset
         for abort in aborted
     )
 

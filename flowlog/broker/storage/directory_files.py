@@ -117,7 +117,9 @@ def read_offsets(files: FileSystem, directory: str, name: str) -> dict[LogKey, i
 def _read_by_log(files: FileSystem, path: str, parse: Callable[[str], T]) -> dict[LogKey, T] | None:
     try:
         rows = decode_checkpoint(read_file(files, path), fields=3)
-        return {(decode_topic_id(topic_id), int(index)): parse(text) for topic_id, index, text in rows}
+        return {
+            (decode_topic_id(topic_id), int(index)): parse(text) for topic_id, index, text in rows
+        }
     except FileNotFoundError:
         return None
     except (CorruptCheckpointError, ValueError) as error:
@@ -305,7 +307,11 @@ def last_written_ms(files: FileSystem, directory: str) -> int:
     first, others = {*CHECKPOINTS, CLEAN_MARKER}, {META_PROPERTIES, DIRECTORY_IDS, PLACES}
     entries = files.list_dir(directory)
     return max((entry.modified_ms for entry in entries if entry.name in first), default=0) or max(
-        (entry.modified_ms for entry in entries if entry.name in others or parse_directory_name(entry.name)),
+        (
+            entry.modified_ms
+            for entry in entries
+            if entry.name in others or parse_directory_name(entry.name)
+        ),
         default=0,
     )
 

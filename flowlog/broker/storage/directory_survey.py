@@ -107,7 +107,9 @@ class DirectorySurvey:
         is_replaced = every[0].is_empty and any(found.identity for found in every)
         if not used and not is_replaced:
             return
-        unreadable = "".join(f"; {folder.path} cannot be read: {folder.error}" for folder in every if folder.error)
+        unreadable = "".join(
+            f"; {folder.path} cannot be read: {folder.error}" for folder in every if folder.error
+        )
         count = sum(len(found.logs) for found in used)
         self._refuse_unless_anew(
             f"there is no metadata log, which defines the topics ({count} logs were found)"
@@ -122,7 +124,11 @@ class DirectorySurvey:
     def _check_clusters(self, metadata_path: str) -> None:
         """Check that all directories have the same cluster id as the first that has one."""
         in_order = sorted(self._found.values(), key=lambda found: found.path != metadata_path)
-        ids = [(folder.path, folder.identity.get("cluster.id")) for folder in in_order if folder.identity is not None]
+        ids = [
+            (folder.path, folder.identity.get("cluster.id"))
+            for folder in in_order
+            if folder.identity is not None
+        ]
         for path, cluster_id in ids[1:]:
             if cluster_id != ids[0][1]:
                 self._refuse_unless_anew(

@@ -71,7 +71,11 @@ class GroupCommit:
     def stalled(self) -> dict[PartitionLog, float]:
         """The logs whose flush has been running for more than `STALLED_S`, and for how long."""
         now_s = asyncio.get_running_loop().time()
-        return {log: now_s - began_s for log, began_s in self._began_s.items() if now_s - began_s > STALLED_S}
+        return {
+            log: now_s - began_s
+            for log, began_s in self._began_s.items()
+            if now_s - began_s > STALLED_S
+        }
 
     async def close(self) -> None:
         """Return when no flush is under way; none may begin any more."""

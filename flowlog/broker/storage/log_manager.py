@@ -117,7 +117,8 @@ class LogManager:
             raise found[0].error
         places = LogPlaces(files, found[0].path, starts_anew=starts_anew)
         cluster_id = cluster_id or next(
-            (folder.identity.get("cluster.id") for folder in found if folder.identity), new_cluster_id
+            (folder.identity.get("cluster.id") for folder in found if folder.identity),
+            new_cluster_id,
         )
         open_one = partial(
             LogDirectory.open,
@@ -132,7 +133,9 @@ class LogManager:
         missing: list[str] = []
         with ExitStack() as stack:
             for surveyed in found:
-                others = [other.path for other in found if other is not surveyed and not other.error]
+                others = [
+                    other.path for other in found if other is not surveyed and not other.error
+                ]
                 identity = None
                 if surveyed.identity is None and surveyed.logs:
                     identity = df.new_identity(
@@ -173,7 +176,10 @@ class LogManager:
         missing += [path or name for name, path in places.gone.items() if path not in missing]
         if missing:
             here = [directory.path for directory in opened]
-            names = [f"the disk that was at {location}" if location in here else location for location in missing]
+            names = [
+                f"the disk that was at {location}" if location in here else location
+                for location in missing
+            ]
             report_missing(names, len(places.lost))
         manager = cls(opened, places, missing=missing)
         for directory in opened:
@@ -189,7 +195,10 @@ class LogManager:
 
     def check_anew_finished(self) -> None:
         """Raises ConfigError if an earlier start with `starts_anew` never got to `finish_anew`."""
-        if any(self.files.exists(f"{directory.path}/{df.ANEW_UNFINISHED}") for directory in self._directories):
+        if any(
+            self.files.exists(f"{directory.path}/{df.ANEW_UNFINISHED}")
+            for directory in self._directories
+        ):
             raise ConfigError(
                 f"the last start with {df.START_ANEW} did not finish, so groups could skip records",
                 hint=f"repeat that start, with -X {df.START_ANEW}=true",
@@ -330,13 +339,19 @@ class LogManager:
         self._directory_of(aside.path).discard_aside(aside)
 
     def _directory_of(self, folder: str) -> LogDirectory:
-        return next(directory for directory in self._directories if directory.path == folder.rpartition("/")[0])
+        return next(
+            directory
+            for directory in self._directories
+            if directory.path == folder.rpartition("/")[0]
+        )
 
     # Stray logs
 
     def strays(self) -> dict[df.LogKey, StrayLog]:
         """Logs that were set aside."""
-        return {key: stray for directory in self._directories for key, stray in directory.strays.items()}
+        return {
+            key: stray for directory in self._directories for key, stray in directory.strays.items()
+        }
 
     def set_aside(self, topic_id: uuid.UUID, partition: int) -> str:
         """Rename a log of an unknown topic to a stray name; return the new path.
@@ -380,7 +395,9 @@ class LogManager:
         Normally the time of the last checkpoint. If the clock jumped ahead less than an hour ago,
         checkpoints carry untrusted times, and a restart must not make them trusted.
         """
-        return self._trusted_ahead_ms(now_ms) or max(directory.last_used_ms for directory in self._directories)
+        return self._trusted_ahead_ms(now_ms) or max(
+            directory.last_used_ms for directory in self._directories
+        )
 
     def _trusted_ahead_ms(self, now_ms: int) -> int | None:
         first = self._directories[METADATA_DIRECTORY]
@@ -398,10 +415,15 @@ class LogManager:
     @property
     def directory_ids(self) -> tuple[uuid.UUID, ...]:
         """The ids of the open directories, sorted."""
-        return tuple(sorted(decode_topic_id(directory.directory_id) for directory in self._directories))
+        return tuple(
+            sorted(decode_topic_id(directory.directory_id) for directory in self._directories)
+        )
 
     def statuses(self) -> list[DirectoryStatus]:
-        found = [DirectoryStatus(directory.path, directory.health.failure is not None) for directory in self._directories]
+        found = [
+            DirectoryStatus(directory.path, directory.health.failure is not None)
+            for directory in self._directories
+        ]
         return found + [DirectoryStatus(path, is_offline=True) for path in self._missing]
 
     async def keep_log_start(self, log: PartitionLog) -> None:
@@ -445,7 +467,9 @@ class LogManager:
     def close(self, *, clean: bool = True, broker_epoch: int = -1) -> None:
         """Close every directory as `LogDirectory.close` does; raises the first error at the end."""
         failed: OSError | None = None
-        steps: list[Callable[[], None]] = [partial(opened.close, clean=clean) for opened in self._directories]
+        steps: list[Callable[[], None]] = [
+            partial(opened.close, clean=clean) for opened in self._directories
+        ]
         if clean:  # Flush all first: each directory records the recovery points of all.
             flushes = [directory.flush_to_close for directory in self._directories]
             if broker_epoch >= 0:

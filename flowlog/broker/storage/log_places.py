@@ -136,7 +136,11 @@ class LogPlaces:
                     here.values(),
                 )
         holders = self._holders()
-        self.gone = {known_id: path for known_id, path in self._known.items() if known_id in holders - here.keys()}
+        self.gone = {
+            known_id: path
+            for known_id, path in self._known.items()
+            if known_id in holders - here.keys()
+        }
         new = self._newest
         of_this_boot = _decode_lines(self._new, boot_id=self._boot_id)
         for key, place in {**self._places, **new}.items():

@@ -103,7 +103,9 @@ def find_foreign(
         had_bytes = _read_note(files, f"{directory}/{note}")[0] if note in names else size_bytes
         inside = found[bisect_left(bases, base_offset) : bisect_left(bases, end_offset)]
         if foreign := [
-            recorded for recorded in inside if recorded.base_offset > base_offset or recorded.size_bytes > had_bytes
+            recorded
+            for recorded in inside
+            if recorded.base_offset > base_offset or recorded.size_bytes > had_bytes
         ]:
             yield foreign, end_offset
 

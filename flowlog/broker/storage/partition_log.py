@@ -678,7 +678,9 @@ class PartitionLog:
         For a replicated partition: this replica fetches the rest from the others.
         """
         self.check_open()
-        damages = ((i, checked.damaged[0]) for i, checked in enumerate(self.segments) if checked.damaged)
+        damages = (
+            (i, checked.damaged[0]) for i, checked in enumerate(self.segments) if checked.damaged
+        )
         index, damage = next(damages)
         try:
             self._keep_and_cut(Cut(index, damage.position, damage.start_offset), keep)

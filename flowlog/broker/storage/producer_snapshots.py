@@ -139,7 +139,9 @@ class SnapshotStore:
     @classmethod
     def of(cls, files: FileSystem, directory: str, names: Iterable[str]) -> SnapshotStore:
         parsed = (parse(name) for name in names)
-        offsets = (parts[0] for parts in parsed if parts is not None and parts[1] == PRODUCER_SNAPSHOT)
+        offsets = (
+            parts[0] for parts in parsed if parts is not None and parts[1] == PRODUCER_SNAPSHOT
+        )
         return cls(files, directory, offsets)
 
     def path(self, offset: int) -> str:

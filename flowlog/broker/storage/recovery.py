@@ -364,7 +364,10 @@ class LogRecovery:
 
         Else a log that seems to be longer has a damaged offset: no checksum covers those.
         """
-        segment = next((candidate for candidate in reversed(segments) if candidate.base_offset <= offset), segments[0])
+        segment = next(
+            (candidate for candidate in reversed(segments) if candidate.base_offset <= offset),
+            segments[0],
+        )
         next_offset = segment.base_offset
         with suppress(CorruptBatchError):
             for located in walk_headers(segment.log, 0, segment.size_bytes):

@@ -149,7 +149,9 @@ class RecoveryPointFile:
         if last is None or segment.damaged:
             return None
         offsets, times = segment.complete_indexes()
-        last_offsets, positions, timestamps, time_offsets = map(_little_endian, _arrays(offsets, times))
+        last_offsets, positions, timestamps, time_offsets = map(
+            _little_endian, _arrays(offsets, times)
+        )
         has_aborted = segment.transactions.has_any
         point = RecoveryPoint(
             segment.base_offset,

@@ -92,7 +92,9 @@ def _next_headers(log: PartitionLog, offset: int, end_offset: int) -> list[Recor
 
 def _may_have_markers(log: PartitionLog) -> bool:
     producers = log.producers
-    return len(producers) > HEADERS_AT_ONCE or any(producer.coordinator_epoch >= 0 for producer in producers)
+    return len(producers) > HEADERS_AT_ONCE or any(
+        producer.coordinator_epoch >= 0 for producer in producers
+    )
 
 
 def _headers_from(log: PartitionLog, offset: int) -> Iterator[RecordBatchView]:

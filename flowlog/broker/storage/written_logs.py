@@ -200,7 +200,11 @@ class WrittenLogs:
 def _segments(log: PartitionLog, from_offset: int) -> str:
     """Encode the segments; the active one's transaction index is in memory and counts as 0."""
     return encode_closed(
-        ClosedSegment(segment.base_offset, segment.size_bytes, segment.transactions.size_bytes if segment.is_sealed else 0)
+        ClosedSegment(
+            segment.base_offset,
+            segment.size_bytes,
+            segment.transactions.size_bytes if segment.is_sealed else 0,
+        )
         for segment in log.segments.from_offset(from_offset)
     )
 

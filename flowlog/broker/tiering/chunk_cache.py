@@ -53,7 +53,9 @@ class ChunkCache:
     def find(self, log: Hashable, offset: int) -> Chunk | None:
         """The newest chunk with that offset."""
         chunks = reversed(self._by_log.get(log, ()))
-        return next((chunk for chunk in chunks if chunk.start_offset <= offset < chunk.end_offset), None)
+        return next(
+            (chunk for chunk in chunks if chunk.start_offset <= offset < chunk.end_offset), None
+        )
 
     def touch(self, chunk: Chunk, now_ms: int) -> None:
         chunk.used_ms = now_ms

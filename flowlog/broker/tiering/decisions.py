@@ -46,7 +46,9 @@ class LocalLog:
 
 def shared_count(entries: Sequence[Entry], log: LocalLog) -> int:
     """How many of these consecutive entries have the log's records."""
-    return next((count for count in range(len(entries), 0, -1) if log.continues(entries[count - 1])), 0)
+    return next(
+        (count for count in range(len(entries), 0, -1) if log.continues(entries[count - 1])), 0
+    )
 
 
 def copied_end(head: Head, log: LocalLog) -> int:
@@ -102,7 +104,9 @@ def retained_from(
 
     `oldest`: the entries of the first page, or the head's own if it has no page.
     """
-    facts = [SegmentFacts(entry.end_offset, entry.size_bytes, entry.retained_from_ms) for entry in oldest]
+    facts = [
+        SegmentFacts(entry.end_offset, entry.size_bytes, entry.retained_from_ms) for entry in oldest
+    ]
     if head.pages:  # The rest counts as one young segment, until its turn comes.
         rest_bytes = head.size_bytes - head.pages[0].size_bytes
         facts.append(SegmentFacts(head.end_offset, rest_bytes, now_ms))
@@ -151,7 +155,9 @@ def reconcile(
     if kept and kept[-1].end_offset < offset:  # What follows them was deleted.
         kept = []
     returned = set(returning)
-    return Reconciled(kept + returning[::-1], [segment for segment in aside if segment not in returned])
+    return Reconciled(
+        kept + returning[::-1], [segment for segment in aside if segment not in returned]
+    )
 
 
 def _part(entry: Entry, start_offset: int, end_offset: int, producers: bytes | None) -> Entry:

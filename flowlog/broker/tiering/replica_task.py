@@ -129,9 +129,15 @@ class ReplicaTask:
         log, pending = self._log, []
         if isinstance(self.replica, Partition) and log.config.uploads:
             offset = max(log.log_start_offset, (self._catalogue.head or Head()).end_offset)
-            pending = [segment for segment in log.segments.sealed() if segment.next_offset > offset and segment.size_bytes]
+            pending = [
+                segment
+                for segment in log.segments.sealed()
+                if segment.next_offset > offset and segment.size_bytes
+            ]
         known, now_s = self._pending_since_s, anyio.current_time()
-        self._pending_since_s = {segment.base_offset: known.get(segment.base_offset, now_s) for segment in pending}
+        self._pending_since_s = {
+            segment.base_offset: known.get(segment.base_offset, now_s) for segment in pending
+        }
         return pending
 
     def _duties(self) -> Iterator[Duty]:
@@ -303,7 +309,11 @@ class LeaderTask(ReplicaTask):
             oldest = await self._catalogue.entries_around(head, 0)
             self._writer.check_leading()
             self._next_expiry_s = anyio.current_time() + self._remote.interval_s
-            later = (local for local in log.segments if local.next_offset > head.end_offset and local.size_bytes)
+            later = (
+                local
+                for local in log.segments
+                if local.next_offset > head.end_offset and local.size_bytes
+            )
             start_offset = decisions.retained_from(
                 oldest,
                 head,
@@ -336,7 +346,11 @@ class LeaderTask(ReplicaTask):
             self._writer.check_leading()
         offsets = decisions.next_upload(
             self._writer.head,
-            (sealed.next_offset for sealed in log.segments.sealed() if sealed.size_bytes or sealed.lost_bytes),
+            (
+                sealed.next_offset
+                for sealed in log.segments.sealed()
+                if sealed.size_bytes or sealed.lost_bytes
+            ),
             log_start_offset=log.log_start_offset,
             last_stable_offset=min(self.replica.last_stable_offset, log.recovery_point),
         )

@@ -128,7 +128,9 @@ class SegmentIndex(msgspec.Struct, frozen=True):
         first = self._number_of(start_offset)
         numbers = range(first, min(self._number_of(end_offset - 1) + 1, self.block_count))
         limit = self.block(first - 1).end + max_bytes
-        return numbers[: max(1, bisect_right(numbers, limit, key=lambda number: self.block(number).end))]
+        return numbers[
+            : max(1, bisect_right(numbers, limit, key=lambda number: self.block(number).end))
+        ]
 
     def offset_for_time(self, timestamp_ms: int, start_offset: int) -> int | None:
         """Where to look, from `start_offset` on, for that timestamp or a later one."""

@@ -129,14 +129,18 @@ class Tiering:
             await anyio.sleep(self._tick_s)
 
     def _follow_replicas(self, tasks: TaskGroup) -> None:
-        wanted = {local.log: local for local in self._partitions.local_replicas() if _is_tiered(local.log)}
+        wanted = {
+            local.log: local for local in self._partitions.local_replicas() if _is_tiered(local.log)
+        }
         for log, task in list(self._tasks.items()):
             if (
                 wanted.get(log) is not task.replica
                 or task.leader_epoch != task.replica.leader_epoch
             ):
                 self._tasks.pop(log).scope.cancel()
-        self._catalogues = {log: catalogue for log, catalogue in self._catalogues.items() if log in wanted}
+        self._catalogues = {
+            log: catalogue for log, catalogue in self._catalogues.items() if log in wanted
+        }
         for log, replica in wanted.items():
             if log not in self._tasks:
                 kind = LeaderTask if isinstance(replica, Partition) else ReplicaTask

@@ -414,7 +414,9 @@ class ClassicGroup:
         """
         deadlines = [member.session_deadline_ms for member in self.members]
         deadlines += (self.join_deadline_ms, self.sync_deadline_ms, *self.members.pending.values())
-        return min((deadline_ms for deadline_ms in deadlines if deadline_ms is not None), default=None)
+        return min(
+            (deadline_ms for deadline_ms in deadlines if deadline_ms is not None), default=None
+        )
 
 
 def to_stored(group: ClassicGroup, assignments: Mapping[str, bytes]) -> StoredGroup:

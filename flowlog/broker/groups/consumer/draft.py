@@ -32,7 +32,9 @@ def preferred_assignor(state: ConsumerState, offered: tuple[str, ...]) -> str:
 
     Members may request an assignor that the broker no longer offers.
     """
-    votes = Counter(member.assignor for member in state.members.values() if member.assignor in offered)
+    votes = Counter(
+        member.assignor for member in state.members.values() if member.assignor in offered
+    )
     return max(offered, key=lambda name: (votes[name], -offered.index(name)))
 
 
@@ -48,7 +50,11 @@ def compute_target(
 
 def group_spec(state: ConsumerState, topics: Topics) -> GroupSpec:
     """The assignor's input, omitting topics that do not exist."""
-    found = {name: topic for name in state.subscribed_topics() if (topic := topics.named(name)) is not None}
+    found = {
+        name: topic
+        for name in state.subscribed_topics()
+        if (topic := topics.named(name)) is not None
+    }
     members = {
         member_id: MemberSpec(
             member_id,
@@ -58,7 +64,10 @@ def group_spec(state: ConsumerState, topics: Topics) -> GroupSpec:
         )
         for member_id, member in state.members.items()
     }
-    specs = {subscribed.topic_id: TopicSpec(subscribed.name, subscribed.partition_count) for subscribed in found.values()}
+    specs = {
+        subscribed.topic_id: TopicSpec(subscribed.name, subscribed.partition_count)
+        for subscribed in found.values()
+    }
     return GroupSpec(members, specs)
 
 

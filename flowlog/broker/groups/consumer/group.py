@@ -142,7 +142,8 @@ class ConsumerGroup(ModernGroup[MemberMetadata, CurrentAssignment, RegexRecord])
         state = self.state
         currents = map(state.held_by, state.members)
         return all(
-            current.state is MemberState.STABLE and current.member_epoch == state.target_epoch for current in currents
+            current.state is MemberState.STABLE and current.member_epoch == state.target_epoch
+            for current in currents
         )
 
     @property
@@ -186,7 +187,9 @@ class ConsumerGroup(ModernGroup[MemberMetadata, CurrentAssignment, RegexRecord])
         if epoch == current.member_epoch:
             return ErrorCode.none
         held_since = (self._held_since(current, row.topic, row.partition) for row in commit.rows)
-        if epoch < current.member_epoch and all(since is not None and since <= epoch for since in held_since):
+        if epoch < current.member_epoch and all(
+            since is not None and since <= epoch for since in held_since
+        ):
             return ErrorCode.none
         return _stale(member)
 

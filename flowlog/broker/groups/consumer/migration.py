@@ -190,7 +190,10 @@ def _held(draft: ConsumerDraft, member_id: str) -> Target:
     current = draft.state.held_by(member_id)
     assigned, revoking = partitions_of(current.assigned), partitions_of(current.revoking)
     topics = assigned.keys() | revoking.keys()
-    return {topic_id: assigned.get(topic_id, frozenset()) | revoking.get(topic_id, frozenset()) for topic_id in topics}
+    return {
+        topic_id: assigned.get(topic_id, frozenset()) | revoking.get(topic_id, frozenset())
+        for topic_id in topics
+    }
 
 
 def by_name(target: Target, topics: Topics) -> ByName:

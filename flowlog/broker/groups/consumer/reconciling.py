@@ -68,7 +68,9 @@ def _unsubscribed(
     """Revoke the partitions of topics that the member no longer subscribes to."""
     if not goal.subscription_changed:
         return current
-    gone = {topic: owned for topic, owned in current.assigned.items() if topic not in goal.subscribed}
+    gone = {
+        topic: owned for topic, owned in current.assigned.items() if topic not in goal.subscribed
+    }
     if not gone:
         return current
     kept = {topic: owned for topic, owned in current.assigned.items() if topic in goal.subscribed}

@@ -173,7 +173,8 @@ def _encode_classic(classic: ClassicMetadata | None) -> bytes:
             b"\x00"  # To Kafka a missing tag is not null: it is a classic member without protocols.
         )
     protocols = array(
-        classic.protocols, lambda protocol: compact_string(protocol.name) + compact_bytes(protocol.metadata) + NO_TAGS
+        classic.protocols,
+        lambda protocol: compact_string(protocol.name) + compact_bytes(protocol.metadata) + NO_TAGS,
     )
     return b"\x01" + integer(classic.session_timeout_ms, 4) + protocols + NO_TAGS
 
@@ -226,7 +227,9 @@ def _encode_owned(owned: Owned) -> bytes:
         topic_id, epochs = item
         partitions = sorted(epochs)
         return (
-            topic_id.bytes + int32s(partitions) + tagged(0, int32s([epochs[index] for index in partitions]))
+            topic_id.bytes
+            + int32s(partitions)
+            + tagged(0, int32s([epochs[index] for index in partitions]))
         )
 
     return array(sorted((topic_id, dict(epochs)) for topic_id, epochs in owned.items()), encode)

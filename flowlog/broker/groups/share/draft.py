@@ -101,7 +101,9 @@ def initialized(draft: ShareDraft, created: TopicStates) -> StatesDecision:
         StatePartitions(
             initializing=_without(before.initializing, created),
             initialized=ready,
-            deleting={topic: name for topic, name in before.deleting.items() if topic not in created},
+            deleting={
+                topic: name for topic, name in before.deleting.items() if topic not in created
+            },
         )
     )
     return Decision(None, tuple(draft.records))
@@ -128,7 +130,11 @@ def deleted(draft: ShareDraft, topics: Set[UUID]) -> StatesDecision:
         StatePartitions(
             initializing=_without_topics(before.initializing, topics),
             initialized=_without_topics(before.initialized, topics),
-            deleting={topic_id: name for topic_id, name in before.deleting.items() if topic_id not in topics},
+            deleting={
+                topic_id: name
+                for topic_id, name in before.deleting.items()
+                if topic_id not in topics
+            },
         )
     )
     return Decision(None, tuple(draft.records))
@@ -140,7 +146,9 @@ def to_delete(group: ShareGroup, topics: Set[UUID]) -> list[SharePartitionKey]:
     If an earlier deletion did not finish, any partition of that topic may still have state.
     """
     states = group.state.states
-    found = {known_id: named.partitions for known_id, named in _all(states).items() if known_id in topics}
+    found = {
+        known_id: named.partitions for known_id, named in _all(states).items() if known_id in topics
+    }
     for topic_id in states.deleting.keys() & topics:
         topic = group.context.topics.with_id(topic_id)
         if topic is not None:

@@ -243,7 +243,9 @@ def on_timer(group: ShareGroup, now: Now) -> tuple[ShareRecord, ...]:
     as librdkafka does.
     """
     sessions = group.timers.sessions
-    overdue = sorted(member for member, until_ms in sessions.items() if until_ms <= now.monotonic_ms)
+    overdue = sorted(
+        member for member, until_ms in sessions.items() if until_ms <= now.monotonic_ms
+    )
     gone = [member_id for member_id in overdue if member_id in group.state.members]
     for member_id in overdue:
         del sessions[member_id]

@@ -30,10 +30,17 @@ def assign(
     given: dict[str, dict[UUID, set[int]]] = {member_id: {} for member_id in subscriptions}
     for topic_ids in _together(subscriptions):
         members = sorted(member for member, topics in subscriptions.items() if topic_ids <= topics)
-        rows = [(topic, index) for topic in sorted(topic_ids) for index in sorted(partitions.get(topic, ()))]
+        rows = [
+            (topic, index)
+            for topic in sorted(topic_ids)
+            for index in sorted(partitions.get(topic, ()))
+        ]
         for member_id, (topic_id, partition) in _distribute(members, rows, before):
             given[member_id].setdefault(topic_id, set()).add(partition)
-    return {member: {topic: frozenset(indexes) for topic, indexes in topics.items()} for member, topics in given.items()}
+    return {
+        member: {topic: frozenset(indexes) for topic, indexes in topics.items()}
+        for member, topics in given.items()
+    }
 
 
 def _together(subscriptions: Mapping[str, Set[UUID]]) -> list[frozenset[UUID]]:

@@ -89,7 +89,11 @@ def _size_bytes(log: PartitionLog, services: Services) -> int:
     """About the size of both tiers. Uploads hardly change it, so they do not delay a cut."""
     if services.tiering is None or (status := services.tiering.status(log)) is None:
         return log.size_bytes
-    later = (segment.size_bytes for segment in log.segments if segment.next_offset > status.remote_end_offset)
+    later = (
+        segment.size_bytes
+        for segment in log.segments
+        if segment.next_offset > status.remote_end_offset
+    )
     return status.remote_bytes + sum(later)
 
 

@@ -161,7 +161,9 @@ def _read_partitions(
                 size_bytes += request.min_bytes  # Return it without waiting.
             elif wanted.fetch_offset < partition.log.log_end_offset:
                 room_bytes = min(wanted.max_bytes, request.max_bytes - size_bytes)
-                row.records = records = _read_records(tracked, partition, room_bytes, request, context)
+                row.records = records = _read_records(
+                    tracked, partition, room_bytes, request, context
+                )
                 size_bytes += _size_of(records)
             else:
                 partition.watch_appends(tracked)

@@ -84,7 +84,9 @@ def _last_offset(batch: StateBatch) -> int:
 
 def _merged(batches: list[StateBatch], start_offset: int) -> list[StateBatch]:
     """Merge overlapping batches by sweeping over their boundaries."""
-    batches = [whole._replace(first_offset=max(whole.first_offset, start_offset)) for whole in batches]
+    batches = [
+        whole._replace(first_offset=max(whole.first_offset, start_offset)) for whole in batches
+    ]
     batches.sort(key=_first_offset)
     merged: list[StateBatch] = []
     for piece in _pieces(batches):

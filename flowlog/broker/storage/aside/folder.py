@@ -139,7 +139,9 @@ def read_batches(files: ReadableFiles, aside: Aside) -> Iterator[RecordBatchView
 def segment_files(files: ReadableFiles, path: str) -> list[tuple[int, str]]:
     """The base offset and path of each `.log` file, in order. Raises OSError."""
     parsed = ((names.parse(entry.name), entry.name) for entry in files.list_dir(path))
-    return sorted((parts[0], f"{path}/{name}") for parts, name in parsed if parts and parts[1] == names.LOG)
+    return sorted(
+        (parts[0], f"{path}/{name}") for parts, name in parsed if parts and parts[1] == names.LOG
+    )
 
 
 def _intact_batches(files: ReadableFiles, path: str) -> Iterator[RecordBatchView]:

@@ -126,7 +126,9 @@ class BatchCleaner:
         ]
         if not kept:
             return self._emptied(batch)
-        gets_horizon = not batch.has_delete_horizon and any(survivor.is_tombstone for survivor in kept)
+        gets_horizon = not batch.has_delete_horizon and any(
+            survivor.is_tombstone for survivor in kept
+        )
         if len(kept) == batch.record_count and not gets_horizon:
             return batch.encoded
         return self._rewritten(batch, records, kept, gets_horizon=gets_horizon)
@@ -168,7 +170,9 @@ class BatchCleaner:
         if batch.is_log_append_time:
             max_timestamp_ms = batch.max_timestamp_ms
         else:
-            max_timestamp_ms = batch.base_timestamp_ms + max(survivor.timestamp_delta for survivor in kept)
+            max_timestamp_ms = batch.base_timestamp_ms + max(
+                survivor.timestamp_delta for survivor in kept
+            )
         return _encode(
             batch,
             compress(batch.codec, body),

@@ -164,7 +164,9 @@ def _dirty_range(
     return DirtyRange(
         first_dirty_offset=first_dirty,
         first_uncleanable_offset=uncleanable,
-        clean_bytes=sum(facts.size_bytes for facts in cleanable if facts.next_offset <= first_dirty),
+        clean_bytes=sum(
+            facts.size_bytes for facts in cleanable if facts.next_offset <= first_dirty
+        ),
         dirty_bytes=dirty_bytes,
         is_overdue=now_ms - earliest_ms > config.max_compaction_lag_ms,
     )

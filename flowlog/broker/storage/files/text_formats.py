@@ -91,7 +91,10 @@ def encode_epochs(entries: Iterable[tuple[int, int]]) -> bytes:
 def decode_epochs(data: bytes) -> list[tuple[int, int]]:
     """Raises CorruptCheckpointError, also where epochs or offsets do not ascend."""
     try:
-        entries = [(int(epoch_text), int(offset_text)) for epoch_text, offset_text in decode_checkpoint(data, fields=2)]
+        entries = [
+            (int(epoch_text), int(offset_text))
+            for epoch_text, offset_text in decode_checkpoint(data, fields=2)
+        ]
     except ValueError:
         raise CorruptCheckpointError("an epoch or offset is not a number") from None
     for (epoch, start), (next_epoch, next_start) in pairwise(entries):

@@ -71,7 +71,9 @@ def read_facts(files: ReadableFiles, directory: str) -> DirectoryFacts:
             facts.findings.append(Finding(path, None, str(error)))
         else:
             rows = decode_checkpoint(data, fields=3)
-            expected = encode_checkpoint((topic, int(index), int(value)) for topic, index, value in rows)
+            expected = encode_checkpoint(
+                (topic, int(index), int(value)) for topic, index, value in rows
+            )
             facts.findings += check_canonical(path, data, expected)
     return facts
 

@@ -193,7 +193,10 @@ class LogSegment:
 
     def good_until(self, position: int) -> int:
         """Where the next damage after `position` starts; the end of the file if none is known."""
-        return next((damage.position for damage in self.damaged if damage.position > position), self.size_bytes)
+        return next(
+            (damage.position for damage in self.damaged if damage.position > position),
+            self.size_bytes,
+        )
 
     def headers(self, position: int, end: int | None = None) -> Iterator[Located]:
         """Every batch in `[position, end)`, headers only, stepping over damage that is known.
