@@ -53,7 +53,7 @@ Score: TypeAlias = Callable[[str, Unit], bytes]
 
 def assign(group: GroupSpec) -> Assignment:
     assignment: Assignment = {member_id: set() for member_id in group.members}
-    current = {p: member_id for member_id, mine in kept(group).items() for p in mine}
+    current = {partition: member_id for member_id, owned in kept(group).items() for partition in owned}
     for members, units in _pools(group):
         for unit, member_id in _assign_pool(group, members, units, current).items():
             assignment[member_id].update(unit.partitions())
@@ -73,9 +73,9 @@ def _pools(group: GroupSpec) -> Iterator[tuple[tuple[str, ...], list[Unit]]]:
     for (members, _), topic_ids in subtopologies.items():
         topics = sorted(topic_ids, key=lambda t: group.topics[t].name)
         name = group.topics[topics[0]].name
-        for n in range(max(group.topics[t].partition_count for t in topics)):
-            here = tuple(t for t in topics if n < group.topics[t].partition_count)
-            pools[members].append(Unit(name, n, here))
+        for partition in range(max(group.topics[t].partition_count for t in topics)):
+            with_partition = tuple(t for t in topics if partition < group.topics[t].partition_count)
+            pools[members].append(Unit(name, partition, here))
     for members in sorted(pools):
         yield members, sorted(pools[members])
 
@@ -99,7 +99,7 @@ def _assign_pool(
         if unit not in holders:
             member_id = max(
                 room.members_with_room(),
-                key=lambda m: (spread.has_room(m, unit), score(m, unit)),
+                key=lambda member: (spread.has_room(member, unit), score(member, unit)),
             )
             room.take(member_id)
             spread.take(member_id, unit)
@@ -109,8 +109,8 @@ def _assign_pool(
 
 def _holder(unit: Unit, current: dict[Partition, str]) -> str | None:
     """The member that owns most of the unit's partitions; ties go to the lowest id."""
-    counts = Counter(current[p] for p in unit.partitions() if p in current)
-    return max(sorted(counts), key=lambda m: counts[m], default=None)
+    counts = Counter(current[partition] for partition in unit.partitions() if partition in current)
+    return max(sorted(counts), key=lambda member: counts[member], default=None)
 
 
 class _Room:
@@ -121,7 +121,7 @@ class _Room:
         self.loads = {member_id: loads[member_id] for member_id in members}
         # Members above their share keep one extra unit, while extras remain.
         self.allowed = dict.fromkeys(members, self.share)
-        for member_id in sorted(members, key=lambda m: (-self.loads[m], m)):
+        for member_id in sorted(members, key=lambda member: (-self.loads[member], member)):
             if self.extras and self.loads[member_id] > self.share:
                 self.allowed[member_id] += 1
                 self.extras -= 1
@@ -149,22 +149,22 @@ def _shed(holders: Holders, room: _Room, sizes: Counter[str], score: Score) -> N
     Take from the member's most over-represented sub-topologies, so those spread evenly too. Within
     one, take the units for which underloaded members hash highest.
     """
-    short = [m for m in room.members_with_room() if room.loads[m] < room.share] or list(
+    short = [member for member in room.members_with_room() if room.loads[member] < room.share] or list(
         room.members_with_room()
     )
     for member_id in sorted(room.loads):
         excess = room.excess(member_id)
         if not excess:
             continue
-        mine = [unit for unit, holder in holders.items() if holder == member_id]
-        mine.sort(key=lambda u: max(score(m, u) for m in short), reverse=True)
-        left = Counter(unit.name for unit in mine)
+        owned = [unit for unit, holder in holders.items() if holder == member_id]
+        owned.sort(key=lambda u: max(score(member, u) for member in short), reverse=True)
+        left = Counter(unit.name for unit in owned)
         above_share = {}  # the sub-topology's surplus when each unit is considered
-        for unit in mine:
+        for unit in owned:
             above_share[unit] = left[unit.name] - sizes[unit.name] / len(room.loads)
             left[unit.name] -= 1
-        mine.sort(key=above_share.__getitem__, reverse=True)
-        for unit in mine[:excess]:
+        owned.sort(key=above_share.__getitem__, reverse=True)
+        for unit in owned[:excess]:
             del holders[unit]
         room.loads[member_id] -= excess
 

@@ -41,6 +41,8 @@ class GroupSpec(NamedTuple):
 
 
 class TopicSpec(NamedTuple):
+    """A topic that the group consumes."""
+
     name: str
     partition_count: int
 
@@ -66,10 +68,10 @@ def kept(group: GroupSpec) -> Assignment:
     keeps: Assignment = {}
     for member_id in sorted(group.members):
         member = group.members[member_id]
-        keeps[member_id] = mine = {
-            (topic_id, n)
-            for topic_id, n in member.assigned
-            if topic_id in member.topics and n < group.topics[topic_id].partition_count
+        keeps[member_id] = owned = {
+            (topic_id, partition)
+            for topic_id, partition in member.assigned
+            if topic_id in member.topics and partition < group.topics[topic_id].partition_count
         } - taken
-        taken |= mine
+        taken |= owned
     return keeps

@@ -7,9 +7,9 @@ from .spec import Assignor, GroupSpec, Partition
 
 def owners_without(assign: Assignor, group: GroupSpec, lost_member_id: str) -> dict[Partition, str]:
     """The owner of each partition if this member is lost and nothing else changes."""
-    left = {m: spec for m, spec in group.members.items() if m != lost_member_id}
+    left = {member: spec for member, spec in group.members.items() if member != lost_member_id}
     after = assign(group._replace(members=left))
-    return {partition: member_id for member_id, mine in after.items() for partition in mine}
+    return {partition: member_id for member_id, owned in after.items() for partition in owned}
 
 
 def inheritance(assign: Assignor, group: GroupSpec, member_id: str) -> set[Partition]:

@@ -26,19 +26,19 @@ def _same_topics(group: GroupSpec) -> Assignment:
     assignment = kept(group)
     total = sum(topic.partition_count for topic in group.topics.values())
     share, extras = divmod(total, len(assignment))
-    for member_id in sorted(assignment, key=lambda m: (-len(assignment[m]), m)):
-        mine = assignment[member_id]
-        allowed = share + (extras > 0 and len(mine) > share)
+    for member_id in sorted(assignment, key=lambda member: (-len(assignment[member]), member)):
+        owned = assignment[member_id]
+        allowed = share + (extras > 0 and len(owned) > share)
         extras -= allowed - share
-        for partition in sorted(mine)[allowed:]:
-            mine.discard(partition)
+        for partition in sorted(owned)[allowed:]:
+            owned.discard(partition)
     free = _free(group, assignment)
     for member_id in sorted(assignment):
-        mine = assignment[member_id]
-        missing = max(share - len(mine), 0)
-        if extras and len(mine) <= share:
+        owned = assignment[member_id]
+        missing = max(share - len(owned), 0)
+        if extras and len(owned) <= share:
             missing, extras = missing + 1, extras - 1
-        mine.update(free[:missing])
+        owned.update(free[:missing])
         del free[:missing]
     assert not free, f"{len(free)} partitions are left over"
     return assignment
@@ -46,16 +46,16 @@ def _same_topics(group: GroupSpec) -> Assignment:
 
 def _free(group: GroupSpec, assignment: Assignment) -> list[Partition]:
     taken = set().union(*assignment.values())
-    everything = ((t, n) for t in sorted(group.topics) for n in group.partitions(t))
+    everything = ((topic_id, number) for topic_id in sorted(group.topics) for number in group.partitions(topic_id))
     return [partition for partition in everything if partition not in taken]
 
 
 def _mixed_topics(group: GroupSpec) -> Assignment:
     assignment = kept(group)
     consumers = subscribers(group)
-    free = [p for p in _free(group, assignment) if consumers[p[0]]]
+    free = [partition for partition in _free(group, assignment) if consumers[partition[0]]]
     # Topics with few consumers first: the others can still go to underloaded members.
-    free.sort(key=lambda p: (len(consumers[p[0]]), p))
+    free.sort(key=lambda partition: (len(consumers[partition[0]]), partition))
     _assign_free(free, consumers, assignment)
     _even_out(consumers, assignment)
     return assignment
@@ -65,14 +65,14 @@ def _assign_free(
     free: list[Partition], consumers: dict[UUID, list[str]], assignment: Assignment
 ) -> None:
     heaps: dict[UUID, list[tuple[int, str]]] = {}
-    for topic_id, n in free:
+    for topic_id, partition in free:
         heap = heaps.get(topic_id)
         if heap is None:
             heap = [(len(assignment[member]), member) for member in consumers[topic_id]]
             heapq.heapify(heap)
             heaps[topic_id] = heap
         member = _least_loaded(heap, assignment)
-        assignment[member].add((topic_id, n))
+        assignment[member].add((topic_id, partition))
         heapq.heappush(heap, (len(assignment[member]), member))
 
 
@@ -98,14 +98,14 @@ def _even_out(consumers: dict[UUID, list[str]], assignment: Assignment) -> None:
 def _move_one(topic_id: UUID, members: list[str], assignment: Assignment) -> bool:
     if len(members) < 2:
         return False
-    poorest = min(members, key=lambda m: (len(assignment[m]), m))
+    poorest = min(members, key=lambda member_id: (len(assignment[member_id]), member_id))
     floor = len(assignment[poorest]) + 1
-    for member in sorted(members, key=lambda m: (-len(assignment[m]), m)):
+    for member in sorted(members, key=lambda member_id: (-len(assignment[member_id]), member_id)):
         if len(assignment[member]) <= floor:
             return False
-        mine = [partition for partition in assignment[member] if partition[0] == topic_id]
-        if mine:
-            partition = max(mine)
+        owned = [partition for partition in assignment[member] if partition[0] == topic_id]
+        if owned:
+            partition = max(owned)
             assignment[member].discard(partition)
             assignment[poorest].add(partition)
             return True
