@@ -179,7 +179,7 @@ class RecordBatchView:
 
     @property
     def last_offset(self) -> int:
-        """Inclusive."""
+        """The last offset that the batch covers, inclusive."""
         return self.base_offset + self.last_offset_delta
 
     @property
@@ -195,7 +195,7 @@ class RecordBatchView:
 
     @property
     def codec(self) -> Codec:
-        """Raises CorruptBatchError for an unknown codec."""
+        """The compression of the records. Raises CorruptBatchError for an unknown codec."""
         try:
             return _CODECS[self.attributes & CODEC_MASK]
         except IndexError:

@@ -49,7 +49,10 @@ class CommittedBatches:
 def read_committed(
     data: Buffer, offset: int, aborted: Iterable[tuple[int, int]]
 ) -> CommittedBatches:
-    """`offset`: the one that was fetched. `aborted`: pairs of producer id and first offset."""
+    """Find the committed batches in what a fetch has returned.
+
+    `offset`: the one that was fetched. `aborted`: pairs of producer id and first offset.
+    """
     found = CommittedBatches(offset)
     upcoming = sorted(((first, producer_id) for producer_id, first in aborted), reverse=True)
     aborting: set[int] = set()

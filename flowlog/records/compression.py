@@ -41,7 +41,7 @@ def compress_lz4(data: Buffer) -> bytes:
 
 
 def compress_lz4_block(block: bytes | memoryview, level: int | None = None) -> bytes:
-    """One block of the frame, at most `BLOCK_BYTES` of data."""
+    """One block of the frame, at most `LZ4_BLOCK_BYTES` of data."""
     mode: Literal["default", "high_compression"] = (
         "default" if level is None else "high_compression"
     )
@@ -113,7 +113,7 @@ def compress_snappy(data: Buffer) -> bytes:
 
 
 def compress_snappy_block(block: bytes | memoryview) -> bytes:
-    """One block with its length, at most `BLOCK_BYTES` of data."""
+    """One block with its length, at most `SNAPPY_BLOCK_BYTES` of data."""
     packed = bytes(cramjam.snappy.compress_raw(block))
     return LENGTH.pack(len(packed)) + packed
 
@@ -299,7 +299,7 @@ def decompress(codec: Codec, data: memoryview, *, max_bytes: int) -> bytes | mem
 
 
 def _joined(chunks: Iterable[bytes]) -> bytes:
-    """Unlike `bytes.join`, this does not keep the chunks beside the result."""
+    """Join the chunks. Unlike `bytes.join`, this does not keep them beside the result."""
     output = BytesIO()
     output.writelines(chunks)
     return output.getvalue()

@@ -67,7 +67,7 @@ class Shape(NamedTuple):
     @staticmethod
     def around(kind: Kind, parts: Sequence[Shape]) -> Shape:
         """A shape that is kept if one of its parts is."""
-        return Shape(kind, tuple(parts), is_kept=any(one.is_kept for one in parts))
+        return Shape(kind, tuple(parts), is_kept=any(part.is_kept for part in parts))
 
 
 class Column(NamedTuple):
