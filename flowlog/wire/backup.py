@@ -26,7 +26,10 @@ class CompletedBackup(msgspec.Struct, frozen=True):
 
 
 class Question(msgspec.Struct, frozen=True):
-    """Each question replaces the pause and the hold of the same backup; 0 ends them."""
+    """What a backup asks of a broker.
+
+    Each question replaces the pause and the hold of the same backup; 0 ends them.
+    """
 
     backup_id: UUID
     pause_ms: Annotated[int, msgspec.Meta(ge=0, le=PAUSE_MS_MAX)] = 0
@@ -56,7 +59,7 @@ class LogState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """A broker at one instant."""
+    """A broker's answer to a `Question`: its state at one instant."""
 
     cluster_id: str
     node_id: int

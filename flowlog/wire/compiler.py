@@ -1,6 +1,6 @@
-"""Compile a reader for one message at one version.
+"""Compile a reader or a writer for one message at one version.
 
-Each struct becomes one function `read_<struct>(buffer, position, end, budget)` that returns an
+Each struct is read by a function `read_<struct>(buffer, position, end, budget)` that returns an
 instance of its class and the position after it. Neighbouring fields of fixed size are unpacked
 in one call. `budget` is explained at `primitives.claim`.
 """

@@ -1,4 +1,4 @@
-"""Read Fetch requests, versions 4 to 18, by hand.
+"""Read Fetch requests and write their responses, versions 4 to 18, by hand. A request has:
 
     to 14 replica id (4); max wait (4), min bytes (4), max bytes (4), isolation level (1),
     from 7 session id and epoch (4, 4), topics: name or id, partitions (see `_PARTITION_ROWS`),
@@ -414,7 +414,7 @@ def write_fetch_response(
 
 
 class _Body:
-    """The finished buffers, and `out`, the buffer being written."""
+    """A response body in the making: the finished buffers, and `out`, the one being written."""
 
     __slots__ = ("_done", "out")
 

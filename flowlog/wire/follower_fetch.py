@@ -38,7 +38,10 @@ Wanted = tuple[tuple[int, int, int, int, int, int], int]
 
 
 class FollowerResponse(msgspec.Struct):
-    """The rows come with their topic's id, and have only the fields that a follower uses."""
+    """A Fetch response as a follower reads it.
+
+    The rows come with their topic's id, and have only the fields that a follower uses.
+    """
 
     error_code: int
     session_id: int

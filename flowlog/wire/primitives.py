@@ -1,5 +1,6 @@
-"""Readers of variable-size values, each bounded by the bytes that are really there.
+"""Readers and writers of variable-size values.
 
+Each reader is bounded by the bytes that are really there.
 All take a buffer, a position in it and, where they slice, the exclusive end of what may be read;
 they return the value and the position after it. A read past the buffer raises `IndexError` or
 `struct.error`, unknown error numbers `KeyError`, bad UTF-8 `ValueError`: `codec` turns all of

@@ -1,4 +1,4 @@
-"""A hand-written reader for Produce requests, versions 3 to 13: the hottest path.
+"""A hand-written codec for Produce, versions 3 to 13: the hottest path. A request has:
 
     transactional id, acks (2), timeout (4), topics: name or id, partitions: index (4), records
 
@@ -68,7 +68,10 @@ class ProduceTopic(msgspec.Struct):
 
 
 class ProduceRequest(msgspec.Struct):
-    """`acks` is 0 (no response), 1 (the leader has it) or -1 (all in-sync replicas have it)."""
+    """A request to append record batches to partitions.
+
+    `acks` is 0 (no response), 1 (the leader has it) or -1 (all in-sync replicas have it).
+    """
 
     transactional_id: str | None
     acks: int

@@ -21,12 +21,12 @@ class SetAside(NamedTuple):
 
 
 def encode_set_aside(rows: Sequence[SetAside]) -> bytes:
-    """Empty without rows, so that the field is not sent."""
+    """The field's bytes. They are empty without rows, so that the field is not sent."""
     return msgspec.json.encode(rows) if rows else b""
 
 
 def decode_set_aside(data: bytes) -> list[SetAside]:
-    """Raises ProtocolError."""
+    """The rows in the field's bytes. Raises ProtocolError."""
     try:
         return msgspec.json.decode(data, type=list[SetAside]) if data else []
     except msgspec.DecodeError as error:

@@ -6,7 +6,7 @@ import msgspec
 
 
 class StalledReplica(msgspec.Struct, frozen=True):
-    """`reason` is the error of the last fetch from the leader."""
+    """A replica that fails to fetch. `reason` is the error of the last fetch from the leader."""
 
     topic: str
     partition: int

@@ -24,7 +24,10 @@ class PartitionTiers(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BrokerTiers(msgspec.Struct, frozen=True):
-    """`problems` has those of the store and of this broker's followers, by what they are about."""
+    """The state of one broker's tiered storage.
+
+    `problems` has the problems of the store and of this broker's followers, by what they are about.
+    """
 
     store: str
     problems: dict[str, str]

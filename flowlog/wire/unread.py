@@ -26,7 +26,10 @@ Position = tuple[str, int, int]
 
 
 class Unread(NamedTuple):
-    """`waited_ms`: of the oldest record. With `is_lower_bound` it may have waited longer."""
+    """The records that wait behind an offset.
+
+    `waited_ms` is how long the oldest has waited. With `is_lower_bound` it may have waited longer.
+    """
 
     record_count: int
     waited_ms: int
