@@ -120,7 +120,10 @@ def find_file(
 
 
 def parse_config(path: Path, text: str, profile: str, environ: Mapping[str, str]) -> ConfigFile:
-    """Raises `ConfigError`: bad syntax, an unknown section, or no such profile."""
+    """Parse the file's text, and check its sections.
+
+    Raises `ConfigError`: bad syntax, an unknown section, or no such profile.
+    """
     import tomllib
 
     try:

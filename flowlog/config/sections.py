@@ -50,7 +50,7 @@ NO_HTTP: Final = Default("")
 
 @dataclass(frozen=True, slots=True)
 class WorkerSettings:
-    """See `App.run`."""
+    """The settings of `[worker]`. `App.run` explains each of them."""
 
     state_dir: str | None = None
     http: str | None = None
@@ -106,7 +106,7 @@ class HttpSettings:
     """Whether the user has named a login, which then takes the token's place. No key either."""
 
     def without_login(self) -> HttpSettings:
-        """For a server, which shows other servers only the token."""
+        """These settings without the user's login. A server shows other servers only the token."""
         return replace(self, own_login=None, names_login=None)
 
     @property
@@ -119,7 +119,7 @@ class HttpSettings:
 
     @property
     def scheme(self) -> str:
-        """Of a server."""
+        """The URL scheme of a server with these settings."""
         return "https" if self.certificate else "http"
 
     @property
@@ -127,7 +127,7 @@ class HttpSettings:
         return bool(self.certificate or self.ca)
 
     def tokens(self) -> list[str]:
-        """One from each line, read anew. Servers accept all of them; clients send the first.
+        """The tokens, one a line, read anew. Servers accept all of them; clients send the first.
 
         Raises:
             ConfigError: the file cannot be read, or a token is too weak.
