@@ -38,7 +38,10 @@ class _Denials:
 
 
 class Audit:
-    """A denial that repeats within `PERIOD_MS` is logged once. Changes have no such limit."""
+    """Writes the audit log.
+
+    A denial that repeats within `PERIOD_MS` is logged once. Changes have no such limit.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -101,7 +104,10 @@ def _fields(
 
 
 def _quoted(text: str) -> str:
-    """Short enough that the log's formatter does not cut it, perhaps within an escape."""
+    """The text in quotes.
+
+    It is short enough that the log's formatter does not cut it, perhaps within an escape.
+    """
     for length_max in TEXT_MAX, ESCAPED_TEXT_MAX:
         quoted = escaped(json.dumps(shortened(text, length_max), ensure_ascii=False))
         if len(quoted) <= ARGUMENT_MAX:

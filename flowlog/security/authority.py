@@ -84,7 +84,7 @@ class Authority:
 
         `former`: other authorities that may have signed it.
         """
-        if not any(is_signed_by(pem, one) for one in (self.pem, *former)):
+        if not any(is_signed_by(pem, authority_pem) for authority_pem in (self.pem, *former)):
             raise ValueError("another authority has signed it")
         old = x509.load_pem_x509_certificate(pem.encode())
         try:
@@ -95,7 +95,7 @@ class Authority:
         name = old.subject.rfc4514_string().removeprefix("CN=")
         if old.subject != _subject(name):
             raise ValueError("its subject has more than a common name")
-        hosts = dict.fromkeys([*(str(one.value) for one in names), *more_hosts])
+        hosts = dict.fromkeys([*(str(host.value) for host in names), *more_hosts])
         server_only = ExtendedKeyUsageOID.CLIENT_AUTH not in uses
         return self.issue(name, list(hosts), days=days, server_only=server_only)
 
@@ -103,12 +103,15 @@ class Authority:
 def certificates_in(pem: str) -> list[str]:
     """Each certificate of a PEM text, spelled as `Authority.pem` does. Raises ValueError."""
     found = x509.load_pem_x509_certificates(pem.encode())
-    return [one.public_bytes(serialization.Encoding.PEM).decode() for one in found]
+    return [certificate.public_bytes(serialization.Encoding.PEM).decode() for certificate in found]
 
 
 def is_signed_by(pem: str, authority_pem: str) -> bool:
-    """About the first certificate in each text. Raises ValueError if there is none."""
-    signed, signer = (x509.load_pem_x509_certificate(one.encode()) for one in (pem, authority_pem))
+    """Whether the first certificate in `authority_pem` has signed the first in `pem`.
+
+    Raises ValueError if a text has none.
+    """
+    signed, signer = (x509.load_pem_x509_certificate(text.encode()) for text in (pem, authority_pem))
     try:
         signed.verify_directly_issued_by(signer)
     except (InvalidSignature, ValueError, TypeError):

@@ -16,10 +16,13 @@ HELP: Final = {
 
 
 def expiry_values() -> dict[str, dict[tuple[str, ...], float]]:
-    """By metric and label values. Of certificates with the same labels, the first to expire counts."""
-    latest_first = sorted(certificates_in_use(), key=lambda one: one.end, reverse=True)
-    found = {(one.store, one.subject): one for one in latest_first}
+    """The times, by metric and label values.
+
+    Of certificates with the same labels, the first to expire counts.
+    """
+    latest_first = sorted(certificates_in_use(), key=lambda certificate: certificate.end, reverse=True)
+    found = {(certificate.store, certificate.subject): certificate for certificate in latest_first}
     return {
-        EXPIRY: {labels: one.end.timestamp() for labels, one in found.items()},
-        RENEWAL: {labels: one.renewal.timestamp() for labels, one in found.items()},
+        EXPIRY: {labels: certificate.end.timestamp() for labels, certificate in found.items()},
+        RENEWAL: {labels: certificate.renewal.timestamp() for labels, certificate in found.items()},
     }

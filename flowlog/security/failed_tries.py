@@ -52,7 +52,10 @@ class FailedTries:
 
 
 def _client_of(host: str) -> str:
-    """One IPv6 client has a whole network of addresses."""
+    """The client that a host's tries count for.
+
+    One IPv6 client has a whole network of addresses.
+    """
     try:
         address = ip_address(host)
     except ValueError:

@@ -44,7 +44,7 @@ class Resource:
         self._tls = Tls(TlsSettings(trust_store=trust_store), is_server=False) if is_https else None
 
     def __str__(self) -> str:
-        """Without the parts that may hold a secret."""
+        """The URL, without the parts that may hold a secret."""
         return f"{self._url.scheme}://{self._url.netloc.rpartition('@')[2]}{self._url.path}"
 
     def read(self, form: Mapping[str, str] | None = None, authorization: str = "") -> bytes:

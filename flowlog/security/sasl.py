@@ -153,6 +153,6 @@ def _token_source(properties: Mapping[str, Any]) -> Callable[[], Token]:
         secret=text("client.secret") or text("client.credentials.client.secret"),
         scope=text("scope"),
     )
-    pairs = (one.strip().partition("=") for one in text("extensions").split(",") if one.strip())
+    pairs = (pair.strip().partition("=") for pair in text("extensions").split(",") if pair.strip())
     extensions = {key: value for key, _, value in pairs}
     return lambda: (tokens.get(), extensions)

@@ -17,7 +17,7 @@ SALT_BYTES: Final = 24
 
 
 class Scram(NamedTuple):
-    """One mechanism."""
+    """A SCRAM mechanism: its name, Kafka's number for it, and its hash function."""
 
     name: str
     number: int
@@ -29,10 +29,10 @@ class Scram(NamedTuple):
 
 
 SCRAMS: Final = {
-    one.name: one
-    for one in (Scram("SCRAM-SHA-256", 1, "sha256"), Scram("SCRAM-SHA-512", 2, "sha512"))
+    scram.name: scram
+    for scram in (Scram("SCRAM-SHA-256", 1, "sha256"), Scram("SCRAM-SHA-512", 2, "sha512"))
 }
-SCRAMS_BY_NUMBER: Final = {one.number: one for one in SCRAMS.values()}
+SCRAMS_BY_NUMBER: Final = {scram.number: scram for scram in SCRAMS.values()}
 
 
 def new_salt() -> bytes:

@@ -108,7 +108,7 @@ class Store:
         with self.parsing():
             key, own, others = load_key_and_certificates(content, self._password.encode() or None)
         pem, pkcs8 = formats.Encoding.PEM, formats.PrivateFormat.PKCS8
-        blocks = [one.public_bytes(pem) for one in (own, *others) if one]
+        blocks = [certificate.public_bytes(pem) for certificate in (own, *others) if certificate]
         blocks += [key.private_bytes(pem, pkcs8, formats.NoEncryption())] if key else []
         return b"".join(blocks)
 

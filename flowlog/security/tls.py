@@ -72,7 +72,7 @@ class Validity(NamedTuple):
 
 
 class Tls:
-    """May be used from any thread."""
+    """A TLS context that is built anew when its files change. It may be used from any thread."""
 
     def __init__(self, settings: TlsSettings, *, is_server: bool) -> None:
         """Raises ConfigError if a store cannot be used."""
@@ -98,12 +98,15 @@ class Tls:
             return self._context
 
     def certificates(self) -> list[Validity]:
-        """Those that a new connection depends on. A file that was refused is not among them."""
+        """The certificates that a new connection depends on, without any from a refused file."""
         self.current()
         return self._certificates
 
     def fixed_context(self) -> ssl.SSLContext:
-        """For a server that takes one context for good: each handshake switches to the current one."""
+        """A context that switches to the current one in each handshake.
+
+        It is for a server that takes one context for good.
+        """
 
         def switch(connection: Any, _name: str | None, _context: object) -> None:
             connection.context = self.current()
@@ -153,13 +156,13 @@ class Tls:
         if now_s < self._next_warning_s:
             return
         self._next_warning_s, now = now_s + WARN_EVERY_S, datetime.now(UTC)
-        for one in self._certificates:
-            if now > one.renewal:
+        for certificate in self._certificates:
+            if now > certificate.renewal:
                 logger.warning(
                     "tls: the certificate of %s %s at %s",
-                    one.subject,
-                    "expires" if one.end > now else "expired",
-                    f"{one.end:%Y-%m-%d %H:%M} UTC",
+                    certificate.subject,
+                    "expires" if certificate.end > now else "expired",
+                    f"{certificate.end:%Y-%m-%d %H:%M} UTC",
                 )
 
     def _build(self, own: Contents, trusted: Contents) -> tuple[ssl.SSLContext, list[Validity]]:
@@ -182,7 +185,7 @@ def certificates_in_use() -> list[Validity]:
     """The certificates of every `Tls` in this process."""
     with _in_use_lock:
         contexts = list(_in_use)
-    return [one for tls in contexts for one in tls.certificates()]
+    return [certificate for tls in contexts for certificate in tls.certificates()]
 
 
 def _server_context(settings: TlsSettings) -> ssl.SSLContext:
@@ -210,7 +213,10 @@ def _client_context(settings: TlsSettings) -> ssl.SSLContext:
 
 
 def _load_authorities(context: ssl.SSLContext, store: Store, contents: Contents) -> list[Validity]:
-    """Returns the one that lasts longest: in a bundle of many, some have always expired."""
+    """Trust the store's authorities.
+
+    Returns only the one that lasts longest: in a bundle of many, some have always expired.
+    """
 
     def time_of(text: Any) -> datetime:
         return datetime.fromtimestamp(ssl.cert_time_to_seconds(text), UTC)
@@ -222,17 +228,20 @@ def _load_authorities(context: ssl.SSLContext, store: Store, contents: Contents)
     found = [
         Validity(
             f"the authority in {store}",
-            time_of(one["notBefore"]),
-            time_of(one["notAfter"]),
+            time_of(authority["notBefore"]),
+            time_of(authority["notAfter"]),
             str(store),
         )
-        for one in context.get_ca_certs()
+        for authority in context.get_ca_certs()
     ]
-    return sorted(found, key=lambda one: one.end)[-1:]
+    return sorted(found, key=lambda authority: authority.end)[-1:]
 
 
 def _load_key(context: ssl.SSLContext, store: Store, contents: Contents) -> list[Validity]:
-    """`ssl` reads keys only from PEM files. The key is in one briefly, under a random password."""
+    """Give the context its key and certificates, and return when each certificate is valid.
+
+    `ssl` reads keys only from PEM files. The key is in one briefly, under a random password.
+    """
     from cryptography.hazmat.primitives import serialization as formats
     from cryptography.x509 import load_pem_x509_certificates
 
@@ -253,12 +262,12 @@ def _load_key(context: ssl.SSLContext, store: Store, contents: Contents) -> list
     with store.parsing():
         return [
             Validity(
-                one.subject.rfc4514_string(),
-                one.not_valid_before_utc,
-                one.not_valid_after_utc,
+                certificate.subject.rfc4514_string(),
+                certificate.not_valid_before_utc,
+                certificate.not_valid_after_utc,
                 str(store),
             )
-            for one in load_pem_x509_certificates(chain)
+            for certificate in load_pem_x509_certificates(chain)
         ]
 
 
