@@ -108,7 +108,7 @@ def _tls(ca: str) -> Tls:
 
 
 def _login_for(access: HttpSettings, address: str, *, is_trusted: bool) -> Callable[[], str] | None:
-    """None if the request carries the token."""
+    """The function that gives the user's own login; None if the request carries the token."""
     if not _has_readable_token(access):
         return access.own_login
     if access.names_login is None or not access.names_login():

@@ -76,7 +76,10 @@ class Caller:
         self.admitted = rule, given
 
     async def in_thread(self, ask: Callable[[], T]) -> T:
-        """For what asks the cluster. It has its own threads, so probes and metrics never wait for it."""
+        """Run a call that asks the cluster.
+
+        Such calls have their own threads, so probes and metrics never wait for them.
+        """
         limiter = None if self.actor is UNRESTRICTED else self.threads
         return await anyio.to_thread.run_sync(ask, abandon_on_cancel=True, limiter=limiter)
 
@@ -95,7 +98,7 @@ class Caller:
 
     @contextmanager
     def auditing(self, api: str, detail: str = "") -> Iterator[None]:
-        """Around the change that the request was admitted for. Brokers audit a `filtered` one."""
+        """Audit the change that the request was admitted for. Brokers audit a `filtered` one."""
         assert self.admitted is not None
         rule, given = self.admitted
         needed = rule(given)

@@ -23,7 +23,7 @@ WATCH_S: Final = 1.0
 
 
 class GatedAnswer:
-    """An ASGI app for one request."""
+    """An ASGI app that answers one request, but only while its caller has the right to it."""
 
     def __init__(self, app: ASGIApp, confirm: Callable[[], Awaitable[object]]) -> None:
         """`confirm` raises `FlowlogError` once the caller's login has ended."""

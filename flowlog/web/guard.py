@@ -23,7 +23,10 @@ READING_METHODS: Final = ("GET", "HEAD", "OPTIONS")
 
 
 class Guard:
-    """ASGI middleware. Names are checked on loopback, and everywhere if any are allowed."""
+    """ASGI middleware that refuses foreign host names, foreign pages' changes, and long URLs.
+
+    Names are checked on loopback, and everywhere if any are allowed.
+    """
 
     def __init__(self, app: ASGIApp, *, own_name: str, allowed: Iterable[str]) -> None:
         """`own_name`: the host that the server was told to listen at. `allowed` may hold `*`."""

@@ -53,7 +53,7 @@ _UNCHECKED: Final = "the cluster cannot be asked about logins at the moment"
 
 
 class Login:
-    """ASGI middleware; see the module."""
+    """ASGI middleware that identifies the caller, and asks for a login where one is missing."""
 
     def __init__(
         self,
@@ -123,7 +123,9 @@ class Login:
         return GatedAnswer(self._app, confirm)
 
     async def _check(self, request: Request, secret: PersonalSecret) -> Actor:
-        """Raises `ClientError`. Tokens and passwords have separate limits on wrong tries.
+        """Find out whose secret this is.
+
+        Raises `ClientError`. Tokens and passwords have separate limits on wrong tries.
 
         So people who mistype do not lock out the workers or Prometheus on their machine.
         """
@@ -173,7 +175,7 @@ class Login:
         return True
 
     async def _resume(self, secret: PersonalSecret, is_token: bool) -> Actor | None:
-        """None if a secret that was right is no longer."""
+        """The actor of a secret that was right before; None if it is no longer right."""
         if is_token:
             return UNRESTRICTED if secret.text in self._tokens else None
         logins = self._logins()
@@ -271,7 +273,10 @@ class _KnownTokens:
 
 
 async def _ask(log_in: Callable[[], Person], threads: anyio.CapacityLimiter) -> Person:
-    """The cluster's own words go only to the log: a stranger must not learn its addresses."""
+    """Run a login to the cluster in a thread.
+
+    The cluster's own words go only to the log: a stranger must not learn its addresses.
+    """
     try:
         return await anyio.to_thread.run_sync(log_in, abandon_on_cancel=True, limiter=threads)
     except TooManyTriesError:
@@ -299,7 +304,10 @@ def _host_of(request: Request) -> str:
 
 
 def _is_private(request: Request) -> bool:
-    """uvicorn takes the scheme and the client from the headers of a proxy on this machine."""
+    """Whether the request came over TLS, or from this machine.
+
+    uvicorn takes the scheme and the client from the headers of a proxy on this machine.
+    """
     return request.scope["scheme"] == "https" or is_loopback(_host_of(request))
 
 
@@ -309,7 +317,7 @@ def _digest(text: str) -> bytes:
 
 
 def _cookie_name(request: Request) -> str:
-    """All ports of a host share their cookies."""
+    """The session cookie's name. It has the port, as all ports of a host share their cookies."""
     return f"flowlog_{request.scope['server'][1]}"
 
 

@@ -45,7 +45,10 @@ _FOR_PEOPLE: Final = """<label for="user">User</label>
 def ask_for_login(
     request: Request, target: str, problem: str, *, status: int, wait_s: int, takes_passwords: bool
 ) -> Response:
-    """`target` is where the form leads. `problem` is empty if no login was tried."""
+    """The response that asks for a login.
+
+    `target` is where the form leads. `problem` is empty if no login was tried.
+    """
     headers = {"cache-control": "no-store"} | ({"retry-after": str(wait_s)} if wait_s else {})
     # A browser would answer a Basic challenge with a dialog of its own.
     is_browser = request.headers.get("user-agent", "").startswith("Mozilla")
