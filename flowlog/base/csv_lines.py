@@ -16,15 +16,15 @@ Texts = Sequence[str | None]
 
 
 def csv_file_lines(columns: Sequence[Texts], *, keeps_formulas: bool) -> list[str]:
-    """With their ends. None is blank, because readers skip a blank line."""
+    """The lines with their ends. No line is blank, because readers skip a blank line."""
     lines = csv_lines(columns, keeps_formulas=keeps_formulas)
     return [f"{line}\r\n" if line else '""\r\n' for line in lines]
 
 
 def csv_lines(columns: Sequence[Texts], *, keeps_formulas: bool) -> list[str]:
-    """Without their ends. Null is an empty cell, and empty text is two quotes."""
+    """The lines without their ends. Null is an empty cell, and empty text is two quotes."""
     return list(
-        map(",".join, zip(*(_csv_cells(one, keeps_formulas) for one in columns), strict=True))
+        map(",".join, zip(*(_csv_cells(column, keeps_formulas) for column in columns), strict=True))
     )
 
 
@@ -33,15 +33,15 @@ def _csv_cells(texts: Texts, keeps_formulas: bool) -> list[str]:
     whole = "\0".join(["", *present, ""])
     has_nul = whole.count("\0") > len(present) + 1
     if not keeps_formulas and (has_nul or _MAY_RUN.search(whole)):
-        texts = [one and without_formula(one) for one in texts]
-    if any(one in whole for one in _SPECIAL):
+        texts = [text and without_formula(text) for text in texts]
+    if any(character in whole for character in _SPECIAL):
         needs_quotes = _NEEDS_QUOTES.search
-        texts = ['"' + t.replace('"', '""') + '"' if t and needs_quotes(t) else t for t in texts]
+        texts = ['"' + text.replace('"', '""') + '"' if text and needs_quotes(text) else text for text in texts]
     elif len(present) == len(texts) and texts is given:
         return present
-    return ["" if one is None else one or '""' for one in texts]
+    return ["" if text is None else text or '""' for text in texts]
 
 
 def without_formula(text: str) -> str:
-    """With a leading apostrophe if a spreadsheet would run it as a formula."""
+    """The text, with a leading apostrophe if a spreadsheet would run it as a formula."""
     return f"'{text}" if _FORMULA.match(text) and not _NEGATIVE_NUMBER.fullmatch(text) else text

@@ -137,7 +137,7 @@ def text_lines(line: str) -> list[str]:
 
 
 def _write(line: str, stream: TextIO) -> None:
-    """In a single write: a process that waits for this line may close the pipe right after it."""
+    """Write a line in one call: a process that waits for it may close the pipe right after it."""
     stream.write(f"{line}\n")
     stream.flush()
 
@@ -176,7 +176,7 @@ class LineFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """One object a line, in ASCII. What a caller passes as `extra=` becomes fields."""
+    """Formats each line as one JSON object, in ASCII. A caller's `extra=` becomes fields."""
 
     def format(self, record: logging.LogRecord) -> str:
         fields = {
@@ -245,7 +245,10 @@ class _Shortened:
 
 
 class Sparingly(logging.Filter):
-    """For a logger, whatever its handlers: one line with this beginning passes per `PERIOD_S`."""
+    """A filter that passes one line with this beginning per `PERIOD_S`, and all other lines.
+
+    It is added to a logger, so it works with any handlers.
+    """
 
     def __init__(self, beginning: str) -> None:
         super().__init__()

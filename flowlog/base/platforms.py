@@ -36,7 +36,7 @@ def unsupported_reason() -> str | None:
 
 @contextmanager
 def naming_platform() -> Iterator[None]:
-    """For use as a library: an unexpected error gets a note if this platform is not supported.
+    """Add a note to an unexpected error if this platform is not supported. For use as a library.
 
     Nothing is refused in advance, since parts of flowlog may work there.
     """

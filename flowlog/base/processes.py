@@ -42,7 +42,10 @@ class ChildProcess(subprocess.Popen[bytes]):
         descriptors: Sequence[int] = (),
         own_session: bool = False,
     ) -> None:
-        """With `own_session`, Ctrl-C reaches only the parent, which stops its children in order."""
+        """Start the child.
+
+        With `own_session`, Ctrl-C reaches only the parent, which stops its children in order.
+        """
         super().__init__(
             command,
             stdin=subprocess.PIPE,

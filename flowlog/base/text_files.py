@@ -239,7 +239,7 @@ def check_encoding(name: str) -> str:
 
 
 class _LineTooLongError(Exception):
-    """For the caller, which knows the line's number."""
+    """A line exceeds the limit. It is reported by the caller, which knows the line's number."""
 
 
 def _too_long(place: str, max_bytes: int) -> FlowlogError:
@@ -301,12 +301,12 @@ def _encoding_of(sample: bytes, named: str | None) -> str:
         if sample.startswith("\ufeff".encode(encoding)):
             return encoding
     if named is None:
-        candidates = [one for one in _WIDE_ENCODINGS if b"\0" in sample and _fits(sample, one)]
+        candidates = [candidate for candidate in _WIDE_ENCODINGS if b"\0" in sample and _fits(sample, candidate)]
     elif (named := check_encoding(named)) in ("utf-16", "utf-32"):
         candidates = [f"{named}-le", f"{named}-be"]
     else:
         return named.removesuffix("-sig")
-    return max(candidates, key=lambda one: _ascii_count(_decoded(sample, one)), default="utf-8")
+    return max(candidates, key=lambda candidate: _ascii_count(_decoded(sample, candidate)), default="utf-8")
 
 
 def _fits(sample: bytes, encoding: str) -> bool:

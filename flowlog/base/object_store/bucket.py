@@ -54,16 +54,18 @@ T = TypeVar("T")
 
 
 class _Clients(NamedTuple):
+    """boto3's clients. `uploader` does not sign payloads, and is for verified uploads."""
+
     client: Any
     uploader: Any
 
 
 class _NoCredentialsError(ObjectStoreError):
-    """Their source has failed, and may work later."""
+    """The source of the credentials has failed, and may work later."""
 
 
 class BucketStore:
-    """The objects under a prefix."""
+    """An `ObjectStore` of the objects under one prefix of a bucket."""
 
     def __init__(
         self, bucket: str, prefix: str, settings: Mapping[str, str], *, fails_fast: bool
@@ -97,7 +99,11 @@ class BucketStore:
         return self._connect().uploader
 
     def _connect(self) -> _Clients:
-        """A client keeps the credentials that it found first, even if none, or expired ones from a file."""
+        """The clients, which are made anew while credentials are missing or expired.
+
+        A client keeps the credentials that it found first, even if none, or expired ones from a
+        file.
+        """
         with self._connecting:
             is_due = self._needs_credentials and monotonic() >= self._connected_s + RECONNECT_S
             if self._clients is None or is_due:
@@ -236,8 +242,8 @@ class BucketStore:
             for page in self._client.get_paginator("list_objects_v2").paginate(
                 Bucket=self._bucket, Prefix=start + prefix, Delimiter="/"
             ):
-                found |= {one["Key"]: one["Size"] for one in page.get("Contents", ())}
-                found |= {one["Prefix"]: 0 for one in page.get("CommonPrefixes", ())}
+                found |= {entry["Key"]: entry["Size"] for entry in page.get("Contents", ())}
+                found |= {entry["Prefix"]: 0 for entry in page.get("CommonPrefixes", ())}
         return {key[len(start) :].rstrip("/"): size for key, size in found.items() if key != start}
 
     def move(self, source: str, target: str) -> None:
@@ -291,7 +297,10 @@ class BucketStore:
         )
 
     def _put_lock(self, **condition: str) -> bool:
-        """The content differs each time, and so does the ETag."""
+        """Write the lock if the condition holds.
+
+        The content differs each time, and so does the ETag.
+        """
         content = self._owner + b" " + uuid4().hex.encode()
         return self.put(LOCK, content, **condition) or self._get(LOCK)[0] == content
 
@@ -408,7 +417,10 @@ class _StreamedBody(io.RawIOBase):
 
 
 class _ObjectUpload:
-    """Kept in memory until it is complete, so that boto3 can repeat its one request."""
+    """An `Upload` that stays in memory until it is complete, so that boto3 can repeat it.
+
+    It takes one request.
+    """
 
     def __init__(self, bucket: BucketStore, path: str) -> None:
         self._bucket, self._path, self._content = bucket, path, io.BytesIO()

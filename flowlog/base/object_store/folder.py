@@ -29,7 +29,10 @@ _ABANDONED_S: Final = 3600.0
 
 
 class FolderStore:
-    """The lock is the operating system's, so it ends with its process. `create` needs hard links."""
+    """An `ObjectStore` of the files in a folder.
+
+    The lock is the operating system's, so it ends with its process. `create` needs hard links.
+    """
 
     def __init__(self, path: str, *, is_private: bool, scratch: str) -> None:
         self._root = Path(path).expanduser().absolute()
@@ -197,6 +200,8 @@ class FolderStore:
 
 
 class _FileUpload:
+    """An `Upload` that writes straight to its file."""
+
     def __init__(self, path: Path, file: BinaryIO) -> None:
         self.path, self._file = path, file
 
@@ -229,7 +234,7 @@ def check_writable(folder: str) -> None:
     """Raise ObjectStoreError unless this user can write to the folder, or create it. Writes nothing."""
     path = Path(folder).absolute()
     with _named(path):
-        nearest = next(one for one in (path, *path.parents) if one.exists())
+        nearest = next(candidate for candidate in (path, *path.parents) if candidate.exists())
         if not nearest.is_dir():
             raise NotADirectoryError
         if not os.access(nearest, os.W_OK | os.X_OK, effective_ids=True):
