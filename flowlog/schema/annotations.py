@@ -57,7 +57,7 @@ def describe(annotation: Any) -> DataType:
     `Annotated[X, DataType(...)]` states the type directly.
     """
     described = _AnnotationReader([]).read(annotation)
-    models = [one.cls for one in described.walk() if pydantic_fields(one.cls) is not None]
+    models = [part.cls for part in described.walk() if pydantic_fields(part.cls) is not None]
     return _AnnotationReader(models).read(annotation) if models else described
 
 
@@ -69,9 +69,9 @@ def field_annotations(annotation: Any) -> dict[str, Any]:
     record = describe(annotation)
     keeps_notes = hasattr(record.cls, "__struct_config__")
     return {
-        one.name: one.type.annotation if keeps_notes else _without_notes(one.type.annotation)
-        for one in record.fields
-        if one.type.annotation is not None
+        field.name: field.type.annotation if keeps_notes else _without_notes(field.type.annotation)
+        for field in record.fields
+        if field.type.annotation is not None
     }
 
 
@@ -82,6 +82,8 @@ def is_message(annotation: Any) -> bool:
 
 
 class _AnnotationReader:
+    """Turns an annotation, and all annotations within it, into a `DataType`."""
+
     def __init__(self, models: list[Any]) -> None:
         """`models`: the pydantic classes in the type. If there is one, pydantic writes all of it."""
         self._is_pydantic = bool(models)
@@ -98,9 +100,9 @@ class _AnnotationReader:
         if origin is Annotated:
             return reduce(_with_note, arguments[1:], self.read(arguments[0]))
         if origin in (typing.Union, types.UnionType):
-            return union_of(self.read(one) for one in arguments if one is not msgspec.UnsetType)
+            return union_of(self.read(argument) for argument in arguments if argument is not msgspec.UnsetType)
         if origin is Literal:
-            return _choice([one for one in arguments if one is not None]).optional(
+            return _choice([argument for argument in arguments if argument is not None]).optional(
                 None in arguments
             )
         if hint is None or hint is types.NoneType:
@@ -149,7 +151,7 @@ class _AnnotationReader:
         return DataType(
             "record",
             name=_name(hint),
-            fields=tuple(self._field(cls, hint, one) for one in fields),
+            fields=tuple(self._field(cls, hint, field) for field in fields),
             form="root" if is_root else "array" if is_array else "object",
             tag=(config.tag_field, config.tag) if config and config.tag_field else None,
             omits_defaults=bool(config and config.omit_defaults),
@@ -158,7 +160,7 @@ class _AnnotationReader:
     def _spelling(self, kind: Kind) -> str:
         if kind != "bytes":
             return "iso8601" if kind == "duration" else ""
-        configs = [one.model_config for one in self._enclosing if hasattr(one, "model_config")]
+        configs = [enclosing.model_config for enclosing in self._enclosing if hasattr(enclosing, "model_config")]
         return str(configs[-1].get("ser_json_bytes", "utf8")) if configs else "utf8"
 
     def _field(self, cls: Any, owner: Any, field: ClassField) -> DataField:
@@ -176,7 +178,7 @@ class _AnnotationReader:
             described,
             alias=None if stored_name == field.name else stored_name,
             other_names=tuple(
-                one for one in dict.fromkeys(field.other_names) if one != stored_name
+                name for name in dict.fromkeys(field.other_names) if name != stored_name
             ),
             is_required=not (has_default or field.may_be_unset),
             default=default,
@@ -186,7 +188,10 @@ class _AnnotationReader:
         )
 
     def _default(self, field: ClassField) -> str | None:
-        """No factory is called: its result could differ at each start."""
+        """The field's default as JSON; None if it has no fixed one.
+
+        No factory is called: its result could differ at each start.
+        """
         if field.default is not NO_DEFAULT:
             try:
                 plain = msgspec.to_builtins(field.default, str_keys=True, enc_hook=self._dump)
@@ -194,12 +199,12 @@ class _AnnotationReader:
                 return None
             is_set = isinstance(field.default, abc.Set)
             return json.dumps(
-                sorted(plain, key=lambda one: (len(str(one)), str(one))) if is_set else plain
+                sorted(plain, key=lambda element: (len(str(element)), str(element))) if is_set else plain
             )
         made = self.read(field.factory) if isinstance(field.factory, type) else ANY_JSON
         if made.kind != "record" or made.form != "object":
             return {"list": "[]", "set": "[]", "map": "{}"}.get(made.kind)
-        fixed = {one.stored_name: json.loads(one.default) for one in made.fields if one.default}
+        fixed = {inner.stored_name: json.loads(inner.default) for inner in made.fields if inner.default}
         return json.dumps(fixed) if len(fixed) == len(made.fields) and not made.tag else None
 
     def _dump(self, value: Any) -> Any:
@@ -216,7 +221,7 @@ def _name(hint: Any) -> str:
 
 
 def _choice(members: list[Any]) -> DataType:
-    values = tuple(one.value if isinstance(one, enum.Enum) else one for one in members)
+    values = tuple(member.value if isinstance(member, enum.Enum) else member for member in members)
     classes = set(map(type, values))
     if classes in ({str}, {int}):
         return DataType("text" if str in classes else "int", symbols=values, cls=type(members[0]))
@@ -240,7 +245,7 @@ def _with_note(described: DataType, note: Any) -> DataType:
         return replace(described, spelling="base64" if "Url" in note.encoder.__name__ else "")
     names = _NOTES.get(described.kind, {})
     found: dict[str, Any] = {ours: getattr(note, theirs, None) for theirs, ours in names.items()}
-    return replace(described, **{name: one for name, one in found.items() if one is not None})
+    return replace(described, **{name: value for name, value in found.items() if value is not None})
 
 
 def _without_notes(hint: Any) -> Any:

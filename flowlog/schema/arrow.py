@@ -52,9 +52,9 @@ _KINDS: Final[dict[Kind, tuple[str, ...]]] = {
 def arrow_type(described: DataType, use: ArrowUse = "file") -> Any:
     """The type of a column for such values. A type that Arrow lacks is JSON text."""
     if described.fields:
-        return pa.struct([(one.name, arrow_type(one.type, use)) for one in described.fields])
+        return pa.struct([(field.name, arrow_type(field.type, use)) for field in described.fields])
     if described.kind in ("list", "set", "map") and _has_own_type(described, use):
-        parts = [arrow_type(one, use) for one in described.items]
+        parts = [arrow_type(part, use) for part in described.items]
         if use != "frame":
             return pa.map_(*parts) if described.kind == "map" else pa.list_(*parts)
         if described.kind == "map":
@@ -73,13 +73,16 @@ def arrow_type(described: DataType, use: ArrowUse = "file") -> Any:
 
 
 def _has_own_type(collection: DataType, use: ArrowUse) -> bool:
-    """Steps on frames are written for sets, tuples and dicts as JSON text; Polars has no maps."""
+    """Whether a list, set or map gets an Arrow type of its own, instead of JSON text.
+
+    Steps on frames are written for sets, tuples and dicts as JSON text; Polars has no maps.
+    """
     if use == "frame":
         is_bare = list in (collection.annotation, *typing.get_args(collection.annotation))
         is_bare &= collection.items[0].kind == "json"
         is_list = collection.kind == "list" and collection.cls in (list, None) and not is_bare
         return is_list or bool(collection.name)
-    return use == "query" or all(one.kind != "json" for one in collection.items)
+    return use == "query" or all(part.kind != "json" for part in collection.items)
 
 
 def _decimal_type(described: DataType, use: ArrowUse) -> Any:
@@ -91,7 +94,7 @@ def _decimal_type(described: DataType, use: ArrowUse) -> Any:
 
 def record_of_arrow(fields: Iterable[Any]) -> DataType:
     """The type of the rows of a schema, or of a struct."""
-    return DataType("record", fields=tuple(DataField(one.name, _of_field(one)) for one in fields))
+    return DataType("record", fields=tuple(DataField(field.name, _of_field(field)) for field in fields))
 
 
 def type_of_arrow(held: Any) -> DataType:

@@ -73,7 +73,10 @@ def scale_of(scale: Scale | None, name: str) -> int | None:
 
 
 def avro_schema(described: DataType, title: str, scale: Scale | None = None) -> Any:
-    """`title` names the type. Raises ConfigError for a type that Avro cannot hold."""
+    """The Avro schema of a type.
+
+    `title` names the type. Raises ConfigError for a type that Avro cannot hold.
+    """
     return _SchemaWriter(scale).schema(described, title)
 
 
@@ -83,7 +86,7 @@ def type_of_avro(
     """The type of a schema as fastavro has parsed it. `named` has the definitions by full name."""
     within = within or Expansion()
     if isinstance(schema, list):
-        return union_of(type_of_avro(one, named, within) for one in schema)
+        return union_of(type_of_avro(branch, named, within) for branch in schema)
     if schema in within.enclosing:
         return DataType("reference", name=schema)
     own = named.get(schema, {"type": schema}) if isinstance(schema, str) else schema
@@ -120,6 +123,8 @@ def _field_of(field: Any, described: DataType) -> DataField:
 
 
 class _SchemaWriter:
+    """Writes the Avro schema of one type. A named type is defined where it is first used."""
+
     def __init__(self, scale: Scale | None) -> None:
         self._scale = scale
         self._owners: dict[str, Any] = {}
@@ -127,13 +132,13 @@ class _SchemaWriter:
         self._named: dict[str, Any] = {}
 
     def schema(self, described: DataType, path: str) -> Any:
-        """`path` is Class.field."""
+        """The schema of a type. `path` is Class.field."""
         members = described.items if described.kind == "union" else [described]
-        schemas = [self._member(one, path) for one in members]
+        schemas = [self._member(member, path) for member in members]
         if described.is_optional and described.kind != "null":
             schemas.insert(0, "null")
-        schemas = [one for part in schemas for one in (part if isinstance(part, list) else [part])]
-        names = [one if isinstance(one, str) else one.get("name", one["type"]) for one in schemas]
+        schemas = [branch for part in schemas for branch in (part if isinstance(part, list) else [part])]
+        names = [branch if isinstance(branch, str) else branch.get("name", branch["type"]) for branch in schemas]
         if len(set(names)) < len(names):
             raise _refused(path, "two types of its union are the same in Avro")
         return schemas if len(schemas) > 1 else schemas[0]
@@ -199,7 +204,7 @@ class _SchemaWriter:
         return is_new
 
     def _field(self, field: DataField, path: str) -> dict[str, Any]:
-        """A union's default must be of its first type."""
+        """A field's type and default. A union's default must be of its first type."""
         schema = self.schema(field.type, path)
         if field.default is None:
             return {"type": schema}
@@ -207,12 +212,12 @@ class _SchemaWriter:
         if isinstance(schema, list):
             kinds = (kind for kind, cls in SCALAR_CLASSES.items() if type(default) is cls)
             own = "null" if default is None else _SCHEMAS.get(next(kinds, "json"))
-            schema = sorted(schema, key=lambda one: (one != own, one == "null"))
+            schema = sorted(schema, key=lambda branch: (branch != own, branch == "null"))
         for first in schema if isinstance(schema, list) else [schema]:
             with suppress(ValueError, KeyError, msgspec.ValidationError):
                 encoded = self._default(first, default)
                 if isinstance(schema, list):
-                    schema = [first, *(one for one in schema if one is not first)]
+                    schema = [first, *(branch for branch in schema if branch is not first)]
                 return {"type": schema, "default": encoded}
         raise _refused(path, f"its default {field.default} does not fit its Avro type")
 
@@ -221,13 +226,13 @@ class _SchemaWriter:
         if plain is None:
             return None
         if isinstance(schema, list):
-            return self._default(next(one for one in schema if one != "null"), plain)
+            return self._default(next(branch for branch in schema if branch != "null"), plain)
         own = self._named.get(schema, {"type": schema}) if isinstance(schema, str) else schema
         if isinstance(plain, dict):
-            types = {one["name"]: one["type"] for one in own.get("fields", ())}
+            types = {field["name"]: field["type"] for field in own.get("fields", ())}
             return {n: self._default(types.get(n) or own["values"], plain[n]) for n in plain}
         if isinstance(plain, list):
-            return [self._default(own["items"], one) for one in plain]
+            return [self._default(own["items"], element) for element in plain]
         if isinstance(plain, str) and "logicalType" in own:
             from fastavro.write import LOGICAL_WRITERS
 

@@ -25,20 +25,20 @@ class ClassField(NamedTuple):
 
 
 def class_fields(annotation: Any) -> list[ClassField] | None:
-    """None unless it is a class with fields."""
+    """The fields of a class; None unless it is a class with fields."""
     cls = typing.get_origin(annotation) or annotation
     if (declared := pydantic_fields(cls)) is not None:
-        return [_pydantic_field(name, one) for name, one in declared.items()]
+        return [_pydantic_field(name, info) for name, info in declared.items()]
     if issubclass(cls, msgspec.Struct):
         return [
-            ClassField(one.name, one.type, one.default, one.default_factory, one.encode_name)
-            for one in msgspec.structs.fields(annotation)
+            ClassField(field.name, field.type, field.default, field.default_factory, field.encode_name)
+            for field in msgspec.structs.fields(annotation)
         ]
     if dataclasses.is_dataclass(cls):
         hints = _hints(cls)
         return [
-            ClassField(one.name, hints[one.name], _given(one.default), _given(one.default_factory))
-            for one in dataclasses.fields(cls)
+            ClassField(field.name, hints[field.name], _given(field.default), _given(field.default_factory))
+            for field in dataclasses.fields(cls)
         ]
     if hasattr(cls, "__required_keys__"):
         return [
@@ -48,10 +48,10 @@ def class_fields(annotation: Any) -> list[ClassField] | None:
     if hasattr(cls, "_field_defaults") and (hints := _hints(cls)):
         defaults = cls._field_defaults
         return [
-            ClassField(name, one, defaults.get(name, NO_DEFAULT)) for name, one in hints.items()
+            ClassField(name, field_hint, defaults.get(name, NO_DEFAULT)) for name, field_hint in hints.items()
         ]
     if hasattr(cls, "__attrs_attrs__") and (hints := _hints(cls)):
-        return [_attrs_field(one, hints.get(one.name, Any)) for one in cls.__attrs_attrs__]
+        return [_attrs_field(attribute, hints.get(attribute.name, Any)) for attribute in cls.__attrs_attrs__]
     return None
 
 
@@ -64,8 +64,8 @@ def pydantic_fields(cls: Any) -> dict[str, Any] | None:
 
 def writes_aliases(models: list[Any]) -> bool:
     """The aliases of pydantic models are written, unless one of them would not be read back."""
-    fields = [one for model in models for one in (pydantic_fields(model) or {}).values()]
-    return all(one.serialization_alias == one.validation_alias for one in fields)
+    fields = [field for model in models for field in (pydantic_fields(model) or {}).values()]
+    return all(field.serialization_alias == field.validation_alias for field in fields)
 
 
 def type_variables(annotation: Any, field: str) -> dict[Any, Any]:
@@ -89,7 +89,7 @@ def is_generic(hint: Any) -> bool:
     for the types that a step takes from `Serde.row_type`, so those have this mark too.
     """
     parts = hint, *getattr(hint, "__parameters__", ()), *getattr(hint, "__metadata__", ())
-    return any(isinstance(one, TypeVar) for one in parts)
+    return any(isinstance(part, TypeVar) for part in parts)
 
 
 def filled_in(hint: Any, variables: dict[Any, Any]) -> Any:
@@ -97,7 +97,7 @@ def filled_in(hint: Any, variables: dict[Any, Any]) -> Any:
     if isinstance(hint, TypeVar):
         return variables.get(hint, hint.__bound__ or Any)
     parameters = () if isinstance(hint, type) else getattr(hint, "__parameters__", ())
-    return hint[tuple(filled_in(one, variables) for one in parameters)] if parameters else hint
+    return hint[tuple(filled_in(parameter, variables) for parameter in parameters)] if parameters else hint
 
 
 def _hints(cls: Any) -> dict[str, Any]:
@@ -121,7 +121,7 @@ def _is_required_key(cls: Any, name: str, hint: Any) -> bool:
 
 def _pydantic_field(name: str, info: Any) -> ClassField:
     choices = getattr(info.validation_alias, "choices", [info.validation_alias])
-    paths = [getattr(one, "path", [one]) for one in choices if one is not None]
+    paths = [getattr(choice, "path", [choice]) for choice in choices if choice is not None]
     return ClassField(
         name,
         info.annotation,

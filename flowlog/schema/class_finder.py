@@ -19,7 +19,10 @@ _NUMBERS: Final = ("int", "float", "decimal")
 
 
 class ClassFinder(TypeFinder):
-    """It also notes which values are null, and which fields are missing."""
+    """Finds the type that a class needs for undeclared values.
+
+    Unlike `TypeFinder`, it also notes which values are null, and which fields are missing.
+    """
 
     def __init__(self, depth: int = 0) -> None:
         super().__init__(depth=depth, only_iso=True)
@@ -38,7 +41,7 @@ class ClassFinder(TypeFinder):
         return ClassFinder(self._depth + 1)
 
     def class_type(self) -> DataType:
-        """It is "null" without a value."""
+        """The type that reads all values so far. It is "null" without a value."""
         found = self._without_nulls()
         return found.optional(found.is_optional or self.has_nulls)
 
@@ -47,9 +50,9 @@ class ClassFinder(TypeFinder):
         if categories == {"object"} and self.fields:
             count = self._counts["object"]
             fields = (
-                DataField(name, one.class_type(), is_required=one._added_count == count)
-                for name, one in self.fields.items()
-                if isinstance(one, ClassFinder)
+                DataField(name, finder.class_type(), is_required=finder._added_count == count)
+                for name, finder in self.fields.items()
+                if isinstance(finder, ClassFinder)
             )
             return DataType("record", fields=tuple(fields))
         if categories == {"list"} and isinstance(self.item, ClassFinder):
@@ -97,7 +100,10 @@ def common_type(one: DataType, other: DataType) -> DataType:
 
 
 def with_declared_kinds(found: DataType, declared: DataType) -> DataType:
-    """A declaration knows what JSON does not show, such as that `"9.50"` is a decimal."""
+    """The type that was found, with the kinds of its declaration where they fit.
+
+    A declaration knows what JSON does not show, such as that `"9.50"` is a decimal.
+    """
     is_narrower = found.kind in ("null", "text", "date", "datetime") or (
         found.kind in _NUMBERS and declared.kind in _NUMBERS[_NUMBERS.index(found.kind) :]
     )
@@ -105,10 +111,10 @@ def with_declared_kinds(found: DataType, declared: DataType) -> DataType:
         return DataType(declared.kind, found.is_optional)
     if found.kind != declared.kind:
         return found
-    types = {one.name: one.type for one in declared.fields}
+    types = {field.name: field.type for field in declared.fields}
     fields = (
-        replace(one, type=with_declared_kinds(one.type, types.get(one.name, NULL)))
-        for one in found.fields
+        replace(field, type=with_declared_kinds(field.type, types.get(field.name, NULL)))
+        for field in found.fields
     )
     items = tuple(map(with_declared_kinds, found.items, declared.items))
     return replace(found, fields=tuple(fields), items=items)

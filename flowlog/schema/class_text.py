@@ -33,21 +33,21 @@ def literal(text: str) -> str:
 def words_of(name: str) -> list[str]:
     """The parts of a name that an identifier can have, in lower case."""
     name = unicodedata.normalize("NFKC", unicodedata.normalize("NFKC", name).lower())
-    kept = (one if f"a{one}".isidentifier() and one.isprintable() else " " for one in name)
+    kept = (character if f"a{character}".isidentifier() and character.isprintable() else " " for character in name)
     return "".join(kept).replace("_", " ").split()
 
 
 def free_name(name: str, taken: Container[str], gap: str = "_") -> str:
     """The name itself, or else with a number."""
     numbered = chain([name], (f"{name}{gap}{number}" for number in count(2)))
-    return next(one for one in numbered if one not in taken)
+    return next(candidate for candidate in numbered if candidate not in taken)
 
 
 def field_names(names: Sequence[str], *, keeps_case: bool) -> dict[str, str]:
     """A different attribute for each name. Those that need no change keep theirs."""
-    found = {one: one for one in names if _is_attribute(one) and (keeps_case or one == one.lower())}
+    found = {given: given for given in names if _is_attribute(given) and (keeps_case or given == given.lower())}
     taken = set(found)
-    for name in (one for one in names if one not in found):
+    for name in (given for given in names if given not in found):
         own = "_".join(words_of(name)) or "column"
         if not _is_attribute(own):
             own = f"{own}_" if _is_attribute(f"{own}_") else f"column_{own}"
@@ -77,32 +77,32 @@ class ClassWriter:
         self._defaults: set[str] = set()
         """Within its class, a field with a value hides the type of the same name."""
         for record in root.walk():
-            names = [one.name for one in record.fields]
+            names = [field.name for field in record.fields]
             for keeps_case in True, False:
                 own = field_names(names, keeps_case=keeps_case)
                 self.taken.update(own.values())
                 self._defaults.update(
-                    own[one.name]
-                    for one in record.fields
-                    if not one.is_required or (own[one.name] != one.name and keeps_case)
+                    own[field.name]
+                    for field in record.fields
+                    if not field.is_required or (own[field.name] != field.name and keeps_case)
                 )
         self._imports: dict[str, str] = {}
         self.classes: list[str] = []
         """Each comes after those that it uses."""
 
     def import_lines(self) -> list[list[str]]:
-        """Those of the standard library, and the others."""
+        """The import lines in two groups: the standard library's, and the others."""
         by_module: dict[str, list[str]] = {}
         for name, alias in sorted(self._imports.items()):
             if alias != name or _MODULES[name] != "builtins":
                 shown = name if alias == name else f"{name} as {alias}"
                 by_module.setdefault(_MODULES[name], []).append(shown)
-        lines = {one: f"from {one} import {', '.join(by_module[one])}" for one in sorted(by_module)}
+        lines = {module: f"from {module} import {', '.join(by_module[module])}" for module in sorted(by_module)}
         others = [lines.pop("msgspec")] if "msgspec" in lines else []
         return [list(lines.values()), others]
 
     def annotation(self, described: DataType, name: str) -> str:
-        """`name`: what a class for it is named after."""
+        """The source of a type's annotation. `name`: what a class for it is named after."""
         if described.kind in SCALAR_CLASSES:
             text = self._name(SCALAR_CLASSES[described.kind].__name__)
         elif described.kind == "record" and described.fields:
@@ -110,12 +110,12 @@ class ClassWriter:
         elif described.kind == "list":
             text = f"{self._name('list')}[{self.annotation(described.items[0], name)}]"
         elif described.kind == "map":
-            key, value = (self.annotation(one, name) for one in described.items)
+            key, value = (self.annotation(part, name) for part in described.items)
             text = f"{self._name('dict')}[{key}, {value}]"
         elif described.kind == "union" and all(
-            one.kind in SCALAR_CLASSES for one in described.items
+            part.kind in SCALAR_CLASSES for part in described.items
         ):
-            text = " | ".join(self.annotation(one, name) for one in described.items)
+            text = " | ".join(self.annotation(part, name) for part in described.items)
         else:
             return self._name("Any")
         return text + " | None" * described.is_optional
@@ -125,12 +125,12 @@ class ClassWriter:
         fields, own = described.fields, self._class_name(name)
         is_mapped, renames = names is not None, False
         if names is None:
-            self.left_out += [one.name for one in fields if _NO_ALIAS.search(one.name)]
-            fields = tuple(one for one in fields if not _NO_ALIAS.search(one.name))
-            names = field_names([one.name for one in described.fields], keeps_case=True)
-            renames = any(names[one.name] != one.name for one in fields)
-        lines = [self._field(one, names[one.name], is_mapped) for one in fields] or ["pass"]
-        needed = [one.is_required for one in fields]
+            self.left_out += [field.name for field in fields if _NO_ALIAS.search(field.name)]
+            fields = tuple(field for field in fields if not _NO_ALIAS.search(field.name))
+            names = field_names([field.name for field in described.fields], keeps_case=True)
+            renames = any(names[field.name] != field.name for field in fields)
+        lines = [self._field(field, names[field.name], is_mapped) for field in fields] or ["pass"]
+        needed = [field.is_required for field in fields]
         by_name = "kw_only=True" * (needed != sorted(needed, reverse=True))
         if renames:
             head = f"class {own}({self._name('Struct')}{by_name and f', {by_name}'}):"
@@ -156,7 +156,7 @@ class ClassWriter:
         return self._imports[name]
 
     def _class_name(self, name: str) -> str:
-        words = [one for one in words_of(name) if one.isascii() and one[0].isalpha()] or ["row"]
+        words = [word for word in words_of(name) if word.isascii() and word[0].isalpha()] or ["row"]
         words[-1] = re.sub(r"(?<=..[^siue])s$|(?<=..[^ihsx]e)s$", "", words[-1])
         own = "".join(map(str.capitalize, words))
         self.taken.add(own := free_name(own + "Row" * (own in self.taken), self.taken, ""))

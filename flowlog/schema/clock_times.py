@@ -6,7 +6,10 @@ from datetime import UTC, datetime
 
 
 def in_utc(value: datetime) -> datetime:
-    """For a column of instants: 12:00 without a zone is 12:00 in UTC, wherever the worker runs."""
+    """The time in UTC, for a column of instants.
+
+    12:00 without a zone is 12:00 in UTC, wherever the worker runs.
+    """
     return value.replace(tzinfo=UTC) if value.tzinfo is None else value.astimezone(UTC)
 
 

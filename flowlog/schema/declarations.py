@@ -29,7 +29,7 @@ _PREFERRED: Final[Sequence[set[Kind]]] = (
 
 def for_columns(described: DataType) -> DataType:
     """The type with only scalars, lists, maps and records, whose fields have their stored names."""
-    parts = [for_columns(one) for one in described.items]
+    parts = [for_columns(part) for part in described.items]
     match described.kind:
         case "record" if described.form == "root":
             return for_columns(described.fields[0].type)
@@ -59,18 +59,18 @@ def for_columns(described: DataType) -> DataType:
 
 
 def _record(record: DataType) -> DataType:
-    """Any producer may leave out a field that has a default."""
+    """A record's type for columns. Any producer may leave out a field that has a default."""
     fields = [
         DataField(
-            one.stored_name,
-            for_columns(one.type),
-            other_names=one.other_names,
-            default=_default(one),
+            field.stored_name,
+            for_columns(field.type),
+            other_names=field.other_names,
+            default=_default(field),
             default_tags=(record.tag,) if record.tag else (),
         )
-        for one in record.fields
+        for field in record.fields
     ]
-    omits = record.omits_defaults or any(one.has_default for one in fields)
+    omits = record.omits_defaults or any(field.has_default for field in fields)
     if record.tag:
         name, tag = record.tag
         fields.insert(0, DataField(name, DataType("text" if isinstance(tag, str) else "int")))
@@ -81,19 +81,22 @@ def _default(field: DataField) -> str | None:
     if field.default is None:
         return UNKNOWN_DEFAULT if field.computes_default else None
     # A default has its bytes in base 64, whatever the field's spelling is.
-    is_misspelled = any(one.kind == "bytes" and one.spelling for one in field.type.walk())
+    is_misspelled = any(part.kind == "bytes" and part.spelling for part in field.type.walk())
     is_empty = field.default in ("null", '""', "[]", "{}")
     return UNKNOWN_DEFAULT if is_misspelled and not is_empty else field.default
 
 
 def with_times_in_text(described: DataType) -> DataType:
-    """For SQL, which compares ISO 8601 text as dates or times, also if it is declared as `str`."""
+    """The type, with its text marked as possible dates or times.
+
+    SQL compares ISO 8601 text as dates or times, also if it is declared as `str`.
+    """
     if described.kind == "text":
         return replace(described, spelling="times")
     return replace(
         described,
         items=(*described.items[:-1], *map(with_times_in_text, described.items[-1:])),
-        fields=tuple(replace(one, type=with_times_in_text(one.type)) for one in described.fields),
+        fields=tuple(replace(field, type=with_times_in_text(field.type)) for field in described.fields),
     )
 
 
@@ -105,11 +108,11 @@ def restored_from_text(found: DataType, declared: DataType) -> DataType:
         return DataType("list", items=(restored_from_text(found.items[0], declared.items[0]),))
     if found.kind != "record":
         return NULL
-    types = {one.name: one.type for one in declared.fields}
+    types = {field.name: field.type for field in declared.fields}
     other = declared.items[1] if declared.kind == "map" else NULL
     fields = (
-        DataField(one.name, restored_from_text(one.type, types.get(one.name, other)))
-        for one in found.fields
+        DataField(field.name, restored_from_text(field.type, types.get(field.name, other)))
+        for field in found.fields
     )
     return DataType("record", fields=tuple(fields))
 
@@ -124,46 +127,49 @@ def combined(
     Args:
         are_alternatives: each type describes other values, as in a union, and not the same ones.
     """
-    types = list(dict.fromkeys(one for one in types if are_alternatives or one.kind != "null"))
+    types = list(dict.fromkeys(described for described in types if are_alternatives or described.kind != "null"))
     if len(types) < 2:
         return next(iter(types), NULL), []
-    kinds = {one.kind for one in types}
+    kinds = {described.kind for described in types}
     if len(kinds) > 1:
         best = next((found for group in _PREFERRED if (found := group & kinds)), kinds)
         if len(best) > 1 or (are_alternatives and not kinds <= {"int", "float", "decimal"}):
             return NULL, [()]
-        return combined([one for one in types if one.kind in best])[0], [()]
+        return combined([described for described in types if described.kind in best])[0], [()]
     first = types[0]
-    shapes = {(one.form, *(field.name for field in one.fields)) for one in types}
-    if len(shapes) > 1 and any(one.form == "array" for one in types):
+    shapes = {(described.form, *(field.name for field in described.fields)) for described in types}
+    if len(shapes) > 1 and any(described.form == "array" for described in types):
         return NULL, [()]
     if first.kind == "bytes":  # Their spellings differ.
         return NULL if are_alternatives else first, [()]
     items, fields, paths = [], [], []
-    for parts in zip(*(one.items for one in types), strict=True):
+    for parts in zip(*(described.items for described in types), strict=True):
         item, inner = combined(parts, are_alternatives=are_alternatives)
         items.append(item)
         paths += inner
     by_name: dict[str, list[DataField]] = {}
-    for field in (field for one in types for field in one.fields):
+    for field in (field for described in types for field in described.fields):
         by_name.setdefault(field.name, []).append(field)
     for name, same in by_name.items():
-        own, inner = combined([one.type for one in same], are_alternatives=are_alternatives)
+        own, inner = combined([namesake.type for namesake in same], are_alternatives=are_alternatives)
         is_in_all = len(same) == len(types) or not are_alternatives
         fields.append(replace(_with_common_default(same, is_in_all), type=own))
         paths += [(name, *path) for path in inner]
-    detailed = max(types, key=lambda one: (one.scale or 0, one.precision or 0, one.is_unsigned))
-    omits = any(one.omits_defaults for one in types)
+    detailed = max(types, key=lambda described: (described.scale or 0, described.precision or 0, described.is_unsigned))
+    omits = any(described.omits_defaults for described in types)
     return replace(detailed, items=tuple(items), fields=tuple(fields), omits_defaults=omits), paths
 
 
 def _with_common_default(same: Sequence[DataField], is_in_all: bool) -> DataField:
-    """If only some members of a union have a field, only their tags show where its default applies."""
-    are_tagged = all(one.default_tags for one in same)
-    tags = tuple(tag for one in same for tag in one.default_tags if are_tagged)
-    defaults = {one.default for one in same if one.default is not None}
+    """The first of these fields of one name, with the default that they agree on.
+
+    If only some members of a union have a field, only their tags show where its default applies.
+    """
+    are_tagged = all(field.default_tags for field in same)
+    tags = tuple(tag for field in same for tag in field.default_tags if are_tagged)
+    defaults = {field.default for field in same if field.default is not None}
     if len(defaults) != 1 or not (is_in_all or are_tagged):
-        default = UNKNOWN_DEFAULT if any(one.has_default for one in same) else None
+        default = UNKNOWN_DEFAULT if any(field.has_default for field in same) else None
     else:
         [default] = defaults
     return replace(same[0], default=default, default_tags=tags)

@@ -15,7 +15,7 @@ LEAST_SCALE: Final = 2
 
 
 def finder_for(declared: DataType, depth: int = 1) -> TypeFinder:
-    """For a result of `declarations.for_columns`."""
+    """The finder for a declared type, which is a result of `declarations.for_columns`."""
     if declared.kind == "null":
         return TypeFinder(depth=depth)
     if declared.spelling == "times":
@@ -26,7 +26,10 @@ def finder_for(declared: DataType, depth: int = 1) -> TypeFinder:
 
 
 class _ScalarFinder(TypeFinder):
-    """The declared type holds until a value does not fit it. Then the type is inferred."""
+    """Finds the type of values that are declared as scalars.
+
+    The declared type holds until a value does not fit it. Then the type is inferred.
+    """
 
     def __init__(self, declared: DataType, depth: int) -> None:
         super().__init__(depth=depth)
@@ -86,7 +89,10 @@ class _ScalarFinder(TypeFinder):
 
 
 class _TimeTextFinder(_ScalarFinder):
-    """Text, unless all values are ISO 8601 of one type: dates, local times or instants."""
+    """Finds the type of declared text that may spell times.
+
+    It is text, unless all values are ISO 8601 of one type: dates, local times or instants.
+    """
 
     def __init__(self, declared: DataType, depth: int) -> None:
         super().__init__(declared, depth)
@@ -103,12 +109,12 @@ class _TimeTextFinder(_ScalarFinder):
 
 
 class _NestedFinder(TypeFinder):
-    """A list or a record. Fields that are not declared are inferred."""
+    """Finds the type of a declared list or record. Fields that are not declared are inferred."""
 
     def __init__(self, declared: DataType, depth: int) -> None:
         super().__init__(depth=depth)
         self._declared = declared
-        self.fields = {one.name: finder_for(one.type, depth + 1) for one in declared.fields}
+        self.fields = {field.name: finder_for(field.type, depth + 1) for field in declared.fields}
         self.item = finder_for(declared.items[0], depth + 1) if declared.items else None
         super().add([] if self.item else {})
 
@@ -118,29 +124,31 @@ class _NestedFinder(TypeFinder):
     @property
     def is_final(self) -> bool:
         parts = [self.item] if self.item else self.fields.values()
-        return self.data_type().kind == self._declared.kind and all(one.is_final for one in parts)
+        return self.data_type().kind == self._declared.kind and all(part.is_final for part in parts)
 
     def data_type(self) -> DataType:
         if (found := super().data_type()).kind != "record":
             return found
-        declared = {one.name: one for one in self._declared.fields}
-        fields = tuple(replace(declared.get(one.name, one), type=one.type) for one in found.fields)
+        declared = {field.name: field for field in self._declared.fields}
+        fields = tuple(replace(declared.get(field.name, field), type=field.type) for field in found.fields)
         return replace(self._declared, fields=fields)
 
 
 class _MapFinder(TypeFinder):
+    """Finds the types of a declared map's keys and values. A value that is no map makes it JSON."""
+
     def __init__(self, declared: DataType, depth: int) -> None:
         super().__init__(depth=depth)
         self._declared = declared
-        self._keys, self._values = (finder_for(one, depth + 1) for one in declared.items)
+        self._keys, self._values = (finder_for(part, depth + 1) for part in declared.items)
         self._misfit: tuple[Any, Any] | None = None
 
     def add(self, value: Any, place: Any = None) -> None:
         entries = as_object(self._declared, value)
         if type(entries) is dict and None not in entries:
-            for key, one in entries.items():
+            for key, entry_value in entries.items():
                 self._keys.add(key, place)
-                self._values.add(one, place)
+                self._values.add(entry_value, place)
         elif value is not None:
             self._misfit = self._misfit or (value, place)
 

@@ -122,7 +122,7 @@ class Doubt(NamedTuple):
 
 
 class TypeFinder:
-    """What the values in one place have been so far."""
+    """Finds the type of the values in one place, such as a column, from those added so far."""
 
     def __init__(
         self,
@@ -205,15 +205,15 @@ class TypeFinder:
             return next(kinds, "other")
         if not isinstance(value, dict):
             self.item = self.item or self._inner()
-            for one in value:
-                self.item.add(one, place)
+            for part in value:
+                self.item.add(part, place)
             return "list"
-        for name, one in value.items():
+        for name, part in value.items():
             if name not in self.fields:
                 if not isinstance(name, str) or (self._depth and len(self.fields) >= FIELDS_MAX):
                     return "other"
                 self.fields[name] = self._inner()
-            self.fields[name].add(one, place)
+            self.fields[name].add(part, place)
         return "object"
 
     def _inner(self) -> TypeFinder:
@@ -287,7 +287,7 @@ class TypeFinder:
     @property
     def class_names(self) -> list[str]:
         """What the decoded values were, in a user's words."""
-        return sorted({_CLASS_NAMES.get(one, one.__name__) for one in self._classes})
+        return sorted({_CLASS_NAMES.get(cls, cls.__name__) for cls in self._classes})
 
     @property
     def has_only_numbers(self) -> bool:
@@ -342,7 +342,7 @@ class TypeFinder:
 
     def doubts(self, *path: str | None) -> Iterator[Doubt]:
         """The doubts about this place, whose path is given, and about the places within it."""
-        return filter(None, (one.own_doubt(inner) for inner, one in self.leaves(*path)))
+        return filter(None, (finder.own_doubt(inner) for inner, finder in self.leaves(*path)))
 
     def leaves(self, *path: str | None) -> Iterator[tuple[FieldPath, TypeFinder]]:
         """The places without parts within this one, whose path is given."""
@@ -351,8 +351,8 @@ class TypeFinder:
         elif self.item:
             yield from self.item.leaves(*path, None)
         else:
-            for name, one in self.fields.items():
-                yield from one.leaves(*path, name)
+            for name, finder in self.fields.items():
+                yield from finder.leaves(*path, name)
 
     def own_doubt(self, path: FieldPath) -> Doubt | None:
         if self._data_type().kind not in ("text", "json"):
@@ -366,9 +366,9 @@ class TypeFinder:
         usual = looks.most_common(1)[0][0]
         has_clock = usual == "date" and self._counts.keys() & {"naive", "aware", "fine date"}
         looks_like = "datetime" if has_clock else usual
-        others = [one for one in self._counts if _LOOKS.get(one) != usual]
-        others = [one for one in others if (one, usual) != ("not finite", "number")]
-        obstacles = [one for one in _OBSTACLES if one in self._counts]
+        others = [seen for seen in self._counts if _LOOKS.get(seen) != usual]
+        others = [seen for seen in others if (seen, usual) != ("not finite", "number")]
+        obstacles = [seen for seen in _OBSTACLES if seen in self._counts]
         option: tuple[str, ...] = ()
         if others:
             category, reason = others[0], f"is no {looks_like}"

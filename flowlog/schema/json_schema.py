@@ -27,12 +27,14 @@ _FORMATS: Final[dict[str, Kind]] = {
 
 
 def json_schema(described: DataType) -> dict[str, Any]:
-    """The library that writes the JSON writes its schema, with constraints that `DataType` lacks.
+    """The JSON Schema of a declared type.
+
+    The library that writes the JSON writes its schema, with constraints that `DataType` lacks.
 
     Objects are closed: a registry lets only those get a new field.
     """
     annotation = described.annotation
-    models = [one.cls for one in described.walk() if pydantic_fields(one.cls) is not None]
+    models = [part.cls for part in described.walk() if pydantic_fields(part.cls) is not None]
     if models:
         from pydantic import TypeAdapter
 
@@ -47,9 +49,9 @@ def json_schema(described: DataType) -> dict[str, Any]:
             del definitions[name]
     if not definitions:
         schema.pop("$defs", None)
-    for one in schema, *definitions.values():
-        if "properties" in one:
-            one.setdefault("additionalProperties", False)
+    for definition in schema, *definitions.values():
+        if "properties" in definition:
+            definition.setdefault("additionalProperties", False)
     return {"$schema": _DRAFT_2020 if '"prefixItems"' in json.dumps(schema) else _DRAFT_7, **schema}
 
 
@@ -80,10 +82,10 @@ def _of_schema(schema: dict[str, Any], resolver: Any, within: Expansion) -> Data
         return union_of(map(inner, members))
     if parts := schema.get("allOf"):
         return inner(parts[0]) if len(parts) == 1 and not names else ANY_JSON
-    if any(isinstance(one, dict) and one.keys() & {"properties", "$ref"} for one in members):
+    if any(isinstance(member, dict) and member.keys() & {"properties", "$ref"} for member in members):
         return ANY_JSON  # `properties` does not list all fields.
     values = [schema["const"]] if "const" in schema else schema.get("enum", [])
-    symbols = tuple(one for one in values if one is not None)
+    symbols = tuple(value for value in values if value is not None)
     if (classes := set(map(type, symbols))) in ({str}, {int}):
         return DataType("text" if str in classes else "int", None in values, symbols=symbols)
     names = [names] if isinstance(names, str) else names

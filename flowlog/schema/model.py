@@ -88,14 +88,14 @@ class DataType:
     def walk(self) -> Iterator[DataType]:
         """This type, and all types within it."""
         yield self
-        for part in (*self.items, *(one.type for one in self.fields)):
+        for part in (*self.items, *(member.type for member in self.fields)):
             yield from part.walk()
 
     @property
     def column_kind(self) -> Kind:
         """The kind of a column without parts that holds such values: a scalar kind, or "json"."""
         if self.kind == "union":
-            kinds = {one.column_kind for one in self.items}
+            kinds = {member.column_kind for member in self.items}
             if kinds in ({"int", "float"}, {"int", "decimal"}):
                 kinds.remove("int")
             return kinds.pop() if len(kinds) == 1 else "json"
@@ -193,9 +193,9 @@ def union_of(members: Iterable[DataType]) -> DataType:
     is_optional, found = False, []
     for member in members:
         is_optional |= member.is_optional
-        for one in member.items if member.kind == "union" else [member.optional(False)]:
-            if one.kind != "null" and one not in found:
-                found.append(one)
+        for alternative in member.items if member.kind == "union" else [member.optional(False)]:
+            if alternative.kind != "null" and alternative not in found:
+                found.append(alternative)
     if len(found) > 1:
         return DataType("union", is_optional, items=tuple(found))
     return found[0].optional(is_optional) if found else NULL
@@ -208,12 +208,12 @@ def refined(declared: DataType, stored: DataType) -> DataType:
         return stored
     if declared.kind != stored.kind:
         return declared
-    types = {one.stored_name: one.type for one in stored.fields}
+    types = {member.stored_name: member.type for member in stored.fields}
     fields = tuple(
-        replace(one, type=refined(one.type, found))
-        if (found := types.get(one.stored_name) or types.get(one.name))
-        else one
-        for one in declared.fields
+        replace(member, type=refined(member.type, found))
+        if (found := types.get(member.stored_name) or types.get(member.name))
+        else member
+        for member in declared.fields
     )
     items = declared.items
     if declared.kind in ("list", "map"):

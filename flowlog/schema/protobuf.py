@@ -35,8 +35,8 @@ def type_of_message(descriptor: Any, within: Expansion | None = None) -> DataTyp
     if descriptor in within.enclosing:
         return DataType("reference", name=descriptor.full_name)
     fields = (
-        DataField(one.name, _field_type(one, within), is_required=False)
-        for one in descriptor.fields
+        DataField(field.name, _field_type(field, within), is_required=False)
+        for field in descriptor.fields
     )
 
     def record() -> DataType:
@@ -47,15 +47,18 @@ def type_of_message(descriptor: Any, within: Expansion | None = None) -> DataTyp
 
 @lru_cache(256)
 def queried_type(descriptor: Any) -> DataType:
-    """For SQL and exports: a wrapper is its value, and Google's other messages are their JSON."""
+    """A message's type for SQL and exports.
+
+    A wrapper is its value, and Google's other messages are their JSON.
+    """
     return _unwrapped(type_of_message(descriptor))
 
 
 def _unwrapped(described: DataType) -> DataType:
     if described.kind == "record" and described.name.startswith("google.protobuf."):
-        is_wrapper = [one.name for one in described.fields] == ["value"]
+        is_wrapper = [field.name for field in described.fields] == ["value"]
         return described.fields[0].type.optional() if is_wrapper else ANY_JSON
-    fields = tuple(replace(one, type=_unwrapped(one.type)) for one in described.fields)
+    fields = tuple(replace(field, type=_unwrapped(field.type)) for field in described.fields)
     return replace(described, fields=fields, items=tuple(map(_unwrapped, described.items)))
 
 
@@ -83,10 +86,10 @@ def _field_type(field: Any, within: Expansion) -> DataType:
     if field.message_type is not None:
         own = type_of_message(field.message_type, within)
         if field.message_type.GetOptions().map_entry:
-            parts = tuple(one.type.optional(False) for one in own.fields)
+            parts = tuple(entry_field.type.optional(False) for entry_field in own.fields)
             return DataType("map", name=own.name, items=parts)
     elif field.enum_type is not None:
-        symbols = tuple(one.name for one in field.enum_type.values)
+        symbols = tuple(symbol.name for symbol in field.enum_type.values)
         own = DataType("text", name=field.enum_type.full_name, symbols=symbols)
     else:
         own = DataType("bytes") if field.type == field.TYPE_BYTES else _SCALARS[field.cpp_type]
@@ -117,7 +120,7 @@ def _fields_to_plain(described: DataType, message: Any, nested: _ToPlain) -> dic
 
 def _to_plain(described: DataType, field: Any, value: Any, nested: _ToPlain) -> Any:
     if described.kind == "list":
-        return [_to_plain(described.items[0], field, one, nested) for one in value]
+        return [_to_plain(described.items[0], field, element, nested) for element in value]
     if described.kind == "map":
         item = field.message_type.fields_by_name["value"]
         return {
@@ -147,10 +150,10 @@ def message_from_plain(described: DataType, cls: Any, plain: Any) -> Any:
 
 def _from_plain(described: DataType, field: Any, value: Any) -> Any:
     if described.kind == "list" and isinstance(value, list):
-        return [_from_plain(described.items[0], field, one) for one in value]
+        return [_from_plain(described.items[0], field, element) for element in value]
     if described.kind == "map":
         item = field.message_type.fields_by_name["value"]
-        return {key: _from_plain(described.items[1], item, one) for key, one in value.items()}
+        return {key: _from_plain(described.items[1], item, element) for key, element in value.items()}
     if described.symbols:
         return int(value) if str(value).removeprefix("-").isdecimal() else value
     if field.message_type is None:

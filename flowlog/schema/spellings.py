@@ -194,21 +194,21 @@ def duration_of(cell: str) -> timedelta | None:
 
 
 def time_of(cell: str) -> time:
-    """Raises ValueError unless it is a time of day."""
+    """The cell as a time of day. Raises ValueError unless it is one."""
     if found := _TIME.fullmatch(_plain(cell).lower()):
         return _clock(found)
     raise ValueError("is not a time of day")
 
 
 def boolean_of(cell: str) -> bool:
-    """Raises ValueError unless it is a truth value."""
+    """The cell as a truth value. Raises ValueError unless it is one."""
     if (found := _BOOLEANS.get(cell.strip().lower())) is None:
         raise ValueError("is not true or false")
     return found
 
 
 def int_of(number: str) -> int:
-    """Raises ValueError unless the JSON number is a whole one with all its digits."""
+    """A JSON number as an int. Raises ValueError unless it is whole and has all its digits."""
     if "e" in number.lower():
         raise ValueError("has an exponent, so a spreadsheet may have cut off digits")
     whole, _, fraction = number.partition(".")
@@ -218,7 +218,10 @@ def int_of(number: str) -> int:
 
 
 def float_of(number: str) -> float:
-    """Raises ValueError if the JSON number is too large, or a whole one that would be rounded."""
+    """A JSON number as a float.
+
+    Raises ValueError if the JSON number is too large, or a whole one that would be rounded.
+    """
     value = float(number)
     if abs(value) >= 2**53 and Decimal(repr(value)) != Decimal(number) != Decimal(value):
         raise ValueError("does not fit a float; declare the field as int, Decimal or str")
@@ -238,8 +241,8 @@ def _year(digits: str) -> int:
 
 
 def _plain(cell: str) -> str:
-    """With ASCII in place of wide digits, no-break spaces and the minus sign."""
-    if not cell.isascii() and not any(unicodedata.category(one) == "No" for one in cell):  # 10²
+    """The cell with ASCII in place of wide digits, no-break spaces and the minus sign."""
+    if not cell.isascii() and not any(unicodedata.category(char) == "No" for char in cell):  # 10²
         cell = unicodedata.normalize("NFKC", cell).replace("\u2212", "-")
     return cell.strip()
 

@@ -22,7 +22,7 @@ _ITEM_COUNTS: Final = {"list": 1, "set": 1, "map": 2}
 
 
 def type_to_json(described: DataType) -> dict[str, Any]:
-    """Dicts, lists, text, integers and booleans."""
+    """The type in its stored form, which has only dicts, lists, text, integers and booleans."""
     return {"version": VERSION, "type": _plain(described)}
 
 
@@ -46,10 +46,10 @@ def type_from_json(document: Any) -> DataType:
                 described = msgspec.convert(_plain(msgspec.convert(plain, DataType)), DataType)
             except (msgspec.ValidationError, RecursionError) as error:
                 raise ValueError(f"the stored type is not valid: {error}") from None
-            for one in described.walk():
-                lacks_root = one.form == "root" and len(one.fields) != 1
-                if lacks_root or len(one.items) != _ITEM_COUNTS.get(one.kind, len(one.items)):
-                    raise ValueError(f"the stored type has a {one.kind} with the wrong parts")
+            for part in described.walk():
+                lacks_root = part.form == "root" and len(part.fields) != 1
+                if lacks_root or len(part.items) != _ITEM_COUNTS.get(part.kind, len(part.items)):
+                    raise ValueError(f"the stored type has a {part.kind} with the wrong parts")
             return described
     raise ValueError('a stored type needs "version" and "type"')
 
@@ -57,8 +57,8 @@ def type_from_json(document: Any) -> DataType:
 def _plain(value: Any) -> Any:
     if isinstance(value, DataType | DataField):
         return {
-            one.name: _plain(getattr(value, one.name))
-            for one in dataclasses.fields(value)
-            if one.compare and getattr(value, one.name) != one.default
+            field.name: _plain(getattr(value, field.name))
+            for field in dataclasses.fields(value)
+            if field.compare and getattr(value, field.name) != field.default
         }
     return list(map(_plain, value)) if isinstance(value, tuple) else value

@@ -80,7 +80,10 @@ class Conventions:
 
 
 class TextReader:
-    """Its methods raise `TwoMeaningsError`, or a ValueError that continues a sentence about the text."""
+    """Reads the texts of one column as numbers, dates or times.
+
+    Its methods raise `TwoMeaningsError`, or a ValueError that continues a sentence about the text.
+    """
 
     def __init__(
         self,
@@ -103,7 +106,7 @@ class TextReader:
         """The first date whose century was assumed."""
 
     def number(self, text: str) -> str:
-        """As a JSON number with all its digits."""
+        """The text as a JSON number with all its digits."""
         readings, mark = spellings.number_readings(text), self._conventions.decimal
         if mark is None and len(readings) > 1:
             fitting = self._fitting("decimal")
@@ -149,7 +152,7 @@ class TextReader:
             example = self._conventions.spelled("dates", "%d%m%y")
             raise ValueError(f"is not a date; for other forms give a format, as in {example}")
         if order is None and len(readings) > 1:
-            days = {one: at.date() for one, at in readings.items()}
+            days = {convention: at.date() for convention, at in readings.items()}
             try:
                 order = self._choice(days, self._fitting("dates"), "dates")
             except TwoMeaningsError as error:
@@ -161,8 +164,8 @@ class TextReader:
         return self._reading(readings, order, "a date", "dates")
 
     def _choice(self, readings: Mapping[str, object], fitting: Set[str], option: Option) -> str:
-        left = [one for one in readings if one in fitting]
-        if len({readings[one] for one in left}) == 1:
+        left = [convention for convention in readings if convention in fitting]
+        if len({readings[convention] for convention in left}) == 1:
             return left[0]
         raise TwoMeaningsError(
             f"may be {' or '.join(dict.fromkeys(map(str, readings.values())))}, and the column"

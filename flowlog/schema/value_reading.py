@@ -137,14 +137,14 @@ def as_object(described: DataType, value: Any, load: Callable[[str], Any] = json
     """
     if type(value) is list:
         if described.form == "array" and len(value) <= len(described.fields):
-            value = {one.name: part for one, part in zip(described.fields, value, strict=False)}
+            value = {field.name: part for field, part in zip(described.fields, value, strict=False)}
         elif described.kind == "map" and all(map(_is_pair, value)):  # as from a Parquet file
             return entries if len(entries := dict(value)) == len(value) else value
     if type(value) is dict and described.omits_defaults:
-        for one in described.fields:
-            if one.default and one.name not in value and _has_tag(one, value, load):
-                given = [value[name] for name in one.other_names if name in value]
-                value = value | {one.name: given[0] if given else load(one.default)}
+        for field in described.fields:
+            if field.default and field.name not in value and _has_tag(field, value, load):
+                given = [value[name] for name in field.other_names if name in value]
+                value = value | {field.name: given[0] if given else load(field.default)}
     return value
 
 
@@ -161,7 +161,7 @@ def _has_tag(field: DataField, record: dict[str, Any], load: Callable[[str], Any
 
 
 def has_unknown_defaults(described: DataType) -> bool:
-    return any(f.default == UNKNOWN_DEFAULT for one in described.walk() for f in one.fields)
+    return any(field.default == UNKNOWN_DEFAULT for part in described.walk() for field in part.fields)
 
 
 def unfilled_paths(described: DataType, value: Any) -> Iterator[tuple[str, ...]]:
@@ -170,15 +170,15 @@ def unfilled_paths(described: DataType, value: Any) -> Iterator[tuple[str, ...]]
     if described.items and type(value) in (list, dict):
         for item in value.values() if type(value) is dict else value:
             yield from unfilled_paths(described.items[-1], item)
-    for one in described.fields if type(value) is dict else ():
+    for field in described.fields if type(value) is dict else ():
         if (
-            one.name not in value
-            and one.default == UNKNOWN_DEFAULT
-            and _has_tag(one, value, json.loads)
+            field.name not in value
+            and field.default == UNKNOWN_DEFAULT
+            and _has_tag(field, value, json.loads)
         ):
-            yield (one.name,)
-        elif one.type.fields or one.type.items:
-            yield from ((one.name, *path) for path in unfilled_paths(one.type, value.get(one.name)))
+            yield (field.name,)
+        elif field.type.fields or field.type.items:
+            yield from ((field.name, *path) for path in unfilled_paths(field.type, value.get(field.name)))
 
 
 def _is_pair(entry: Any) -> bool:
