@@ -20,21 +20,21 @@ LATEST: Final = -1
 
 
 class StoredSubjects:
-    """The cluster's topic of schemas. Deleted versions are left out."""
+    """The subjects in the cluster's topic of schemas. Deleted versions are left out."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._latest = store.read(lambda state: {one.subject: one for one in state.all_versions()})
+        self._latest = store.read(lambda state: {version.subject: version for version in state.all_versions()})
 
     def subjects(self) -> list[str]:
         return sorted(self._latest)
 
     def visible(self, actor: Actor, subjects: Collection[str]) -> set[str]:
-        """Those of the subjects that the actor may see. The other methods check no rights."""
+        """The subjects among these that the actor may see. The other methods check no rights."""
         return visible_subjects(actor, self._store, subjects)
 
     def versions(self, subject: str) -> list[int]:
-        return [one.version for one in self._store.read(lambda state: state.existing(subject))]
+        return [version.version for version in self._store.read(lambda state: state.existing(subject))]
 
     def version(self, subject: str, number: int) -> Version:
         if number == LATEST and subject in self._latest:
@@ -47,7 +47,7 @@ class StoredSubjects:
 
 
 class RemoteSubjects:
-    """The same answers as `StoredSubjects`, from a registry's REST API."""
+    """The subjects of a registry, from its REST API. The methods are those of `StoredSubjects`."""
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
@@ -56,7 +56,10 @@ class RemoteSubjects:
         return sorted(get_from(self._registry, "/subjects", list[str]))
 
     def visible(self, actor: Actor, subjects: Collection[str]) -> set[str]:
-        """The registry may see the process's login, so the actor's topics decide here too."""
+        """The subjects among these that the actor may see.
+
+        The registry may see the process's login, so the actor's topics decide here too.
+        """
         sees_all = actor.has(subject_right(Operation.READ, None))
         return set(subjects) if sees_all else of_own_topics(actor, subjects)
 
@@ -68,7 +71,10 @@ class RemoteSubjects:
         return get_from(self._registry, f"{subject_path(subject)}/versions/{name}", Version)
 
     def level(self, subject: str) -> str | None:
-        """None if the registry refuses: reading settings may be a right of its own."""
+        """The compatibility level that applies.
+
+        None if the registry refuses: reading settings may be a right of its own.
+        """
         path = f"{subject_path(subject, 'config')}?defaultToGlobal=true"
         try:
             return get_from(self._registry, path, dict[str, Any]).get("compatibilityLevel")

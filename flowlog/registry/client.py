@@ -41,11 +41,15 @@ _NOT_FOUND: Final = Refusal.SUBJECT_NOT_FOUND, Refusal.SCHEMA_NOT_FOUND
 
 
 class _Place(msgspec.Struct):
+    """A registry's answer about a schema in a subject: its id and its version."""
+
     id: int
     version: int = 0
 
 
 class _Failure(msgspec.Struct):
+    """The body of a registry's error response."""
+
     error_code: int
     message: str = ""
 
@@ -72,7 +76,7 @@ class Registry:
         key: str | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> None:
-        self._urls = [_parse_url(one.strip()) for one in url.split(",")]
+        self._urls = [_parse_url(address.strip()) for address in url.split(",")]
         self._token = token or os.environ.get(f"{VARIABLE}_TOKEN")
         self._ca = ca or os.environ.get(f"{VARIABLE}_CA") or None
         self._certificate = certificate or os.environ.get(f"{VARIABLE}_CERTIFICATE")
@@ -127,7 +131,7 @@ class Registry:
         return self._kept(reference, lambda: self._request(path, Schema))
 
     def _place(self, subject: str, schema: Schema, may_add: bool) -> _Place:
-        """It looks first: that needs no right to write."""
+        """Find the schema in the subject, or add it. Looking first needs no right to write."""
         try:
             return self._request(subject_path(subject), _Place, schema)
         except RefusedError as error:
@@ -166,7 +170,7 @@ class Registry:
         return future.result()
 
     def _request(self, path: str, answer: type[T], body: Schema | None = None) -> T:
-        """Each request can be repeated safely."""
+        """Send a request, with retries. Each request can be repeated safely."""
         deadline_s, pause_s = time.monotonic() + self._timeout_s, BACKOFF_S.first
         while True:
             url = self._urls[0]
@@ -249,7 +253,10 @@ class Registry:
 
 
 class _PersonalRegistry(Registry):
-    """Trusts the cluster's authority, and sends the cluster login if flowlog's registry asks."""
+    """A client that trusts the cluster's authority too.
+
+    It sends the cluster login if flowlog's registry asks for one.
+    """
 
     def __init__(
         self, url: str, timeout_s: float, own_login: Callable[[], str] | None, ca: str
@@ -334,5 +341,5 @@ def _parse_url(text: str) -> SplitResult:
 
 
 def _shown(url: SplitResult) -> str:
-    """Without the login."""
+    """The URL without the login."""
     return f"{url.scheme}://{url.netloc.rpartition('@')[2]}{url.path}"

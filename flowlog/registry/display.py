@@ -52,7 +52,9 @@ class Decoder:
         self._unknown_until_s: dict[int, float] = {}
 
     def decode(self, data: bytes, encoding: Encoding = "auto") -> Decoded:
-        """With "auto", what names a schema and fits it is decoded, and all else stays raw.
+        """Decode a key or a value.
+
+        With "auto", what names a schema and fits it is decoded, and all else stays raw.
 
         Raises:
             ValueError: the bytes are not in the encoding that was asked for.
@@ -119,5 +121,5 @@ def json_encoder(
 
 
 def json_to_msgpack(text: bytes) -> bytes:
-    """Raises msgspec.DecodeError for other text."""
+    """JSON text as MessagePack. Raises msgspec.DecodeError for other text."""
     return msgspec.msgpack.encode(msgspec.json.decode(text))

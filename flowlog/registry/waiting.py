@@ -17,13 +17,18 @@ T = TypeVar("T")
 
 
 class Pending(BaseException):
-    """The request runs in another thread: repeat the call once `done` is. It passes `except Exception`."""
+    """Raised in place of waiting, while the request runs in another thread.
+
+    Repeat the call once `done` has finished. It passes `except Exception`.
+    """
 
     def __init__(self, done: Future[Any]) -> None:
         self.done = done
 
 
 class _ThisThread(threading.local):
+    """How the current thread waits for the registry."""
+
     on_failure: Callable[[RegistryError], None] | None = None
     """Called after each failed attempt, in place of the timeout. It raises to end the attempts."""
     may_block = True
@@ -33,7 +38,7 @@ this_thread: Final = _ThisThread()
 
 
 def without_blocking(call: Callable[[], T]) -> T:
-    """Raises `Pending` where the call would ask the registry."""
+    """Make the call, but raise `Pending` where it would ask the registry."""
     this_thread.may_block = False
     try:
         return call()

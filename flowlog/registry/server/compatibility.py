@@ -21,7 +21,7 @@ PARSED_MAX: Final = 1000
 
 
 def parsed(state: State, schema: Schema) -> Parsed:
-    """Raises InvalidSchemaError or MissingExtraError."""
+    """Parse a schema with its references. Raises InvalidSchemaError or MissingExtraError."""
     try:
         source = state.resolved(schema)
     except RefusedError as error:
@@ -37,42 +37,42 @@ def _parse(text: str, kind: SchemaType, imports: tuple[tuple[str, str], ...]) ->
 def find_equal(state: State, schema: Schema, versions: Sequence[Version]) -> Version | None:
     """The latest of these versions that is the schema, however it is spelled."""
     alike = [
-        one
-        for one in reversed(versions)
-        if one.type == schema.type and set(one.references) == set(schema.references)
+        version
+        for version in reversed(versions)
+        if version.type == schema.type and set(version.references) == set(schema.references)
     ]
-    for one in alike:
+    for version in alike:
         try:
-            if one.text == schema.text:
-                return one
-            other = parsed(state, one.schema).identity
+            if version.text == schema.text:
+                return version
+            other = parsed(state, version.schema).identity
         except InvalidSchemaError:  # Another registry has accepted it.
             continue
         if other == parsed(state, schema).identity:
-            return one
+            return version
     return None
 
 
 def relevant(versions: Sequence[Version], level: str) -> Sequence[Version]:
-    """Those of a subject's versions that a new one must fit."""
+    """The versions of a subject that a new one must fit."""
     return versions if level.endswith("_TRANSITIVE") else versions[-1:]
 
 
 def problems(state: State, schema: Schema, earlier: Sequence[Version], level: str) -> list[str]:
     """Why the schema is not compatible with each of these versions."""
     new, found = parsed(state, schema), []
-    for one in () if level == "NONE" else reversed(earlier):
-        if one.type != schema.type:
-            found.append(f"version {one.version} is of type {one.type}, not {schema.type}")
+    for previous in () if level == "NONE" else reversed(earlier):
+        if previous.type != schema.type:
+            found.append(f"version {previous.version} is of type {previous.type}, not {schema.type}")
             continue
         try:
-            old = parsed(state, one.schema)
+            old = parsed(state, previous.schema)
             if not level.startswith("FORWARD"):
-                found += [f"reading version {one.version}: {p}" for p in new.cannot_read(old)]
+                found += [f"reading version {previous.version}: {p}" for p in new.cannot_read(old)]
             if not level.startswith("BACKWARD"):
-                found += [f"read by version {one.version}: {p}" for p in old.cannot_read(new)]
+                found += [f"read by version {previous.version}: {p}" for p in old.cannot_read(new)]
         except (InvalidSchemaError, RecursionError) as error:
-            found.append(f"the change from version {one.version} cannot be judged: {error}")
+            found.append(f"the change from version {previous.version} cannot be judged: {error}")
     return found
 
 

@@ -27,7 +27,7 @@ SUBJECT_LENGTH_MAX: Final = 1000
 
 
 class Decision(NamedTuple):
-    """The answer, once the records are committed."""
+    """The records that a request writes, and its answer once they are committed."""
 
     answer: Any
     records: Sequence[Record] = ()
@@ -36,7 +36,10 @@ class Decision(NamedTuple):
 def register(
     state: State, subject: str, schema: Schema, *, schema_id: int | None, version: int | None
 ) -> Decision:
-    """Answers with the `Version`. An id and a version can be given only in the mode IMPORT."""
+    """Add a schema to a subject, unless it is there.
+
+    Answers with the `Version`. An id and a version can be given only in the mode IMPORT.
+    """
     _check_subject(subject)
     schema = _with_pinned_references(state, schema)
     own = parsed(state, schema)
@@ -75,12 +78,12 @@ def _check_subject(subject: str) -> None:
 
 
 def _with_pinned_references(state: State, schema: Schema) -> Schema:
-    """The version -1 becomes the latest one's number."""
+    """The schema, with the latest version's number in each reference to version -1."""
     try:
-        versions = [state.version(one.subject, one.version).version for one in schema.references]
+        versions = [state.version(reference.subject, reference.version).version for reference in schema.references]
     except RefusedError as error:
         raise InvalidSchemaError(f"a reference leads nowhere: {error}") from None
-    pinned = (replace(one, version=at) for one, at in zip(schema.references, versions, strict=True))
+    pinned = (replace(reference, version=at) for reference, at in zip(schema.references, versions, strict=True))
     return replace(schema, references=tuple(pinned))
 
 
@@ -100,55 +103,61 @@ def _importable(
         raise _not_permitted(f"{subject!r} is in the mode IMPORT, where a schema needs its id")
     if version in state.subjects.get(subject, {}):
         raise _not_permitted(f"{subject!r} has a version {version} already")
-    users = [one for one in state.all_versions(deleted=True) if one.id == schema_id]
+    users = [stored for stored in state.all_versions(deleted=True) if stored.id == schema_id]
     if users and find_equal(state, schema, users) is None:
         raise _not_permitted(f"the id {schema_id} belongs to another schema")
     return users[0].schema if users else schema
 
 
 def delete_subject(state: State, subject: str, *, permanent: bool) -> Decision:
-    """Answers with the numbers of its versions. Its own level and mode go with it."""
+    """Delete a subject.
+
+    Answers with the numbers of its versions. Its own level and mode go with it.
+    """
     versions, live = state.existing(subject, deleted=True), state.versions(subject)
     if permanent and live:
         raise RefusedError(Refusal.SUBJECT_NOT_SOFT_DELETED, f"first soft-delete {subject!r}")
     if not permanent and not live:
         raise RefusedError(Refusal.SUBJECT_SOFT_DELETED, f"{subject!r} is soft-deleted already")
     deleted = versions if permanent else live
-    return Decision([one.version for one in deleted], _deletes(state, deleted, permanent))
+    return Decision([stored.version for stored in deleted], _deletes(state, deleted, permanent))
 
 
 def delete_version(state: State, subject: str, version: int, *, permanent: bool) -> Decision:
-    """Answers with its number."""
-    one = state.version(subject, version, deleted=permanent or version != -1)
-    name = f"version {one.version} of {subject!r}"
-    if permanent and not one.deleted:
+    """Delete one version of a subject. Answers with its number."""
+    target = state.version(subject, version, deleted=permanent or version != -1)
+    name = f"version {target.version} of {subject!r}"
+    if permanent and not target.deleted:
         raise RefusedError(Refusal.VERSION_NOT_SOFT_DELETED, f"first soft-delete {name}")
-    if one.deleted and not permanent:
+    if target.deleted and not permanent:
         raise RefusedError(Refusal.VERSION_SOFT_DELETED, f"{name} is soft-deleted already")
-    return Decision(one.version, _deletes(state, [one], permanent))
+    return Decision(target.version, _deletes(state, [target], permanent))
 
 
 def _deletes(state: State, versions: Sequence[Version], permanent: bool) -> list[Record]:
-    """A soft-deleted schema is still read by its id, so it needs its references."""
+    """The records that delete these versions.
+
+    A soft-deleted schema is still read by its id, so it needs its references.
+    """
     subject = versions[0].subject
     _check_writable(state, subject)
-    for one in versions:
-        if users := [u for u in state.referring_to(one, deleted=permanent) if u not in versions]:
+    for stored in versions:
+        if users := [u for u in state.referring_to(stored, deleted=permanent) if u not in versions]:
             raise RefusedError(
                 Refusal.REFERENCE_EXISTS,
                 f"version {users[0].version} of {users[0].subject!r} refers to version"
-                f" {one.version} of {subject!r}",
+                f" {stored.version} of {subject!r}",
             )
     if permanent:
         return [last_id_record(state.last_id), *(version_record(v, is_gone=True) for v in versions)]
-    records = [version_record(replace(one, deleted=True)) for one in versions]
+    records = [version_record(replace(stored, deleted=True)) for stored in versions]
     if len(versions) == len(state.versions(subject)):
         records += level_record(subject, None), mode_record(subject, None)
     return records
 
 
 def set_level(state: State, scope: Scope, level: str | None) -> Decision:
-    """None removes the scope's own level, and answers with that."""
+    """Set a compatibility level. None removes the scope's own level, and answers with that."""
     _check_writable(state, scope)
     if level is None and scope is not None and scope not in state.levels:
         raise RefusedError(Refusal.SUBJECT_NOT_FOUND, f"{scope!r} has no level of its own")
@@ -163,7 +172,7 @@ def set_mode(state: State, scope: Scope, mode: str | None, *, force: bool = Fals
         raise RefusedError(Refusal.SUBJECT_NOT_FOUND, f"{scope!r} has no mode of its own")
     if mode is not None and mode not in MODES:
         raise RefusedError(Refusal.INVALID_MODE, f"the modes are {', '.join(MODES)}")
-    has_schemas = any(scope in (None, one.subject) for one in state.all_versions())
+    has_schemas = any(scope in (None, stored.subject) for stored in state.all_versions())
     if mode == "IMPORT" and state.mode(scope) != mode and has_schemas and not force:
         raise _not_permitted("there are schemas already; add ?force=true to import beside them")
     return Decision(mode or state.modes.get(scope, MODES[0]), [mode_record(scope, mode)])

@@ -22,7 +22,7 @@ def topic_of(subject: str) -> str:
 
 
 def subject_right(operation: Operation, subject: str | None) -> NeededRight:
-    """None stands for the whole registry."""
+    """The right that an operation on a subject needs. None stands for the whole registry."""
     topic = TOPIC if subject is None else topic_of(subject)
     return NeededRight(operation, Resource.TOPIC, topic, alternatives=(TOPIC,))
 
@@ -38,7 +38,7 @@ def visible_subjects(actor: Actor, store: Store, among: Collection[str] | None =
         return wanted
     referred = store.read(_references)
     reached = of_own_topics(actor, referred)
-    while more := {to for one in reached for to in referred.get(one, ())} - reached:
+    while more := {to for subject in reached for to in referred.get(subject, ())} - reached:
         reached |= more
     visible |= reached & wanted
     return (
@@ -51,7 +51,7 @@ def may_see_schema(actor: Actor, store: Store, schema_id: int) -> bool:
     if actor is UNRESTRICTED:
         return True
     owners = store.read(
-        lambda s: {one.subject for one in s.all_versions(deleted=True) if one.id == schema_id}
+        lambda s: {version.subject for version in s.all_versions(deleted=True) if version.id == schema_id}
     )
     return not owners or bool(visible_subjects(actor, store, owners))
 
@@ -73,7 +73,7 @@ def of_own_topics(actor: Actor, subjects: Collection[str]) -> set[str]:
 
 def _references(state: State) -> dict[str, set[str]]:
     found: dict[str, set[str]] = {}
-    for one in state.all_versions(deleted=True):
-        for reference in one.references:
-            found.setdefault(one.subject, set()).add(reference.subject)
+    for version in state.all_versions(deleted=True):
+        for reference in version.references:
+            found.setdefault(version.subject, set()).add(reference.subject)
     return found

@@ -52,6 +52,8 @@ PREFIXES: Final = (
 
 
 class _Submitted(msgspec.Struct, rename="camel"):
+    """The body of a request that submits a schema."""
+
     schema: str
     schema_type: SchemaType | None = None
     references: tuple[Reference, ...] | None = None
@@ -61,14 +63,14 @@ class _Submitted(msgspec.Struct, rename="camel"):
     rule_set: dict[str, Any] | None = None
 
     def as_schema(self) -> Schema:
-        if any(any((one or {}).values()) for one in (self.metadata, self.rule_set)):
+        if any(any((extra or {}).values()) for extra in (self.metadata, self.rule_set)):
             raise InvalidSchemaError("this registry keeps no metadata and no rules")
         return Schema(self.schema, self.schema_type or "AVRO", self.references or ())
 
 
 @dataclass(frozen=True)
 class _Call:
-    """One request."""
+    """One request, with a method that answers it for each route."""
 
     store: Store
     query: QueryParams
@@ -76,7 +78,10 @@ class _Call:
     caller: Caller
 
     def submitted(self) -> Schema:
-        """A reference makes its subject visible, so the caller must see that subject already."""
+        """The schema in the request's body.
+
+        A reference makes its subject visible, so the caller must see that subject already.
+        """
         schema = self.json(_Submitted).as_schema()
         for reference in schema.references:
             self.caller.require(_sees_subject(self, reference.subject))
@@ -86,7 +91,7 @@ class _Call:
         """`look` also gets the versions that are asked for, of the subjects that the caller may see."""
         shown = visible_subjects(self.caller.actor, self.store)
         return self.store.read(
-            lambda state: look(state, [one for one in self.visible(state) if one.subject in shown])
+            lambda state: look(state, [version for version in self.visible(state) if version.subject in shown])
         )
 
     def flag(self, name: str) -> bool:
@@ -118,7 +123,7 @@ class _Call:
         only, prefix = self.flag("deletedOnly"), self.query.get("subjectPrefix", "")
         found = state.all_versions(deleted=only or self.flag("deleted"))
         prefix = prefix.removeprefix(":*:")  # any context
-        return [one for one in found if one.subject.startswith(prefix) and one.deleted >= only]
+        return [version for version in found if version.subject.startswith(prefix) and version.deleted >= only]
 
     def shown(self, state: State, schema: Schema) -> dict[str, Any]:
         if schema.type == "PROTOBUF" and self.query.get("format") == "serialized":
@@ -127,9 +132,9 @@ class _Call:
         document: dict[str, Any] = msgspec.to_builtins(schema)
         return document
 
-    def document(self, state: State, one: Version) -> dict[str, Any]:
-        place = {"subject": one.subject, "version": one.version, "id": one.id}
-        return place | self.shown(state, one.schema)
+    def document(self, state: State, version: Version) -> dict[str, Any]:
+        place = {"subject": version.subject, "version": version.version, "id": version.id}
+        return place | self.shown(state, version.schema)
 
     # Schemas by id
 
@@ -146,20 +151,20 @@ class _Call:
     def schema_versions(self, number: str) -> Any:
         def look(state: State, versions: list[Version]) -> Any:
             state.schema(schema_id := _number(number))
-            found = (one for one in versions if one.id == schema_id)
-            return self.page([{"subject": one.subject, "version": one.version} for one in found])
+            found = (version for version in versions if version.id == schema_id)
+            return self.page([{"subject": version.subject, "version": version.version} for version in found])
 
         return self.listing(look)
 
     def schema_subjects(self, number: str) -> Any:
-        return list(dict.fromkeys(one["subject"] for one in self.schema_versions(number)))
+        return list(dict.fromkeys(place["subject"] for place in self.schema_versions(number)))
 
     def schemas(self) -> Any:
         def look(state: State, versions: list[Version]) -> Any:
             found = versions
             if self.flag("latestOnly"):
-                found = list({one.subject: one for one in found}.values())
-            return [self.document(state, one) for one in self.page(found)]
+                found = list({version.subject: version for version in found}.values())
+            return [self.document(state, version) for version in self.page(found)]
 
         return self.listing(look)
 
@@ -167,7 +172,7 @@ class _Call:
 
     def subjects(self) -> Any:
         def look(state: State, versions: list[Version]) -> Any:
-            names = dict.fromkeys(one.subject for one in versions)
+            names = dict.fromkeys(version.subject for version in versions)
             return self.page(
                 [n for n in names if not (self.flag("deletedOnly") and state.versions(n))]
             )
@@ -177,7 +182,7 @@ class _Call:
     def versions(self, subject: str) -> Any:
         only = self.flag("deletedOnly")
         found = self.store.read(lambda s: s.existing(subject, deleted=only or self.flag("deleted")))
-        return self.page([one.version for one in found if one.deleted >= only])
+        return self.page([stored.version for stored in found if stored.deleted >= only])
 
     def version(self, subject: str, version: str) -> Any:
         number, deleted = _version(version), self.flag("deleted")
@@ -191,8 +196,8 @@ class _Call:
     def referenced_by(self, subject: str, version: str) -> Any:
         number = _version(version)
         users = self.store.read(lambda s: s.referring_to(s.version(subject, number, deleted=True)))
-        shown = visible_subjects(self.caller.actor, self.store, {one.subject for one in users})
-        return self.page(sorted({one.id for one in users if one.subject in shown}))
+        shown = visible_subjects(self.caller.actor, self.store, {referrer.subject for referrer in users})
+        return self.page(sorted({referrer.id for referrer in users if referrer.subject in shown}))
 
     def look_up(self, subject: str) -> Any:
         schema = self.submitted()
@@ -213,13 +218,13 @@ class _Call:
         schema_id, version = (n if n and n > 0 else None for n in (given.id, given.version))
         if max(schema_id or 0, version or 0) > ID_MAX:
             raise RefusedError(Refusal.INVALID_SCHEMA, f"ids and versions end at {ID_MAX}")
-        one = self.store.change(
+        registered = self.store.change(
             lambda state: decisions.register(
                 state, subject, schema, schema_id=schema_id, version=version
             )
         )
         # No text: Confluent's Python client would keep it, and later take it for a serialized descriptor.
-        return {"id": one.id, "version": one.version}
+        return {"id": registered.id, "version": registered.version}
 
     def delete_subject(self, subject: str) -> Any:
         permanent = self.flag("permanent")
@@ -285,7 +290,7 @@ _Rule = Callable[..., NeededRight | None]
 
 
 def _any_login(_call: _Call) -> None:
-    """For constants, and for lists that `_Call.listing` filters."""
+    """The rule for constants, and for lists that `_Call.listing` filters."""
 
 
 def _sees_subject(call: _Call, subject: str | None = None, *_: str) -> NeededRight | None:
@@ -364,7 +369,7 @@ class RegistryApp:
         self._may_change = may_change
 
     def routes(self) -> list[BaseRoute]:
-        """For a port that has other routes too."""
+        """The registry's routes, for a port that has other routes too."""
         return [
             Route(f"/{prefix}{rest}", self) for prefix in PREFIXES for rest in ("", "/{_:path}")
         ]
@@ -435,7 +440,7 @@ def _number(text: str) -> int:
 
 
 def _version(text: str) -> int:
-    """-1 for the latest."""
+    """The version that a path names; -1 for the latest."""
     if text in ("latest", "-1"):
         return -1
     if not re.fullmatch(r"[1-9][0-9]{0,9}", text):

@@ -29,6 +29,8 @@ _LAST_ID: Final = "flowlog.last-id"
 
 
 class Record(NamedTuple):
+    """A record of the registry's topic. A value of None removes what its key names."""
+
     key: bytes
     value: bytes | None
 
@@ -70,12 +72,15 @@ def mode_record(scope: Scope, mode: str | None) -> Record:
 
 
 def last_id_record(last_id: int) -> Record:
-    """Compaction removes deleted schemas. Their ids are in records, and must not be given again."""
+    """The record of the highest id so far.
+
+    Compaction removes deleted schemas. Their ids are in records, and must not be given again.
+    """
     return _record("NOOP", {"id": last_id}, subject=_LAST_ID)
 
 
 class State:
-    """Only `apply` changes it."""
+    """The registry's subjects, schemas and settings, in memory. Only `apply` changes it."""
 
     def __init__(self) -> None:
         self.subjects: dict[str, dict[int, Version]] = {}
@@ -85,7 +90,7 @@ class State:
         self.last_id = 0
 
     def apply(self, record: Record) -> None:
-        """Raises ValueError for a record that no registry has written."""
+        """Take in a record. Raises ValueError for a record that no registry has written."""
         try:
             key = msgspec.json.decode(record.key, type=dict[str, Any])
             value = None if record.value is None else msgspec.json.decode(record.value)
@@ -106,31 +111,31 @@ class State:
         elif keytype == "NOOP" and subject == _LAST_ID and value:
             self.last_id = max(self.last_id, value["id"])
         elif keytype == "DELETE_SUBJECT" and value:
-            for one in self.versions(subject):
-                if one.version <= value["version"]:
-                    self._add(msgspec.structs.replace(one, deleted=True))
+            for stored in self.versions(subject):
+                if stored.version <= value["version"]:
+                    self._add(msgspec.structs.replace(stored, deleted=True))
         elif keytype == "CLEAR_SUBJECT" and value:
-            for one in list(self.all_versions(deleted=True)):
-                if one.deleted and subject in (None, one.subject):
-                    self._remove(one.subject, one.version)
+            for stored in list(self.all_versions(deleted=True)):
+                if stored.deleted and subject in (None, stored.subject):
+                    self._remove(stored.subject, stored.version)
 
-    def _add(self, one: Version) -> None:
-        self.subjects.setdefault(one.subject, {})[one.version] = one
-        self.by_id[one.id] = one.schema
-        self.last_id = max(self.last_id, one.id)
+    def _add(self, stored: Version) -> None:
+        self.subjects.setdefault(stored.subject, {})[stored.version] = stored
+        self.by_id[stored.id] = stored.schema
+        self.last_id = max(self.last_id, stored.id)
 
     def _remove(self, subject: str, version: int) -> None:
         if (gone := self.subjects.get(subject, {}).pop(version, None)) is None:
             return
         if not self.subjects[subject]:
             del self.subjects[subject]
-        if all(one.id != gone.id for one in self.all_versions(deleted=True)):
+        if all(stored.id != gone.id for stored in self.all_versions(deleted=True)):
             del self.by_id[gone.id]
 
     def versions(self, subject: str, *, deleted: bool = False) -> list[Version]:
-        """In order. `deleted` includes the soft-deleted ones."""
+        """A subject's versions, in order. `deleted` includes the soft-deleted ones."""
         found = sorted(self.subjects.get(subject, {}).items())
-        return [one for _, one in found if deleted or not one.deleted]
+        return [stored for _, stored in found if deleted or not stored.deleted]
 
     def all_versions(self, *, deleted: bool = False) -> Iterator[Version]:
         for subject in sorted(self.subjects):
@@ -143,27 +148,30 @@ class State:
         raise RefusedError(Refusal.SUBJECT_NOT_FOUND, f"there is no subject {subject!r}")
 
     def version(self, subject: str, version: int, *, deleted: bool = False) -> Version:
-        """-1 is the latest. Raises RefusedError if there is none."""
-        for one in reversed(self.existing(subject, deleted=deleted)):
-            if version in (-1, one.version):
-                return one
+        """One version of a subject. -1 is the latest. Raises RefusedError if there is none."""
+        for stored in reversed(self.existing(subject, deleted=deleted)):
+            if version in (-1, stored.version):
+                return stored
         raise RefusedError(Refusal.VERSION_NOT_FOUND, f"{subject!r} has no version {version}")
 
     def schema(self, schema_id: int) -> Schema:
-        """Raises RefusedError if there is none."""
+        """The schema with this id. Raises RefusedError if there is none."""
         if (found := self.by_id.get(schema_id)) is None:
             raise RefusedError(Refusal.SCHEMA_NOT_FOUND, f"there is no schema {schema_id}")
         return found
 
     def resolved(self, schema: Schema) -> Resolved:
-        """Raises RefusedError for a reference that leads nowhere."""
+        """The schema with all that it refers to.
+
+        Raises RefusedError for a reference that leads nowhere.
+        """
         return resolve(schema, lambda to: self.version(to.subject, to.version, deleted=True).schema)
 
     def referring_to(self, target: Version, *, deleted: bool = False) -> list[Version]:
         place = target.subject, target.version
         found = self.all_versions(deleted=deleted)
         return [
-            one for one in found if any((r.subject, r.version) == place for r in one.references)
+            stored for stored in found if any((r.subject, r.version) == place for r in stored.references)
         ]
 
     def level(self, scope: Scope) -> str:

@@ -48,14 +48,20 @@ _POLL_S: Final = 0.005
 
 
 class _QuietLog:
-    """librdkafka logs being fenced as fatal. The producer's errors also come as exceptions."""
+    """A logger for the producer that writes every line at debug level.
+
+    librdkafka logs being fenced as fatal. The producer's errors also come as exceptions.
+    """
 
     def log(self, _level: int, form: str, *arguments: object) -> None:
         log.debug(form, *arguments)
 
 
 class Store:
-    """Thread-safe. It connects on first use, and the first write creates the topic."""
+    """Keeps a `State` up to date with the topic, and writes changes there.
+
+    It is thread-safe. It connects on first use, and the first write creates the topic.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self.state = State()
@@ -171,7 +177,10 @@ class Store:
     # Writing
 
     def _fence_others(self) -> None:
-        """Its own first record shows where the topic ends. A deposed leader might name an earlier end."""
+        """Start a producer, which fences all earlier ones.
+
+        Its own first record shows where the topic ends. A deposed leader might name an earlier end.
+        """
         from confluent_kafka import KafkaException, Producer
 
         self._prepare_topic()
@@ -192,7 +201,10 @@ class Store:
         self._commit([NOOP])
 
     def _commit(self, records: Sequence[Record]) -> None:
-        """The producer is kept only if the state has all that it wrote."""
+        """Write the records in one transaction, and read them back.
+
+        The producer is kept only if the state has all that it wrote.
+        """
         producer, self._producer = self._producer, None
         offsets: list[int] = []
 
@@ -214,7 +226,7 @@ class Store:
         self._producer = producer
 
     def _prepare_topic(self) -> None:
-        """Raises RegistryError if it would lose schemas."""
+        """Create the topic if it is missing. Raises RegistryError if it would lose schemas."""
         if not describe_topics(self._cluster, [TOPIC]):
             replicas = REPLICAS if len(self._cluster.metadata().brokers) >= REPLICAS else -1
             try:

@@ -50,7 +50,7 @@ def require_library(kind: SchemaType, needed_by: str) -> None:
 
 
 def parse(schema: Resolved) -> Parsed:
-    """Raises InvalidSchemaError or MissingExtraError."""
+    """Parse a schema of any type. Raises InvalidSchemaError or MissingExtraError."""
     require_library(schema.type, f"a schema of type {schema.type}")
     try:
         parsed: Parsed = import_module(f"{__name__}.{_HOMES[schema.type][0]}").Parsed(schema)

@@ -27,8 +27,8 @@ from flowlog.schema.model import SCALAR_CLASSES, DataType
 
 from .avro_unions import BRANCH_KEY, Tags, UnionBranches
 
-LOGICAL_CLASSES: Final = {name: SCALAR_CLASSES[one.kind] for name, one in LOGICAL_TYPES.items()}
-_CLASSES: Final = {name: SCALAR_CLASSES.get(one.kind) for name, one in PRIMITIVE_TYPES.items()}
+LOGICAL_CLASSES: Final = {name: SCALAR_CLASSES[described.kind] for name, described in LOGICAL_TYPES.items()}
+_CLASSES: Final = {name: SCALAR_CLASSES.get(described.kind) for name, described in PRIMITIVE_TYPES.items()}
 _CONTAINERS: Final = {"array": list, "map": dict, "record": dict, "error": dict}
 
 
@@ -80,7 +80,7 @@ class Parsed:
         checker = compatibility.ReaderWriterCompatibilityChecker()
         result = checker.get_compatibility(reader_schema, writer_schema)
         if result.compatibility is not compatibility.SchemaCompatibilityType.compatible:
-            kinds = sorted({one.value.replace("_", " ") for one in result.incompatibilities})
+            kinds = sorted({kind.value.replace("_", " ") for kind in result.incompatibilities})
             yield f"{', '.join(kinds)}: {'; '.join(sorted(result.messages))}"
         for place, written, read in self.pairs(writer):  # The library compares only the bytes.
             before, after = _meaning(written), _meaning(read)
@@ -113,11 +113,11 @@ class Parsed:
             yield from (f["name"] for f in written.get("fields", ()) if f["name"] not in known)
 
     def _branches(self, schema: Any) -> list[Any]:
-        return [self.definition(one) for one in (schema if isinstance(schema, list) else [schema])]
+        return [self.definition(branch) for branch in (schema if isinstance(schema, list) else [schema])]
 
     @cached_property
     def _types(self) -> list[Any]:
-        return [one for _, one, _ in self.pairs(self)]
+        return [schema for _, schema, _ in self.pairs(self)]
 
     @cached_property
     def _has_logical_types(self) -> bool:
@@ -125,7 +125,7 @@ class Parsed:
 
     @cached_property
     def _has_small_integers(self) -> bool:
-        return any(one["type"] == "int" and not _meaning(one) for one in self._types)
+        return any(schema["type"] == "int" and not _meaning(schema) for schema in self._types)
 
     def definition(self, schema: Any) -> Any:
         """A part of the schema as a dict, or as a list for a union."""
@@ -156,13 +156,13 @@ class Parsed:
         return datum
 
     def _completed(self, schema: Any, datum: Any) -> Any:
-        """With its defaults, and with logical types in place of plain values.
+        """The datum with its defaults, and with logical types in place of plain values.
 
         fastavro takes a default as JSON spells it, and knows only the writer's logical types.
         """
         kind, branches = type(datum), self._branches(schema)
         if len(branches) > 1:
-            branches = [one for one in branches if _may_hold(one, datum)]
+            branches = [branch for branch in branches if _may_hold(branch, datum)]
         if len(branches) != 1:
             return datum
         own = branches[0]
@@ -173,9 +173,9 @@ class Parsed:
                 if f["name"] in datum or "default" in f
             }
         if kind is dict and "values" in own:
-            return {name: self._completed(own["values"], one) for name, one in datum.items()}
+            return {name: self._completed(own["values"], element) for name, element in datum.items()}
         if kind is list and "items" in own:
-            return [self._completed(own["items"], one) for one in datum]
+            return [self._completed(own["items"], element) for element in datum]
         if kind is str and own["type"] in ("bytes", "fixed"):
             datum = datum.encode("latin-1")
         convert = LOGICAL_READERS.get(f"{own['type']}-{own.get('logicalType')}")
@@ -199,9 +199,9 @@ class Parsed:
 
     def _check_decimals(self, schema: Any, datum: Any, path: str) -> None:
         """Raises ValueError for a float or an int in place of a decimal. fastavro asks for bytes."""
-        branches = [one for one in self._branches(schema) if one["type"] != "null"]
+        branches = [branch for branch in self._branches(schema) if branch["type"] != "null"]
         if len(branches) > 1:
-            branches = [one for one in branches if _may_hold(one, datum)]
+            branches = [branch for branch in branches if _may_hold(branch, datum)]
         own = branches[0] if len(branches) == 1 else {}
         if own.get("logicalType") == "decimal" and type(datum) in (int, float):
             raise ValueError(
@@ -246,7 +246,7 @@ class Parsed:
                     raise ValueError(f"{path} lacks the field {missing[0]!r}")
                 return {n: self._datum(fields[n]["type"], plain[n], f"{path}.{n}") for n in plain}
             case "array", list():
-                return [self._datum(schema["items"], one, f"{path}[]") for one in plain]
+                return [self._datum(schema["items"], element, f"{path}[]") for element in plain]
             case "map", dict():
                 return {n: self._datum(schema["values"], plain[n], f"{path}.{n}") for n in plain}
             case "enum", _ if plain not in schema["symbols"]:
@@ -288,13 +288,13 @@ def _names(named: Any) -> list[str]:
 
 
 def _counterpart(written: Any, branches: list[Any]) -> Any:
-    """The one that reads the type, or None. Names count only if there is a choice."""
-    found = [one for one in branches if one["type"] == written["type"]]
+    """The branch that reads the written type, or None. Names count only if there is a choice."""
+    found = [branch for branch in branches if branch["type"] == written["type"]]
     if not found and written["type"] == "int":
-        found = [one for one in branches if one["type"] == "long"]
+        found = [branch for branch in branches if branch["type"] == "long"]
     if len(found) > 1 and "name" in written:
-        same = [one for one in found if one["name"] == written["name"]]
-        found = same or [one for one in found if _names(written)[0] in _names(one)]
+        same = [branch for branch in found if branch["name"] == written["name"]]
+        found = same or [branch for branch in found if _names(written)[0] in _names(branch)]
     return found[0] if found else None
 
 
@@ -328,7 +328,10 @@ def _defined_once(schema: Any, named: dict[str, Any], seen: set[str]) -> Any:
 
 
 def _losses(before: Any, after: Any, path: str = "value") -> Iterator[str]:
-    """A default may fill a field, and a float of 32 bits is rounded as its schema says."""
+    """Where a datum differs after it was written and read back.
+
+    A default may fill a field, and a float of 32 bits is rounded as its schema says.
+    """
     if isinstance(before, dict) and isinstance(after, dict):
         for name, part in before.items():
             if name in after:

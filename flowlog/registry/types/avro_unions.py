@@ -23,12 +23,12 @@ Tags = Mapping[str, Mapping[str, Collection[Any]]]
 
 
 class UnionBranches:
-    """For the values of one parsed schema."""
+    """Chooses and marks the branches of unions, in the values of one parsed schema."""
 
     def __init__(self, schema: Any, named: dict[str, Any], tags: Tags) -> None:
         self._named = named
         self._tags = tags
-        parts = [field["type"] for one in named.values() for field in one.get("fields", ())]
+        parts = [field["type"] for definition in named.values() for field in definition.get("fields", ())]
         self.are_unclear = any(map(self._is_unclear, [schema, *parts]))
         """Whether the schema has such a union. If not, the methods are not needed."""
 
@@ -61,7 +61,7 @@ class UnionBranches:
         branches = self._branches(schema, type(datum))
         if not (branches and isinstance(datum, dict | list)):
             return datum
-        own = max(branches, key=lambda one: (_name(one) == name, _short(name) in _names(one)))
+        own = max(branches, key=lambda branch: (_name(branch) == name, _short(name) in _names(branch)))
         datum = self._parts(self.marked, own, datum)
         is_clear = self._candidates(schema, datum) == [own]
         return datum if is_clear else {BRANCH_KEY: _name(own), **datum}
@@ -69,7 +69,7 @@ class UnionBranches:
     def _parts(self, convert: Any, schema: Any, datum: Any) -> Any:
         own = self._definition(schema)
         if isinstance(datum, list | tuple) and "items" in own:
-            return [convert(own["items"], one) for one in datum]
+            return [convert(own["items"], element) for element in datum]
         if not isinstance(datum, dict):
             return datum
         types = {field["name"]: field["type"] for field in own.get("fields", ())}
@@ -82,11 +82,11 @@ class UnionBranches:
     def _candidates(self, union: list[Any], datum: Any) -> list[Any]:
         found = self._branches(union, type(datum))
         if type(datum) is dict and BRANCH_KEY in datum:
-            return [one for one in found if _name(one) == datum[BRANCH_KEY]]
+            return [branch for branch in found if _name(branch) == datum[BRANCH_KEY]]
         if len(found) <= 1:
             return found if isinstance(datum, dict | list | tuple) else []
-        found = [one for one in found if self._fits(one, datum)]
-        whole = [one for one in found if "fields" not in one or len(one["fields"]) == len(datum)]
+        found = [branch for branch in found if self._fits(branch, datum)]
+        whole = [branch for branch in found if "fields" not in branch or len(branch["fields"]) == len(datum)]
         return whole or found
 
     def _fits(self, branch: Any, datum: Any) -> bool:
@@ -103,7 +103,7 @@ class UnionBranches:
 
     def _branches(self, union: list[Any], cls: type) -> list[Any]:
         types = ("array",) if cls in (list, tuple) else _LOOKALIKES.get(cls, ())
-        return [one for one in map(self._definition, union) if one["type"] in types]
+        return [branch for branch in map(self._definition, union) if branch["type"] in types]
 
     def _definition(self, schema: Any) -> Any:
         return self._named.get(schema, {"type": schema}) if isinstance(schema, str) else schema

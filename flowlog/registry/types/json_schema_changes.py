@@ -59,7 +59,7 @@ class Part:
         return Part(found.contents, found.resolver)
 
     def without(self, keyword: str) -> Part:
-        return self.of({name: one for name, one in self.schema.items() if name != keyword})
+        return self.of({name: value for name, value in self.schema.items() if name != keyword})
 
 
 def problems(reader: Part, writer: Part) -> Iterator[str]:
@@ -71,13 +71,18 @@ def problems(reader: Part, writer: Part) -> Iterator[str]:
 
 
 class _Comparison:
+    """One comparison of a reader's schema with a writer's, in at most `STEPS_MAX` steps."""
+
     def __init__(self) -> None:
         self._open: dict[tuple[int, int], str] = {}
         """The pairs under comparison, with their paths."""
         self._step_count = 0
 
     def compare(self, reader: Part, writer: Part, path: str) -> list[str]:
-        """A pair that comes again further down in the data is assumed to fit."""
+        """Why the reader may refuse what the writer has at this path.
+
+        A pair that comes again further down in the data is assumed to fit.
+        """
         self._step_count += 1
         pair = id(reader.schema), id(writer.schema)
         if self._step_count > STEPS_MAX or self._open.get(pair) == path:
@@ -108,10 +113,10 @@ class _Comparison:
             yield from self.compare(reader.target(), writer, path)
             yield from self.compare(reader.without("$ref"), writer, path)
         elif branches := written.get("anyOf") or written.get("oneOf"):
-            found_in = [p for one in branches for p in self.compare(reader, writer.of(one), path)]
+            found_in = [p for branch in branches for p in self.compare(reader, writer.of(branch), path)]
             if found_in and list(self._keywords(reader, writer, path)):
                 yield from found_in
-        elif all(self.compare(reader, writer.of(one), path) for one in written.get("allOf", ())):
+        elif all(self.compare(reader, writer.of(branch), path) for branch in written.get("allOf", ())):
             yield from self._keywords(reader, writer, path)
 
     def _keywords(self, reader: Part, writer: Part, path: str) -> Iterator[str]:
@@ -120,27 +125,27 @@ class _Comparison:
         if lost := types - _declared_types(read):
             yield f"{path} may be {' or '.join(sorted(lost))}, which the reader refuses"
         yield from _value_problems(read, written, types, path)
-        for one in read.get("allOf", ()):
-            yield from self.compare(reader.of(one), writer, path)
+        for branch in read.get("allOf", ()):
+            yield from self.compare(reader.of(branch), writer, path)
         yield from self._choice(reader, writer, path)
         if "object" in types:
             yield from self._object(reader, writer, path)
         if "array" in types:
             yield from self._array(reader, writer, path)
         for group in _UNJUDGED:
-            own, other = ({k: one[k] for k in group if k in one} for one in (read, written))
+            own, other = ({k: schema[k] for k in group if k in schema} for schema in (read, written))
             if own and not self._is_same(reader.of(own), writer.of(other), set()):
                 yield f"{path} has a new or changed {group[0]}, which cannot be judged"
 
     def _choice(self, reader: Part, writer: Part, path: str) -> Iterator[str]:
         for keyword in {"anyOf", "oneOf"} & reader.schema.keys():
-            branches = [reader.of(one) for one in reader.schema[keyword]]
+            branches = [reader.of(schema) for schema in reader.schema[keyword]]
             for case in _by_type(writer):
                 found = [self.compare(branch, case, path) for branch in branches]
                 if all(found):
                     near = [p for b, p in zip(branches, found, strict=True) if _may_meet(b, case)]
                     yield from min(near or found, key=len)
-                elif keyword == "oneOf" and sum(_may_meet(one, case) for one in branches) > 1:
+                elif keyword == "oneOf" and sum(_may_meet(schema, case) for schema in branches) > 1:
                     yield f"{path} may fit several branches of oneOf, which cannot be judged"
 
     def _object(self, reader: Part, writer: Part, path: str) -> Iterator[str]:
@@ -150,7 +155,7 @@ class _Comparison:
         for name in {**read.get("properties", {}), **written.get("properties", {})}:
             promised = _of_property(writer, name)
             for wanted in _of_property(reader, name):
-                found = [self.compare(wanted, one, f"{path}.{name}") for one in promised]
+                found = [self.compare(wanted, promise, f"{path}.{name}") for promise in promised]
                 if all(found) and promised[0].schema is True:
                     yield (
                         f"{path}.{name} is new, and the writer may have anything under that name"
@@ -158,7 +163,7 @@ class _Comparison:
                     )
                 elif all(found):
                     yield from found[0]
-        own, other = (one.get("patternProperties", {}) for one in (read, written))
+        own, other = (schema.get("patternProperties", {}) for schema in (read, written))
         rest = writer.of(written.get("additionalProperties", True))
         if own.keys() != other.keys() and (other or rest.schema is not False):
             yield f"{path} has other patternProperties, which cannot be judged"
@@ -172,7 +177,7 @@ class _Comparison:
         read, written = _items(reader.schema), _items(writer.schema)
         count = max(len(read), len(written))
         for at in range(min(count, int(writer.schema.get("maxItems", count)))):
-            own, other = (one[min(at, len(one) - 1)] for one in (read, written))
+            own, other = (schemas[min(at, len(schemas) - 1)] for schemas in (read, written))
             yield from self.compare(reader.of(own), writer.of(other), f"{path}[]")
         if reader.schema.get("uniqueItems") and not writer.schema.get("uniqueItems"):
             yield f"{path} may have an item twice, which the reader refuses"
@@ -182,10 +187,10 @@ class _Comparison:
         if _text(first.schema) != _text(second.schema):
             return False
         for reference in _references(first.schema):
-            one, other = (part.of({"$ref": reference}).target() for part in (first, second))
-            if (pair := (id(one.schema), id(other.schema))) not in seen:
+            own, other = (part.of({"$ref": reference}).target() for part in (first, second))
+            if (pair := (id(own.schema), id(other.schema))) not in seen:
                 seen.add(pair)
-                if not self._is_same(one, other, seen):
+                if not self._is_same(own, other, seen):
                     return False
         return True
 
@@ -233,7 +238,7 @@ def _bound(schema: Any, keyword: str, sign: int) -> tuple[float, bool]:
 
 
 def _declared_types(schema: Any) -> set[str]:
-    """ "number" stands for those that are not integers."""
+    """The types that a schema declares. "number" stands for numbers that are not integers."""
     declared = schema.get("type", _TYPES)
     types = {declared} if isinstance(declared, str) else set(declared)
     return types | {"integer"} if "number" in types else types
@@ -253,29 +258,29 @@ def _values(schema: Any) -> set[str] | None:
     """All its values as JSON, if it lists them."""
     lists = [schema["enum"]] if "enum" in schema else []
     lists += [[schema["const"]]] if "const" in schema else []
-    return set.intersection(*({*map(_text, one)} for one in lists)) if lists else None
+    return set.intersection(*({*map(_text, values)} for values in lists)) if lists else None
 
 
 def _by_type(part: Part) -> list[Part]:
     declared = part.schema.get("type")
     if not isinstance(declared, list):
         return [part]
-    return [part.of({**part.schema, "type": one}) for one in declared]
+    return [part.of({**part.schema, "type": name}) for name in declared]
 
 
 def _may_meet(first: Part, second: Part) -> bool:
     """False if no value fits both, as their types or a tag show."""
-    one, other = _followed(first), _followed(second)
-    if not (isinstance(one.schema, dict) and isinstance(other.schema, dict)):
-        return one.schema is not False and other.schema is not False
-    shared = _types(one.schema) & _types(other.schema)
-    values, others = _values(one.schema), _values(other.schema)
+    own, other = _followed(first), _followed(second)
+    if not (isinstance(own.schema, dict) and isinstance(other.schema, dict)):
+        return own.schema is not False and other.schema is not False
+    shared = _types(own.schema) & _types(other.schema)
+    values, others = _values(own.schema), _values(other.schema)
     if shared == {"string"} and values is not None and others is not None:
         return bool(values & others)
     if shared != {"object"}:
         return bool(shared)
-    required = {*one.schema.get("required", ()), *other.schema.get("required", ())}
-    return all(_may_meet(_of_property(one, n)[0], _of_property(other, n)[0]) for n in required)
+    required = {*own.schema.get("required", ()), *other.schema.get("required", ())}
+    return all(_may_meet(_of_property(own, n)[0], _of_property(other, n)[0]) for n in required)
 
 
 def _followed(part: Part) -> Part:
@@ -287,8 +292,8 @@ def _of_property(part: Part, name: str) -> list[Part]:
     """The schemas that all apply to a property."""
     named, patterns = part.schema.get("properties", {}), part.schema.get("patternProperties", {})
     found = [named[name]] if name in named else []
-    found += [one for pattern, one in patterns.items() if re.search(pattern, name)]
-    return [part.of(one) for one in found or [part.schema.get("additionalProperties", True)]]
+    found += [schema for pattern, schema in patterns.items() if re.search(pattern, name)]
+    return [part.of(schema) for schema in found or [part.schema.get("additionalProperties", True)]]
 
 
 def _items(schema: Any) -> list[Any]:

@@ -169,12 +169,15 @@ def indexes_of(descriptor: Any) -> bytes:
 
 
 def _name_at(file: Any, indexes: Sequence[int]) -> str:
-    """Raises ValueError unless the two ways to count lead to one message."""
+    """The name of the message at these indexes.
+
+    Raises ValueError unless the two ways to count lead to one message.
+    """
     found = set()
     for counts_maps in True, False:
         protos, names = file.message_type, []
         for index in indexes:
-            protos = [one for one in protos if counts_maps or not one.options.map_entry]
+            protos = [proto for proto in protos if counts_maps or not proto.options.map_entry]
             if not 0 <= index < len(protos) or protos[index].options.map_entry:
                 break
             names.append(protos[index].name)
@@ -211,7 +214,7 @@ def local_name(descriptor: Any) -> str:
 
 
 def _from_base64(text: str) -> Any:
-    """None for the text of a .proto file."""
+    """The file descriptor that the text encodes; None for the text of a .proto file."""
     try:
         return FileDescriptorProto.FromString(b64decode(text, validate=True))
     except (ValueError, DecodeError):
@@ -228,7 +231,10 @@ def _built_in(path: str) -> Any:
 
 
 def _compile(text: str, imports: dict[str, Any]) -> Any:
-    """protoc gets its imports as descriptors, so no name in a schema becomes a path."""
+    """Compile the text of a .proto file to its descriptor.
+
+    protoc gets its imports as descriptors, so no name in a schema becomes a path.
+    """
     require("grpc_tools", extra="protobuf", needed_by="reading the text of a .proto file")
     text = _MAP_OPTION.sub(f'reserved "{_MAP_MARK}";', text)
     with TemporaryDirectory(prefix="flowlog-protoc-") as name:
@@ -245,8 +251,8 @@ def _compile(text: str, imports: dict[str, Any]) -> Any:
         except TimeoutError:
             raise RegistryError("protoc takes too long", code="REGISTRY_UNAVAILABLE") from None
         if done.returncode:
-            said = done.stderr.decode(errors="replace").replace(f"{_OWN_NAME}:", "line ")
-            raise InvalidSchemaError(" ".join(said.split())[:1000])
+            errors = done.stderr.decode(errors="replace").replace(f"{_OWN_NAME}:", "line ")
+            raise InvalidSchemaError(" ".join(errors.split())[:1000])
         file = FileDescriptorSet.FromString((folder / "out").read_bytes()).file[0]
     _restore_maps(file.message_type)
     return file
@@ -265,7 +271,7 @@ def _restore_maps(messages: Sequence[Any]) -> None:
 
 
 def _drop_usual_json_names(fields: Sequence[Any], messages: Sequence[Any]) -> None:
-    """protoc writes them, and generated code does not."""
+    """Remove the default JSON names: protoc writes them, and generated code does not."""
     for field in fields:
         if field.json_name == re.sub(r"_+(.?)", lambda found: found[1].upper(), field.name):
             field.ClearField("json_name")

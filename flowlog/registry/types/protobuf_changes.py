@@ -18,7 +18,7 @@ _ALIKE: Final = (
 
 
 def file_problems(reader: Any, writer: Any) -> Iterator[str]:
-    """The arguments are file descriptors."""
+    """Why the reader may fail on the writer's data. The arguments are file descriptors."""
     if reader.package != writer.package:
         yield f"the package is {writer.package!r} for the writer and {reader.package!r} for the reader"
     yield from _scope_problems(reader.message_types_by_name, writer.message_types_by_name, set())
@@ -61,7 +61,7 @@ def _field_problems(reader: Any, writer: Any, seen: set[str]) -> Iterator[str]:
     kinds = {_kind(reader), _kind(writer)}
     is_alike = len(kinds) == 1 or any(kinds <= group for group in _ALIKE)
     if not is_alike or _message_name(reader) != _message_name(writer):
-        written, read = (_message_name(one) or _kind(one) for one in (writer, reader))
+        written, read = (_message_name(field) or _kind(field) for field in (writer, reader))
         yield f"field {reader.number} ({reader.full_name}) is written as {written} and read as {read}"
     elif _has_label(writer, "repeated") and not _has_label(reader, "repeated"):
         yield f"{reader.full_name} is repeated only for the writer"

@@ -14,11 +14,13 @@ from google.protobuf import message_factory, text_format
 
 
 def proto_text(file: Any, pool: Any) -> str:
-    """`pool` has the file's imports, which may define options."""
+    """The text of the file. `pool` has the file's imports, which may define options."""
     return "\n".join(_Printer(file, pool).lines()) + "\n"
 
 
 class _Printer:
+    """Writes the lines of one .proto file."""
+
     def __init__(self, file: Any, pool: Any) -> None:
         self._file = file
         self._pool = pool
@@ -51,7 +53,7 @@ class _Printer:
     def _members(self, message: Any) -> Iterator[str]:
         """A map field defines a nested message, and must keep its place among the others."""
         nested, printed = list(message.nested_type), set()
-        maps = {one.name: one for one in nested if one.options.map_entry}
+        maps = {inner.name: inner for inner in nested if inner.options.map_entry}
         for field in message.field:
             entry = maps.get(field.type_name.rpartition(".")[2])
             if entry is not None and entry in nested:
@@ -68,8 +70,8 @@ class _Printer:
                 own = (f for f in message.field if f.HasField("oneof_index"))
                 fields = (self._field(_type_of(f), f) for f in own if f.oneof_index == index)
                 yield from _block(f"oneof {message.oneof_decl[index].name}", fields)
-        for one in nested:
-            yield from self._message(one)
+        for inner in nested:
+            yield from self._message(inner)
 
     def _field(self, kind: str, field: Any) -> str:
         options = list(self._options(field))
