@@ -119,7 +119,7 @@ class LogCopier:
         return PartitionCopy(self.log.topic, *self.log.key, *offsets, tuple(self._pieces))
 
     def run(self) -> None:
-        """Raises DisturbedError, or FlowlogError where another cut would not help."""
+        """Copy the log. Raises DisturbedError, or FlowlogError where another cut would not help."""
         self._pieces = list(self._reusable())
         if self._pieces and self._copy_from(self._pieces[-1].end_offset, allows_gaps=False):
             return

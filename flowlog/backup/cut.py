@@ -104,7 +104,7 @@ class CutTaker:
             started_s = time.monotonic()
             answers = self._ask_until_still(started_s + PAUSE_MS_MAX / 1000)
             time_ms, paused_s = time.time_ns() // 10**6, time.monotonic() - started_s
-            newest = max(answers.values(), key=lambda one: one.metadata_offset).node_id
+            newest = max(answers.values(), key=lambda answer: answer.metadata_offset).node_id
             described = without_errors(self._ask([newest], with_metadata=True))[newest]
         return Cut(time_ms, paused_s, self._logs(answers, described), answers, described)
 
@@ -122,7 +122,7 @@ class CutTaker:
     def states(self) -> dict[int, Answer]:
         """The brokers that answer, with their logs."""
         found = self._ask(self._nodes, with_logs=True).values()
-        raise_worst(one for one in found if isinstance(one, ClientError) and not is_transient(one))
+        raise_worst(outcome for outcome in found if isinstance(outcome, ClientError) and not is_transient(outcome))
         return {answer.node_id: answer for answer in found if isinstance(answer, Answer)}
 
     def announce(self, completed: CompletedBackup) -> list[Answer]:
@@ -136,7 +136,7 @@ class CutTaker:
         try:
             while (left_ms := int((deadline_s - time.monotonic()) * 1000)) > 0:
                 answers = self._ask_all(pause_ms=min(left_ms, PAUSE_MS_MAX), with_logs=True)
-                now = {node: (one.run_id, one.logs) for node, one in answers.items()}
+                now = {node: (answer.run_id, answer.logs) for node, answer in answers.items()}
                 if now == before:
                     return answers
                 before = now
@@ -147,7 +147,7 @@ class CutTaker:
 
     def _logs(self, answers: Mapping[int, Answer], described: Answer) -> list[LogCut]:
         """Check that each partition was reported by its leader, and by no other broker."""
-        if any(one.brokers.keys() != answers.keys() for one in (*answers.values(), described)):
+        if any(answer.brokers.keys() != answers.keys() for answer in (*answers.values(), described)):
             raise DisturbedError("a broker has joined or left")
         if not described.metadata:
             raise DisturbedError("the metadata is being changed")
@@ -159,11 +159,11 @@ class CutTaker:
         }
         logs = []
         for topic in image.topics.values():
-            for one in topic.partitions:
-                state = claims.pop((one.leader, topic.topic_id, one.index), None)
-                if state is None or state.leader_epoch != one.leader_epoch:
-                    raise DisturbedError(f"{topic.name}-{one.index} is offline or has no leader")
-                logs.append(LogCut(topic.name, state, one.leader))
+            for partition in topic.partitions:
+                state = claims.pop((partition.leader, topic.topic_id, partition.index), None)
+                if state is None or state.leader_epoch != partition.leader_epoch:
+                    raise DisturbedError(f"{topic.name}-{partition.index} is offline or has no leader")
+                logs.append(LogCut(topic.name, state, partition.leader))
         if claims:
             raise DisturbedError("the brokers disagree on topics or leaders")
         return logs
@@ -187,7 +187,7 @@ class CutTaker:
             topics=(), backup_question=msgspec.msgpack.encode(question)
         )
         found = self._wire.call_each(dict.fromkeys(targets, request), VERSIONS).items()
-        return {to: one if isinstance(one, ClientError) else _answer(to, one) for to, one in found}
+        return {to: outcome if isinstance(outcome, ClientError) else _answer(to, outcome) for to, outcome in found}
 
 
 def _answer(target: Target, response: Any) -> Answer:
@@ -204,12 +204,15 @@ def _answer(target: Target, response: Any) -> Answer:
 
 
 def image_of(metadata: bytes) -> MetadataImage:
-    """Raises StorageError for a snapshot that this release cannot read."""
+    """Decode a snapshot of the metadata.
+
+    Raises StorageError for a snapshot that this release cannot read.
+    """
     return decode_snapshot(SnapshotId(0, 0), metadata).image()
 
 
 def uncleaned(logs: Iterable[LogCut], cut: Cut, now: Mapping[int, Answer]) -> set[PartitionKey]:
-    """Those of the logs that are known not to have been compacted since the cut."""
+    """The logs among these that are known not to have been compacted since the cut."""
     counts = {
         (node, log.topic_id, log.index): (log.leader_epoch, log.cleanings)
         for node, answer in now.items()

@@ -23,7 +23,10 @@ _REMEDY: Final = (
 
 
 class ExpiryCheck:
-    """It assumes that the broker is started with the old cluster's settings."""
+    """Collects what retention will delete from a restore, for one warning.
+
+    It assumes that the broker is started with the old cluster's settings.
+    """
 
     def __init__(self, manifest: Manifest, image: MetadataImage, *, now_ms: int) -> None:
         self._manifest, self._image, self._now_ms = manifest, image, now_ms
@@ -48,7 +51,7 @@ class ExpiryCheck:
         """What will be deleted, and the remedy; "" if nothing will."""
         losses = [f"records of {', '.join(sorted(self._topics))}"] if self._topics else []
         kept_ms = self._config.integer("offsets.retention.minutes") * 60_000
-        has_offsets = any(x.pieces for x in self._manifest.partitions if x.topic == OFFSETS_TOPIC)
+        has_offsets = any(copy.pieces for copy in self._manifest.partitions if copy.topic == OFFSETS_TOPIC)
         if has_offsets and self._now_ms - self._manifest.time_ms > kept_ms:
             losses.append("the offsets of groups without members")
         if not losses:
@@ -60,7 +63,10 @@ class ExpiryCheck:
 
 
 def _old_config(manifest: Manifest) -> BrokerConfig:
-    """A setting that only another release accepts must not fail the restore."""
+    """The old cluster's settings that this release accepts.
+
+    A setting that only another release accepts must not fail the restore.
+    """
     settings = manifest.broker_settings
     known = {name: value for name, value in settings.items() if _is_accepted(name, value)}
     return BrokerConfig.from_properties(known, quiet=True)

@@ -36,7 +36,7 @@ PartitionKey = tuple[UUID, int]
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """A target holds the backups of one cluster."""
+    """The file that says whose backups these are. A target holds the backups of one cluster."""
 
     cluster_id: str
 
@@ -105,6 +105,8 @@ class Manifest(msgspec.Struct, frozen=True):
 
 
 class _Envelope(msgspec.Struct):
+    """The wrapper of each JSON file: its format's version, a checksum, and the content."""
+
     format: int
     crc32c: int = 0
     """Of the bytes of `content`."""
@@ -116,7 +118,10 @@ def manifest_path(number: int) -> str:
 
 
 def newest_path(number: int) -> str:
-    """At the top, and first by name: tools that copy a target take it before the other files."""
+    """The path of the file that marks a backup as the newest.
+
+    At the top, and first by name: tools that copy a target take it before the other files.
+    """
     return f"{number:08d}.newest"
 
 
@@ -126,7 +131,7 @@ def encode(document: Identity | Manifest) -> bytes:
 
 
 def decode(encoded: bytes, kind: type[T], path: str) -> T:
-    """Raises DamagedError, or ConfigError for a newer format."""
+    """Check and decode a JSON file. Raises DamagedError, or ConfigError for a newer format."""
     try:
         envelope = msgspec.json.decode(encoded, type=_Envelope)
         if envelope.format > FORMAT:

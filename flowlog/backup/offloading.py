@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 
 class RestorePrefix(Remote):
-    """The new prefix. Its methods raise ObjectStoreError."""
+    """The prefix that a restore uploads tiered topics to. Its methods raise ObjectStoreError."""
 
     def __init__(self, store: ObjectStore, node: Node) -> None:
         super().__init__(store, node.config, node.controller.image, node.directory, node.backups)
@@ -65,7 +65,7 @@ class RestorePrefix(Remote):
 
 
 class Offloader:
-    """Moves the segments of one partition."""
+    """Moves the segments of one restored partition to the new prefix."""
 
     def __init__(self, partition: Partition, prefix: RestorePrefix) -> None:
         self._log, self._prefix = partition.log, prefix
@@ -73,7 +73,10 @@ class Offloader:
         self._writer = HeadWriter(partition, self._catalogue, prefix)
 
     async def move_closed_segments(self) -> None:
-        """Those with an open transaction stay on disk. Raises ObjectStoreError."""
+        """Upload the closed segments, and delete them from the disk.
+
+        Those with an open transaction stay on disk. Raises ObjectStoreError.
+        """
         log = self._log
         if len(log.segments) == 1:
             return

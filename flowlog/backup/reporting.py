@@ -23,7 +23,10 @@ WAIT_S: Final = 15.0
 def report_backup(
     settings: ClientSettings, manifest: Manifest, notice: Callable[[str], None]
 ) -> None:
-    """A failure is only a notice: the backup is whole, and the alert for its age will fire."""
+    """Tell the brokers of a finished backup.
+
+    A failure is only a notice: the backup is whole, and the alert for its age will fire.
+    """
     completed = CompletedBackup(manifest.cluster_id, manifest.time_ms)
     try:
         with closing(WireClient(settings.pinned())) as wire:

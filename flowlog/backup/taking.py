@@ -67,6 +67,8 @@ def take_backup(
 
 
 class _Backup:
+    """One backup while it is taken. It keeps what was copied from one cut to the next."""
+
     def __init__(
         self,
         wire: WireClient,
@@ -148,7 +150,10 @@ class _Backup:
         raise AssertionError("unreachable")
 
     def _copy(self, cut: Cut) -> None:
-        """Compacted logs go first, so that the cleaners wait only for them."""
+        """Copy all logs up to the cut.
+
+        Compacted logs go first, so that the cleaners wait only for them.
+        """
         self._progress.total_bytes = self._progress.done_bytes + sum(map(self._estimate, cut.logs))
         compacted = [log for log in cut.logs if log.state.is_compacted]
         troubles = self._copy_logs(compacted, cut, holds_cleaners=True)
@@ -291,6 +296,6 @@ def _is_of_sink(topic: str, image: MetadataImage) -> bool:
     has_retention = any(settings.get(key) != "-1" for key in ("retention.ms", "retention.bytes"))
     if has_retention or not topic.endswith("-sink"):
         return False
-    logs = (one.name for one in image.topics.values() if one.name.endswith(DEFINITION_SUFFIX))
+    logs = (known.name for known in image.topics.values() if known.name.endswith(DEFINITION_SUFFIX))
     apps = (name_and_version(log.removesuffix(DEFINITION_SUFFIX))[0] for log in logs)
     return any(topic.removesuffix("-sink").startswith(f"{app}-") for app in apps)

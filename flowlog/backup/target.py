@@ -48,7 +48,7 @@ class Pruned:
 
 
 class Target:
-    """Readers take no lock, so a target may be read-only."""
+    """The backups in one store. Readers take no lock, so a target may be read-only."""
 
     def __init__(self, store: ObjectStore) -> None:
         self.store = store
@@ -60,7 +60,10 @@ class Target:
         return found + marked if marked > found[-1:] else found
 
     def _marked(self) -> list[int]:
-        """An interrupted backup, or a copy that deletes nothing, leaves older marks."""
+        """The backups that are marked as the newest.
+
+        An interrupted backup, or a copy that deletes nothing, leaves older marks.
+        """
         return _numbers_in(self.store.sizes(""), _NEWEST_NAME)
 
     def existing_numbers(self) -> list[int]:
@@ -157,7 +160,7 @@ class Target:
             except DamagedError as error:
                 known[file] = str(error)
         names = {manifest.metadata: "the metadata"}
-        names.update((file, one.name) for one in manifest.partitions for file in one.pieces)
+        names.update((file, copy.name) for copy in manifest.partitions for file in copy.pieces)
         return [f"{name}: {known[file]}" for file, name in names.items() if known[file]]
 
     def damaged(self, file: File, what: str) -> DamagedError:
@@ -192,7 +195,7 @@ class Target:
 
         A wiped cluster has its old id if the settings name that id, or if an earlier release began it.
         """
-        image, topic_ids = image_of(metadata), {one.topic_id for one in earlier.partitions}
+        image, topic_ids = image_of(metadata), {copy.topic_id for copy in earlier.partitions}
         if topic_ids and topic_ids.isdisjoint([*image.topics_by_id, *image.removed_topics]):
             raise FlowlogError(
                 f"backup {earlier.number} in {self.store.name} is of another cluster with the same"
@@ -202,7 +205,10 @@ class Target:
             )
 
     def _check_one_cluster(self, numbers: list[int]) -> None:
-        """Damaged backups are left out, so that they can be pruned."""
+        """Raise FlowlogError unless these backups are all of one cluster.
+
+        Damaged backups are left out, so that they can be pruned.
+        """
 
         def readable() -> Iterator[tuple[Manifest, bytes]]:
             for number in numbers:
@@ -214,10 +220,13 @@ class Target:
             self.check_continued(earlier, metadata, f"the cluster of backup {later.number}")
 
     def mark_newest(self, number: int) -> None:
-        """Call it after the manifest is published: an unfinished backup must leave no mark."""
+        """Mark a backup as the newest.
+
+        Call it after the manifest is published: an unfinished backup must leave no mark.
+        """
         older = self._marked()
         self.store.publish(formats.newest_path(number), b"%d\n" % number)
-        self._delete([formats.newest_path(one) for one in older if one < number])
+        self._delete([formats.newest_path(marked) for marked in older if marked < number])
 
     def prune(self, keep: int, progress: Progress, *, apply: bool) -> Pruned:
         """Remove all but the newest `keep` backups, and what unfinished ones have left.
