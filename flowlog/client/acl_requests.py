@@ -40,14 +40,20 @@ class AccessAnswer(NamedTuple):
 
 
 def parse_principal(text: str) -> str:
-    """`alice` stands for `User:alice`. Raises `ConfigError`."""
+    """The principal that a person has typed.
+
+    `alice` stands for `User:alice`. Raises `ConfigError`.
+    """
     if not text.removeprefix("User:"):
         raise ConfigError("the name is empty")
     return text if text.startswith(("User:", "Group:")) else f"User:{text}"
 
 
 def parse_host(text: str) -> str:
-    """Brokers compare addresses as text, so an IPv6 address is written as Apache Kafka does."""
+    """The host of an ACL.
+
+    Brokers compare addresses as text, so an IPv6 address is written as Apache Kafka does.
+    """
     if text == WILDCARD:
         return text
     try:
@@ -64,10 +70,10 @@ def pattern_for(resource: Resource, is_prefix: bool) -> Pattern:
 
 
 def check_operations(resources: Resources, operations: Sequence[Operation]) -> None:
-    """An entry with an operation that its resource does not have would never apply."""
+    """Raise `ConfigError` for an operation that its resource lacks: it would never apply."""
     for (resource, _), operation in product(resources, operations):
         if operation not in (*OPERATIONS[resource], Operation.ALL):
-            valid = ", ".join(title(Operation, one) for one in OPERATIONS[resource])
+            valid = ", ".join(title(Operation, known) for known in OPERATIONS[resource])
             raise ConfigError(
                 f"{title(Resource, resource)} has no operation {title(Operation, operation)}; "
                 f"it has {valid}"

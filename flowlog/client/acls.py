@@ -28,7 +28,7 @@ class AuthorizerSettings(NamedTuple):
 
 
 class AclAdmin(ClusterAdmin):
-    """All calls raise `ClientError`."""
+    """Lists, adds and removes ACLs. All calls raise `ClientError`."""
 
     def acls(self) -> list[Acl]:
         """Every entry, sorted by resource."""
@@ -77,7 +77,10 @@ class AclAdmin(ClusterAdmin):
         return self._ask(request, VERSIONS, "change the ACLs", tolerated=of_rows)
 
     def authorizer_settings(self) -> AuthorizerSettings:
-        """Those of one broker. Apache Kafka hides them, and flowlog asks for DescribeConfigs."""
+        """The authorizer's settings on one broker.
+
+        Apache Kafka hides them, and flowlog asks for DescribeConfigs.
+        """
         broker, m = self._wire.metadata(()).brokers[0], messages.describe_configs
         resource = m.DescribeConfigsResource(
             resource_type=BROKER,

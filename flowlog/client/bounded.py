@@ -83,7 +83,7 @@ class ReadBounds:
         on_deleted: OnDeleted | None,
     ) -> None:
         """`on_deleted` gets the offsets that are gone. Without it, they are an error."""
-        self.left = {part: one for part, one in ranges.items() if one.record_count > 0}
+        self.left = {part: offsets for part, offsets in ranges.items() if offsets.record_count > 0}
         self._patience_s, self._waited_s = patience_s, 0.0
         self._on_deleted = on_deleted
 
@@ -117,7 +117,10 @@ class ReadBounds:
 
 
 class BoundedReader(ReadBounds):
-    """Iterate over it for all messages, or `poll` and `close` it. It connects at the first poll."""
+    """Reads ranges of partitions to their ends.
+
+    Iterate over it for all messages, or `poll` and `close` it. It connects at the first poll.
+    """
 
     def __init__(
         self,
@@ -176,7 +179,7 @@ class BoundedReader(ReadBounds):
 
     def add(self, ranges: Mapping[Partition, OffsetRange]) -> None:
         """Read these ranges too, in place of what is left of their partitions."""
-        self.left |= {part: one for part, one in ranges.items() if one.record_count > 0}
+        self.left |= {part: offsets for part, offsets in ranges.items() if offsets.record_count > 0}
         self._is_assigned, self._waited_s = False, 0.0
 
     def stop(self, part: Partition) -> None:
@@ -194,16 +197,16 @@ class BoundedReader(ReadBounds):
             is_strict=True, is_sparse=self._is_sparse
         )
         if not self._is_assigned:
-            reader.assign({(p.topic, p.number): one.start for p, one in self.left.items()})
+            reader.assign({(p.topic, p.number): offsets.start for p, offsets in self.left.items()})
             self._is_assigned = True
-        limit = min(limit, sum(one.record_count for one in self.left.values()))
+        limit = min(limit, sum(offsets.record_count for offsets in self.left.values()))
         polled, taken = reader.poll(timeout_s, limit=limit), Polled()
         if self._finds_losses(polled):
             return taken
         for part, left in list(self.left.items()):
             key = part.topic, part.number
             if messages := polled.batches.get(key):
-                if count := bisect_left(messages, left.end, key=lambda one: one.offset()):
+                if count := bisect_left(messages, left.end, key=lambda message: message.offset()):
                     taken.batches[key] = messages[:count]
                 self.advance(part, messages[-1].offset() + 1)
             if (end := polled.ends.get(key)) is not None:

@@ -15,7 +15,10 @@ from flowlog.records import native
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """`reason` says why it is librdkafka; it is empty for the direct transport."""
+    """The transport that was chosen.
+
+    `reason` says why it is librdkafka; it is empty for the direct transport.
+    """
 
     reason: str = ""
 
@@ -30,7 +33,9 @@ class Choice:
 def choose_transport(
     settings: ClientSettings, wanted: str | None, *, is_transactional: bool = False
 ) -> Choice:
-    """`wanted` is one of `TRANSPORTS`, or None for "auto". It asks nothing of the cluster, but
+    """Choose the direct transport if it can be used, and otherwise librdkafka.
+
+    `wanted` is one of `TRANSPORTS`, or None for "auto". It asks nothing of the cluster, but
     heeds what the clients of pinned settings have found there.
 
     Raises:

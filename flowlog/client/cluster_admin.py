@@ -114,7 +114,7 @@ class QuorumState(NamedTuple):
     @property
     def time_ms(self) -> int | None:
         """The leader's clock: it gives the present as the time of its own last fetch."""
-        return next((one.fetched_ms for one in self.members if one.node_id == self.leader), None)
+        return next((member.fetched_ms for member in self.members if member.node_id == self.leader), None)
 
     def problems(self, now_ms: int) -> list[Problem]:
         """Voters that have not fetched recently, or that came back with another folder.
@@ -157,17 +157,17 @@ class ClusterState:
         found += [self._absence_of(broker) for broker in self.brokers if broker.is_away]
         running = {broker.node_id for broker in self.brokers if not broker.is_away}
         adding = {(move.topic, move.partition): move.adding for move in self.moves}
-        for one in self.partitions:
-            name = f"{one.topic}-{one.partition}"
-            holders = set(one.replicas) - set(adding.get((one.topic, one.partition), ()))
-            if one.leader is None:
-                detail = f"no leader; replicas on {_numbers(one.replicas)}"
-                if awaited := self.awaited.get((one.topic, one.partition)):
+        for partition in self.partitions:
+            name = f"{partition.topic}-{partition.partition}"
+            holders = set(partition.replicas) - set(adding.get((partition.topic, partition.partition), ()))
+            if partition.leader is None:
+                detail = f"no leader; replicas on {_numbers(partition.replicas)}"
+                if awaited := self.awaited.get((partition.topic, partition.partition)):
                     detail += f"; waiting for {_numbers(awaited)}"
                 elif absent := holders - running:
                     detail += f"; start {_numbers(absent)}. If a disk is lost, start that broker last, on an empty folder"
                 found.append(Problem("offline", name, detail))
-            elif missing := holders - set(one.in_sync):
+            elif missing := holders - set(partition.in_sync):
                 detail = f"not in sync: {_numbers(missing)}"
                 found.append(Problem("under-replicated", name, detail))
         return found
@@ -183,7 +183,10 @@ class ClusterState:
 
 
 class ClusterAdmin:
-    """Sends requests to any broker, which forwards controller requests."""
+    """Describes and changes a cluster's brokers, replicas, leaders and quorum.
+
+    It sends requests to any broker, which forwards those for the controller.
+    """
 
     def __init__(self, settings: ClientSettings) -> None:
         """Nothing connects yet. All calls raise `ClientError`."""
@@ -222,11 +225,11 @@ class ClusterAdmin:
                 found += [
                     Problem(
                         "move-stalled",
-                        f"{one.topic}-{one.partition}",
-                        f"broker {broker.node_id} cannot copy it from broker {one.leader}: {one.reason}",
+                        f"{replica.topic}-{replica.partition}",
+                        f"broker {broker.node_id} cannot copy it from broker {replica.leader}: {replica.reason}",
                     )
-                    for one in stalled_replicas(self._wire, broker.address)
-                    if (one.topic, one.partition) in added
+                    for replica in stalled_replicas(self._wire, broker.address)
+                    if (replica.topic, replica.partition) in added
                 ]
         return found
 
@@ -235,20 +238,20 @@ class ClusterAdmin:
         return [
             Problem(
                 "set-aside",
-                f"{one.topic}-{one.partition}",
-                f"its leader lacks offsets {one.start_offset} to {one.end_offset - 1}. On broker"
-                f" {broker.node_id}: flowlog log aside export {shlex.quote(f'{row.path}/{one.folder}')}",
+                f"{kept.topic}-{kept.partition}",
+                f"its leader lacks offsets {kept.start_offset} to {kept.end_offset - 1}. On broker"
+                f" {broker.node_id}: flowlog log aside export {shlex.quote(f'{row.path}/{kept.folder}')}",
             )
             for row in describe_log_dirs(self._wire, broker.address, {})
-            for one in row.set_aside
+            for kept in row.set_aside
         ]
 
     def tiering_problems_on(self, broker: Broker) -> list[Problem]:
         """Why this broker cannot use its remote storage, and remote records that are set aside."""
         if (tiers := broker_tiers(self._wire, broker.address, {})) is None:
             return []
-        led = {f"{one.topic}-{one.partition}": one for one in tiers.partitions}
-        failing = tiers.problems | {name: one.problem for name, one in led.items() if one.problem}
+        led = {f"{tiered.topic}-{tiered.partition}": tiered for tiered in tiers.partitions}
+        failing = tiers.problems | {name: tiered.problem for name, tiered in led.items() if tiered.problem}
         if tiers.store in failing:  # That explains the others.
             failing = {tiers.store: failing[tiers.store]}
         return [
@@ -258,11 +261,11 @@ class ClusterAdmin:
             Problem(
                 "remote-set-aside",
                 name,
-                f"its leader's log does not continue {one.aside_bytes:,} bytes in {tiers.store}."
+                f"its leader's log does not continue {tiered.aside_bytes:,} bytes in {tiers.store}."
                 " The log line tiering.aside names the objects",
             )
-            for name, one in led.items()
-            if one.aside_bytes
+            for name, tiered in led.items()
+            if tiered.aside_bytes
         ]
 
     def describe(self, partitions: Sequence[PartitionState] | None = None) -> ClusterState:
@@ -316,7 +319,7 @@ class ClusterAdmin:
         """
         away = {broker.node_id for broker in brokers if broker.is_away}
         running = {broker.node_id for broker in brokers} - away
-        offline = {(one.topic, one.partition): one for one in partitions if one.leader is None}
+        offline = {(partition.topic, partition.partition): partition for partition in partitions if partition.leader is None}
         if not (away and offline):
             return {}
         awaited: dict[TopicPartition, Collection[int]] = {}
@@ -449,15 +452,15 @@ class ClusterAdmin:
         self._wire.retry(lambda: self._set_voter(node_id, address), also_after=VOTERS_UNSETTLED)
 
     def _set_voter(self, node_id: int, address: Address | None) -> None:
-        members = [one for one in self.quorum().members if one.node_id == node_id]
-        voter = next((one for one in members if one.is_voter), None)
+        members = [member for member in self.quorum().members if member.node_id == node_id]
+        voter = next((member for member in members if member.is_voter), None)
         if address is None:
             if voter is not None:
                 self.remove_voter(voter)
         elif not members:
             raise ClientError(f"node {node_id} is not fetching the metadata", code="NODE_NOT_FOUND")
         elif voter is None:
-            self.add_voter(max(members, key=lambda one: one.fetched_ms or 0), address)
+            self.add_voter(max(members, key=lambda member: member.fetched_ms or 0), address)
 
     def add_voter(self, member: QuorumMember, address: Address) -> None:
         """Promote an observer to a voter; return once the change is complete."""
@@ -490,17 +493,17 @@ class ClusterAdmin:
 
     def throttle(self, wanted: Mapping[TopicPartition, Replicas], rate: int) -> None:
         """Limit what each broker sends and receives to fill these replicas, in bytes a second."""
-        replicas = {(one.topic, one.partition): one.replicas for one in self.describe().partitions}
+        replicas = {(partition.topic, partition.partition): partition.replicas for partition in self.describe().partitions}
         listed: dict[tuple[str, str], list[str]] = {}
         for (topic, index), targets in wanted.items():
             sources = sorted({*replicas.get((topic, index), ()), *targets})  # Any may come to lead.
             for side, nodes in zip(SIDES, (sources, targets), strict=True):
                 listed.setdefault((topic, side), []).extend(f"{index}:{node}" for node in nodes)
-        self._set_throttle(str(rate), {key: ",".join(one) for key, one in listed.items()})
+        self._set_throttle(str(rate), {key: ",".join(entries) for key, entries in listed.items()})
 
     def remove_throttle(self) -> None:
         """Let the replicas of all topics catch up at full speed."""
-        topics = {one.topic for one in self.describe().partitions}
+        topics = {partition.topic for partition in self.describe().partitions}
         self._set_throttle(None, {(topic, side): None for topic in topics for side in SIDES})
 
     def _set_throttle(self, rate: str | None, listed: Mapping[tuple[str, str], str | None]) -> None:

@@ -34,7 +34,10 @@ class ClusterLogs(LogAccess):
 
     @property
     def is_direct(self) -> bool:
-        """It turns false when a client meets a broker or a record that needs librdkafka."""
+        """Whether it reads with flowlog's own client.
+
+        That ends when a client meets a broker or a record that needs librdkafka.
+        """
         return may_go_direct(self._cluster.wire.settings, self._transport)
 
     def offset_ranges(self, parts: Collection[Partition]) -> dict[Partition, OffsetRange]:

@@ -35,7 +35,7 @@ def is_compacted(cluster: Cluster, part: Partition, start_offset: int, end_offse
 
 
 def fetch_batches(cluster: Cluster, part: Partition, offset: int) -> Iterator[RecordBatchView]:
-    """Those of one fetch, as the leader stores them: with markers and aborted records."""
+    """The batches of one fetch, as the leader stores them: with markers and aborted records."""
     m = messages.fetch.request
     row = m.FetchPartition(
         partition=part.number, fetch_offset=offset, partition_max_bytes=FETCH_BYTES

@@ -21,7 +21,10 @@ from .wire_client import WireClient
 
 
 class LogDir(NamedTuple):
-    """`total_bytes` and `free_bytes` are those of its file system; None before Kafka 3.3."""
+    """One data directory of a broker.
+
+    `total_bytes` and `free_bytes` are those of its file system; None before Kafka 3.3.
+    """
 
     path: str
     is_offline: bool
@@ -55,10 +58,10 @@ def describe_log_dirs(
             row.total_bytes if row.total_bytes >= 0 else None,
             row.usable_bytes if row.usable_bytes >= 0 else None,
             {
-                Partition(topic.name, one.partition_index): one.partition_size
+                Partition(topic.name, partition.partition_index): partition.partition_size
                 for topic in row.topics
-                for one in topic.partitions
-                if not one.is_future_key
+                for partition in topic.partitions
+                if not partition.is_future_key
             },
             decode_set_aside(row.set_aside),
         )
@@ -77,12 +80,15 @@ def broker_tiers(
 def topic_tiers(
     wire: WireClient, topic: str, leaders: Mapping[int, int | None]
 ) -> dict[int, PartitionTiers]:
-    """By partition, as `leaders` is. It lacks those whose leader refuses or does not answer."""
+    """The tiers of a topic's partitions, by number, as `leaders` is.
+
+    It lacks those whose leader refuses or does not answer.
+    """
     found: dict[int, PartitionTiers] = {}
     for node in {node for node in leaders.values() if node is not None}:
         with suppress(ClientError):
             if tiers := broker_tiers(wire, node, {topic: leaders}):
-                found |= {one.partition: one for one in tiers.partitions}
+                found |= {partition.partition: partition for partition in tiers.partitions}
     return dict(sorted(found.items()))
 
 

@@ -52,13 +52,18 @@ class PersonalSecret:
 
 
 class TooManyTriesError(ClientError):
+    """A client has sent too many wrong secrets, and must wait for `wait_s`."""
+
     def __init__(self, noun: str, wait_s: float) -> None:
         self.wait_s = math.ceil(wait_s)
         super().__init__(f"too many wrong {noun}; try again in {self.wait_s} s", code=AUTH_FAILED)
 
 
 class ClusterLogins:
-    """Thread-safe. It keeps a `Person` for each secret that was used lately."""
+    """Logs people in to the cluster, and keeps a `Person` for each secret that was used lately.
+
+    It is thread-safe.
+    """
 
     def __init__(self, settings: ClientSettings) -> None:
         """`settings` are the server's own, and need no user. Raises `ConfigError` without SASL."""
@@ -134,13 +139,16 @@ class ClusterLogins:
         """A password uses the server's own mechanism, if that takes one."""
         own, settings = self._settings.text("sasl.mechanism"), self._settings
         for_password = [own] if own in _WITH_PASSWORD else _WITH_PASSWORD
-        is_local = all(is_loopback(one.host) for one in settings.addresses())
+        is_local = all(is_loopback(address.host) for address in settings.addresses())
         is_private = is_local or settings.protocol == "sasl_ssl"
         found = for_password if secret.user else [OAUTHBEARER]
-        return [one for one in found if is_private or one.startswith("SCRAM")]
+        return [mechanism for mechanism in found if is_private or mechanism.startswith("SCRAM")]
 
     def _settings_for(self, secret: PersonalSecret, mechanism: str) -> ClientSettings:
-        """Nothing of the server's own login is left in them."""
+        """The settings for a person's clients.
+
+        Nothing of the server's own login is left in them.
+        """
         properties: dict[str, Any] = {
             name: value
             for name, value in self._settings.properties.items()
@@ -159,7 +167,7 @@ class ClusterLogins:
     def _keep(self, digest: bytes, person: Person) -> Person:
         with self._lock:
             kept = self._people.setdefault(digest, person)
-            by_age = sorted(self._people, key=lambda one: self._people[one].used_s)
+            by_age = sorted(self._people, key=lambda other: self._people[other].used_s)
             if self._sweeper is None:
                 self._sweeper = threading.Thread(
                     target=self._sweep, name="flowlog-logins", daemon=True

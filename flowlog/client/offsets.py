@@ -101,7 +101,7 @@ def available_ranges(
     """As `offset_ranges`, without those whose offsets are not available within the time limit."""
     ends = _list_offsets(cluster, partitions, LATEST, skipped=NOT_AVAILABLE)
     starts = _list_offsets(cluster, ends, EARLIEST, skipped=NOT_AVAILABLE)
-    return {one: OffsetRange(start, max(start, ends[one])) for one, start in starts.items()}
+    return {part: OffsetRange(start, max(start, ends[part])) for part, start in starts.items()}
 
 
 def offsets_for_time(
@@ -127,7 +127,7 @@ def _list_offsets(
     def request(parts: list[TopicPart]) -> Any:
         return list_offsets_request([(*p, timestamp, -1) for p in parts], is_committed=is_committed)
 
-    asked = {(one.topic, one.number): one for one in partitions}
+    asked = {(part.topic, part.number): part for part in partitions}
     found = cluster.wire.ask_leaders(asked, request, versions, "find offsets of", "Describe")
     rows = {asked[p]: found[p] for p in asked if getattr(found[p], "code", None) != skipped}
     return {partition: row.offset for partition, row in without_errors(rows).items()}

@@ -91,7 +91,10 @@ UNRESTRICTED: Final = Actor()
 
 
 class Person(Actor):
-    """Thread-safe. Its methods block, and raise `ClientError` unless the cluster vouches for the login.
+    """A user of the cluster, whose rights are asked for with that user's own login.
+
+    Thread-safe. Its methods block, and raise `ClientError` unless the cluster vouches for the
+    login.
 
     The code is AUTH_FAILED if the cluster refuses the login, and CANNOT_CONNECT if it cannot be asked.
     """
@@ -156,7 +159,7 @@ class Person(Actor):
             raise ClientError(reason, code=AUTH_FAILED if is_refused else CANNOT_CONNECT)
 
     def _log_in(self) -> None:
-        """It takes a new connection: Apache Kafka keeps those of a removed user open."""
+        """Log in on a new connection: Apache Kafka keeps those of a removed user open."""
         self.disconnect()
         pin = ClusterPin(self._known.cluster_id)  # A shared pin would share its login too.
         pin.brokers = self._known.brokers

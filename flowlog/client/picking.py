@@ -16,7 +16,10 @@ SHORT_POLL_S: Final = 0.001
 
 
 class RecordPicker:
-    """Keeps its connections until it is closed. Finish or drop one iterator before the next."""
+    """Reads ranges and single records of partitions.
+
+    It keeps its connections until it is closed. Finish or drop one iterator before the next.
+    """
 
     def __init__(self, logs: LogAccess, patience_s: float, check: Callable[[], None]) -> None:
         """`check` is called before each poll. What it raises ends the read."""

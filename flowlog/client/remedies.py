@@ -11,7 +11,7 @@ from typing import Final
 
 
 class Remedy(Enum):
-    """`Brokers.recover` applies it."""
+    """What a client does about a failed request. `Brokers.recover` applies it."""
 
     RETRY = auto()
     REFRESH = auto()

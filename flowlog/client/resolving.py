@@ -183,7 +183,7 @@ def names_login(properties: Mapping[str, Any], file: ConfigFile) -> bool:
 
 
 def _has_login(properties: Mapping[str, Any]) -> bool:
-    """One that HTTP can carry: a user with a password, or a token."""
+    """Whether there is a login that HTTP can carry: a user with a password, or a token."""
     if not str(properties.get("security.protocol")).lower().startswith("sasl"):
         return False
     if str(properties.get("sasl.mechanism")).startswith(("PLAIN", "SCRAM")):
@@ -242,7 +242,7 @@ def _seconds(text: str | None) -> float:
 
 @cache
 def _warn_of_clear_text(addresses: tuple[Address, ...]) -> None:
-    if remote := [str(one) for one in addresses if not is_loopback(one.host)]:
+    if remote := [str(address) for address in addresses if not is_loopback(address.host)]:
         log.warning("the login goes to %s in clear text; use sasl_ssl", ", ".join(remote))
 
 

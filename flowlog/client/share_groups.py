@@ -53,22 +53,28 @@ def list_share_groups(cluster: Cluster) -> tuple[GroupSummary, ...]:
         requests = dict.fromkeys(cluster.known_addresses(), request)
         found = cluster.wire.call_each(requests, (5, 5), checking("list share groups")).items()
         # A broker that lacks this version is older than share groups.
-        served = {node: one for node, one in found if getattr(one, "code", "") != UNSUPPORTED}
+        served = {node: outcome for node, outcome in found if getattr(outcome, "code", "") != UNSUPPORTED}
         rows = (row for response in without_errors(served).values() for row in response.groups)
         return [GroupSummary(r.group_id, r.group_state.lower(), r.group_type.lower()) for r in rows]
 
     groups = cluster.ask_coordinators("__consumer_offsets", ask)
-    return tuple(sorted((one for one in groups if one.type == SHARE), key=lambda one: one.group_id))
+    return tuple(sorted((group for group in groups if group.type == SHARE), key=lambda group: group.group_id))
 
 
 def describe_share_group(cluster: Cluster, group_id: str) -> GroupDetail | None:
-    """None if no share group has this name. Raises as `list_share_groups`."""
+    """Describe a share group.
+
+    None if no share group has this name. Raises as `list_share_groups`.
+    """
     request = messages.share_group_describe.ShareGroupDescribeRequest(group_ids=(group_id,))
     return group_detail(cluster, group_id, SHARE, request, (1, 1)) if group_id else None
 
 
 def share_offsets(cluster: Cluster, group_id: str) -> Mapping[Partition, ShareOffset]:
-    """Of each partition that the group was ever assigned. Raises as `list_share_groups`."""
+    """The progress in each partition that the group was ever assigned.
+
+    Raises as `list_share_groups`.
+    """
     m = messages.describe_share_group_offsets
     request = m.DescribeShareGroupOffsetsRequest(
         groups=(m.DescribeShareGroupOffsetsRequestGroup(group_id=group_id, topics=None),)
@@ -77,7 +83,7 @@ def share_offsets(cluster: Cluster, group_id: str) -> Mapping[Partition, ShareOf
     found = {}
     for topic in group.topics:
         for row in topic.partitions:
-            known = (None if one < 0 else one for one in (row.start_offset, row.lag))
+            known = (None if number < 0 else number for number in (row.start_offset, row.lag))
             found[Partition(topic.topic_name, row.partition_index)] = ShareOffset(*known)
     return dict(sorted(found.items()))
 
@@ -90,9 +96,9 @@ def share_lag_rows(
     The start offset stands for the committed one. Without one, a group setting decides the lag.
     """
     offsets = share_offsets(cluster, group.group_id)
-    starts = {partition: one.start_offset for partition, one in offsets.items()}
+    starts = {partition: progress.start_offset for partition, progress in offsets.items()}
     owners = {
-        partition: ",".join(one.member_id for one in group.members if partition in one.partitions)
+        partition: ",".join(member.member_id for member in group.members if partition in member.partitions)
         for partition in offsets
     }
     lags = [

@@ -92,7 +92,7 @@ class TimeOrder:
     def _limit_memory(self, slowest: Partition) -> None:
         """Resuming drops what the reader has fetched, so it waits until a paused one is needed."""
         share_bytes = BUDGET_BYTES // len(self._waiting)
-        full = {part for part, one in self._waiting.items() if one.size_bytes > share_bytes}
+        full = {part for part, waiting in self._waiting.items() if waiting.size_bytes > share_bytes}
         if slowest in self._paused:
             self._reader.add({p: self._paused.pop(p) for p in list(self._paused) if p not in full})
         for part in full.intersection(self._reader.left):

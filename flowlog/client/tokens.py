@@ -94,7 +94,7 @@ class KeptToken:
         self._lock = threading.Lock()
 
     def get(self, _config: str | None = None) -> tuple[Any, ...]:
-        """Raises AUTH_FAILED."""
+        """The token and its expiry. Raises AUTH_FAILED."""
         with self._lock:
             if (now_s := time.time()) >= self._renew_s:
                 self._token = _checked(self._callback, self._config)

@@ -11,16 +11,22 @@ from .transactions import Filters, TransactionAdmin
 
 
 def transactional_ids(cluster: Cluster, ranges: Mapping[Partition, OffsetRange]) -> set[str]:
-    """Those of the records' producers; "" for one that has none, or that the cluster has forgotten."""
-    producers = {one for part, held in ranges.items() for one in _producers(cluster, part, held)}
-    wanted = tuple(one for one in producers if one is not None)
+    """The transactional ids of the records' producers.
+
+    It has "" for a producer that has none, or that the cluster has forgotten.
+    """
+    producers = {producer_id for part, held in ranges.items() for producer_id in _producers(cluster, part, held)}
+    wanted = tuple(producer_id for producer_id in producers if producer_id is not None)
     listed = TransactionAdmin(cluster).list_transactions(Filters((), wanted)) if wanted else ()
-    ids: dict[int | None, str] = {one.producer_id: one.transactional_id for one in listed}
-    return {ids.get(one, "") for one in producers}
+    ids: dict[int | None, str] = {listing.producer_id: listing.transactional_id for listing in listed}
+    return {ids.get(producer_id, "") for producer_id in producers}
 
 
 def _producers(cluster: Cluster, part: Partition, held: OffsetRange) -> set[int | None]:
-    """None stands for records outside of transactions, and for those that the leader does not give."""
+    """The ids of the producers that have written this range.
+
+    None stands for records outside of transactions, and for those that the leader does not give.
+    """
     found, offset = set[int | None](), held.start
     while offset < held.end:
         batches = list(fetch_batches(cluster, part, offset))

@@ -120,7 +120,7 @@ def topic_ids(cluster: Cluster, names: Iterable[str]) -> dict[str, str]:
 def describe_topics(cluster: Cluster, names: Iterable[str]) -> dict[str, TopicIdentity]:
     """The identities of the named topics; missing topics are omitted."""
     found = _descriptions(cluster, list(names))
-    return {name: TopicIdentity(id_of(one), len(one.partitions)) for name, one in found.items()}
+    return {name: TopicIdentity(id_of(row), len(row.partitions)) for name, row in found.items()}
 
 
 def _descriptions(cluster: Cluster, names: list[str]) -> dict[str, Any]:
@@ -129,7 +129,7 @@ def _descriptions(cluster: Cluster, names: list[str]) -> dict[str, Any]:
     def fetch() -> dict[str, Any]:
         found = cluster.describe(names).items()
         return without_errors(
-            {n: one for n, one in found if getattr(one, "code", "") != TOPIC_NOT_FOUND}
+            {n: row for n, row in found if getattr(row, "code", "") != TOPIC_NOT_FOUND}
         )
 
     return cluster.retry(fetch)

@@ -174,8 +174,8 @@ class TransactionAdmin:
         producers = self.producers_of(partitions)
         candidates = old_enough(producers, now_ms=now_ms, max_timeout_ms=max_timeout_ms)
         found = list(hanging(candidates, self._of_producer))
-        found = still_open(found, self.producers_of({one.state.partition for one in found}))
-        if unlisted := [one.state for one in found if one.transactional_id is None]:
+        found = still_open(found, self.producers_of({suspect.state.partition for suspect in found}))
+        if unlisted := [suspect.state for suspect in found if suspect.transactional_id is None]:
             self._require_whole_list(unlisted[0], hint="ask as a user who may")
         return found
 
@@ -310,9 +310,9 @@ def still_open(found: Iterable[Hanging], producers: Iterable[ProducerState]) -> 
     """Drop transactions that ended while coordinators were queried; `producers` is read after."""
     now = {(state.partition, state.producer_id, state.start_offset) for state in producers}
     return [
-        one
-        for one in found
-        if (one.state.partition, one.state.producer_id, one.state.start_offset) in now
+        suspect
+        for suspect in found
+        if (suspect.state.partition, suspect.state.producer_id, suspect.state.start_offset) in now
     ]
 
 

@@ -15,7 +15,10 @@ VERSIONS: Final = (0, 0)
 
 
 class UserAdmin(ClusterAdmin):
-    """Kafka takes one change of a user in a request, so each request is about one mechanism."""
+    """Lists users, and sets and removes their passwords.
+
+    Kafka takes one change of a user in a request, so each request is about one mechanism.
+    """
 
     def users(self) -> dict[str, dict[str, int]]:
         """By user and mechanism, the count of iterations."""

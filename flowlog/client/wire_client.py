@@ -48,7 +48,9 @@ _REPORT_AFTER_S: Final = 2.0
 
 
 class WireClient:
-    """Any thread may use it. It connects on first use, and closes when it is dropped.
+    """Sends requests to a cluster, and waits for the responses.
+
+    Any thread may use it. It connects on first use, and closes when it is dropped.
 
     Its methods raise `ClientError`, or `ConfigError` if the settings for TLS or the login cannot be
     used. `versions` are inclusive, and `action` completes "cannot ..." in an error.
@@ -150,7 +152,7 @@ class WireClient:
                     found.update(dict.fromkeys(led, outcome))
                 else:
                     take(led, outcome)
-            raise_worst(one for one in found.values() if getattr(one, "retriable", False))
+            raise_worst(result for result in found.values() if getattr(result, "retriable", False))
 
         try:
             if parts:
@@ -205,7 +207,7 @@ class WireClient:
         """Send each target its request, all at once. Returns their responses or `ClientError`s."""
         with self._router() as brokers:
             attempt = partial(self._attempt, brokers, versions=versions, check=check)
-            return self._finish(brokers, {to: attempt(to, one) for to, one in requests.items()})
+            return self._finish(brokers, {to: attempt(to, request) for to, request in requests.items()})
 
     def coordinators(self, kind: int, keys: Collection[str]) -> dict[str, Any]:
         """The `Address` of each coordinator as of now, or the `ClientError` that says why there is none."""
@@ -229,7 +231,7 @@ class WireClient:
             brokers.watch(names)
             self._wait(brokers, lambda: all(map(brokers.topic, names)))
             leaders = {part: brokers.leader(part) for part in parts}
-            led = grouped((one and one.node_id, part) for part, one in leaders.items())
+            led = grouped((leader and leader.node_id, part) for part, leader in leaders.items())
             for part in led.pop(None, ()):
                 note(part, brokers.why_leaderless(part))
             attempts = {
@@ -275,7 +277,7 @@ class WireClient:
     def _finish(self, brokers: Brokers, attempts: Mapping[K, Attempt]) -> dict[K, Any]:
         """Once a request has found its broker, its link keeps the time limit."""
         polls = {key: attempt.poll for key, attempt in attempts.items()}
-        return self._poll_all(brokers, polls, lambda: all(one.pending for one in attempts.values()))
+        return self._poll_all(brokers, polls, lambda: all(sent.pending for sent in attempts.values()))
 
     def _poll_all(
         self,
@@ -315,9 +317,9 @@ class WireClient:
         for error in failures:
             if error.code == AUTH_FAILED or (is_final and not is_transient(error)):
                 raise error
-        reasons = [one.reasons for one in failures if isinstance(one, UnreachableError)]
+        reasons = [failure.reasons for failure in failures if isinstance(failure, UnreachableError)]
         if is_final and len(reasons) == len(failures) > 0 and (is_late or not self.has_connected):
-            raise UnreachableError({address: one[address] for one in reasons for address in one})
+            raise UnreachableError({address: by_address[address] for by_address in reasons for address in by_address})
         if is_late and failures and failures[0].code == CANNOT_CONNECT:
             raise failures[0]
         if is_late:
@@ -336,14 +338,14 @@ class WireClient:
 
 def without_errors(outcomes: dict[K, Any]) -> dict[K, Any]:
     """The outcomes of `ask_leaders` or `call_each`. Raises one that is an error."""
-    raise_worst(one for one in outcomes.values() if isinstance(one, ClientError))
+    raise_worst(outcome for outcome in outcomes.values() if isinstance(outcome, ClientError))
     return outcomes
 
 
 def _new_router(settings: ClientSettings) -> Brokers:
-    """Its time limit is the caller's, and its errors go only to the caller."""
+    """A new router. Its time limit is the caller's, and its errors go only to the caller."""
     properties = {
-        name: one for name, one in settings.properties.items() if name != "socket.timeout.ms"
+        name: value for name, value in settings.properties.items() if name != "socket.timeout.ms"
     }
     settings = replace(settings, properties=properties, on_refused_login=None)
     return Brokers(settings, timeout_s=settings.timeout_s, logs_errors=False)

@@ -62,13 +62,15 @@ ANY: Final = "any broker"
 
 
 class CoordinatorOf(NamedTuple):
-    """`kind` is `GROUP` or `TRANSACTION`."""
+    """The target of a request for a coordinator. `kind` is `GROUP` or `TRANSACTION`."""
 
     kind: int
     key: str
 
 
 class LeaderOf(NamedTuple):
+    """The target of a request for a partition's leader."""
+
     topic: str
     number: int
 
@@ -92,7 +94,10 @@ class _Lookup:
 
 
 class Brokers:
-    """Used by one thread at a time, except for `wake`. It connects when it first has to."""
+    """Finds the broker for each request, and keeps the links to the brokers.
+
+    Used by one thread at a time, except for `wake`. It connects when it first has to.
+    """
 
     def __init__(
         self,
@@ -488,10 +493,13 @@ class Brokers:
         return *self.pin.brokers, *self._bootstrap
 
     def _ask_another(self, lookup: _Lookup, now_s: float) -> None:
-        """The pauses grow, so that a slow request does not go to every broker."""
+        """Send the lookup to one more broker.
+
+        The pauses grow, so that a slow request does not go to every broker.
+        """
         lookup.due_s = now_s + ASK_ANOTHER_S * max(1, len(lookup.asked))
         self._passed_over_s.update(dict.fromkeys(lookup.asked, now_s))
-        if addresses := [one for one in self._candidates() if one not in lookup.asked]:
+        if addresses := [candidate for candidate in self._candidates() if candidate not in lookup.asked]:
             address, request = min(addresses, key=self._rank), lookup.make_request()
             link = self.link(address, _LOOKUPS)
             lookup.asked[address] = link.send(lookup.api_key, lookup.versions, request)

@@ -29,7 +29,7 @@ _LANE: Final = "calls"
 
 
 class Attempt:
-    """When it fails, the router has applied the error's remedy."""
+    """Sends a request once. When it fails, the router has applied the error's remedy."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Attempt:
 
 
 class Call:
-    """For a request that is safe to repeat."""
+    """Sends a request until a broker accepts or refuses it. The request must be safe to repeat."""
 
     def __init__(
         self, brokers: Brokers, target: Target, request: Any, versions: Range, check: Check

@@ -38,7 +38,10 @@ class Batch:
 
 
 class Cursor:
-    """A negative offset stands for one that the leader has yet to name."""
+    """A reader's place in one partition, with the batches that are fetched but not delivered.
+
+    A negative offset stands for one that the leader has yet to name.
+    """
 
     def __init__(self, part: TopicPart, offset: int, *, expanded_bytes_max: int) -> None:
         self.part = part
@@ -93,7 +96,7 @@ class Cursor:
 
     @property
     def last_epoch(self) -> int:
-        """Of the last batch that was fetched."""
+        """The leader epoch of the last batch that was fetched."""
         return next(reversed(self.epoch_starts), NO_EPOCH)
 
     def epoch_before(self, offset: int) -> int:

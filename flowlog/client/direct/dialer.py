@@ -39,7 +39,7 @@ _NEEDED_VERSIONS: Final = {0: 3, 1: 4, 2: 2, METADATA: 4, 9: 7, 10: 1, 11: 2, 28
 
 
 class Dialer:
-    """What all links of a client share: the user's settings for connections."""
+    """Opens connections with the user's settings. All links of a client share it."""
 
     def __init__(self, settings: ClientSettings, *, timeout_s: float | None = None) -> None:
         """Raises `ConfigError` if the settings for TLS or the login cannot be used."""
@@ -100,7 +100,7 @@ class Dialer:
         except (OSError, UnicodeError) as error:
             raise UnreachableError({address: error}) from None
         known = self.pin.reached.get(address)
-        ips = sorted(dict.fromkeys(str(one[4][0]) for one in found), key=lambda ip: ip != known)
+        ips = sorted(dict.fromkeys(str(entry[4][0]) for entry in found), key=lambda ip: ip != known)
         silent = []
         for ip in ips if len(ips) > 1 else ():
             try:

@@ -47,7 +47,9 @@ class Fetched(Generic[T]):
 
 
 class Fetcher:
-    """Used by one thread, except for `wake`. It gives either messages or batches.
+    """Reads the partitions that are assigned to it.
+
+    Used by one thread, except for `wake`. It gives either messages or batches.
 
     An offset may be `BEGINNING` or `END`. Any other negative one follows `auto.offset.reset`.
     """
@@ -167,7 +169,7 @@ class Fetcher:
             is_woken = self.brokers.pump(deadline_s - time.monotonic())
             fetching.receive()
         fetched, _ = self._collect(partial(self._take_messages, limit))
-        if any(one.stable_offset > one.fetch_offset for one in self._cursors.values()):
+        if any(cursor.stable_offset > cursor.fetch_offset for cursor in self._cursors.values()):
             fetching.send()  # The rest of a backlog comes while the caller computes.
         return fetched
 
@@ -189,7 +191,7 @@ class Fetcher:
     def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
         """The high watermarks as of each partition's last fetch, for those that had one."""
         cursors = map(self._cursors.get, parts)
-        return {one.part: one.high_watermark for one in cursors if one and one.high_watermark >= 0}
+        return {cursor.part: cursor.high_watermark for cursor in cursors if cursor and cursor.high_watermark >= 0}
 
     def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
         """A monotonic time at which the leader had no records beyond `seen_end`, or -inf."""
@@ -204,7 +206,10 @@ class Fetcher:
                 self._fetching.hurry(cursor)
 
     def cut_off(self, parts: Collection[TopicPart], silent_s: float) -> set[TopicPart]:
-        """Those whose records are overdue by `silent_s`: their leader is silent, failing or gone."""
+        """The partitions whose records are overdue by `silent_s`.
+
+        Their leader is silent, failing or gone.
+        """
         if self.brokers.pump(0):  # The responses may have come while the caller computed.
             self.brokers.wake()
         self._fetching.receive()
@@ -228,7 +233,7 @@ class Fetcher:
             has_news = fetched.records or fetched.ends or fetched.jumps or fetched.errors
             if has_news or is_woken or now_s >= deadline_s:
                 return fetched
-            has_error = any(one.error and not one.is_paused for one in self._cursors.values())
+            has_error = any(cursor.error and not cursor.is_paused for cursor in self._cursors.values())
             is_due = may_have_more or fetching.jumps or fetching.errors or has_error
             wait_s = 0.0 if is_due else min(next_s, deadline_s) - now_s
 

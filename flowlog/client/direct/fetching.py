@@ -80,8 +80,11 @@ class Jump:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """`buffer_bytes` is divided among the partitions. Each is fetched while it holds less than its
-    share, so twice that, and one oversized batch for each, bounds the memory."""
+    """The waits and sizes of a fetcher's requests.
+
+    `buffer_bytes` is divided among the partitions. Each is fetched while it holds less than its
+    share, so twice that, and one oversized batch for each, bounds the memory.
+    """
 
     wait_ms: int
     long_wait_ms: int
@@ -93,6 +96,8 @@ class Limits:
 
 @dataclass(slots=True, eq=False)
 class _Request:
+    """A Fetch or ListOffsets request in flight, and the cursors that it is for."""
+
     node_id: int
     cursors: Sequence[Cursor]
     pending: Pending
@@ -101,7 +106,10 @@ class _Request:
 
 
 class Fetching:
-    """`reset`: where to go on after an offset that is out of range; None makes that an error."""
+    """Sends the requests that cursors need, and hands them the responses.
+
+    `reset`: where to go on after an offset that is out of range.
+    """
 
     def __init__(
         self,
@@ -280,7 +288,7 @@ class Fetching:
         self._note(lane, _Request(node_id, cursors, pending, wait_ms))
 
     def _list_offsets(self, node_id: int, cursors: list[Cursor]) -> None:
-        asked = [(*one.part, one.fetch_offset, self._epoch_of(one)) for one in cursors]
+        asked = [(*cursor.part, cursor.fetch_offset, self._epoch_of(cursor)) for cursor in cursors]
         request = list_offsets_request(asked, is_committed=self._committed_only)
         pending = self._brokers.send(node_id, LIST_OFFSETS, (2, 7), request, lane=QUICK)
         self._note(QUICK, _Request(node_id, cursors, pending, 0))
@@ -332,7 +340,7 @@ class Fetching:
 
     def _take_rows(self, cursors: Iterable[Cursor], pending: Pending, now_s: float) -> None:
         has_ids = pending.version >= _FIRST_TOPIC_ID_VERSION
-        by_key = {(one.topic_id if has_ids else one.part[0], one.part[1]): one for one in cursors}
+        by_key = {(asked.topic_id if has_ids else asked.part[0], asked.part[1]): asked for asked in cursors}
         rows = [
             (by_key.get((topic.topic_id if has_ids else topic.topic, row.partition_index)), row)
             for topic in pending.response.responses
@@ -376,7 +384,7 @@ class Fetching:
         data, offset = row.records or b"", cursor.fetch_offset
         if 2 * len(data) < total_bytes:
             data = bytes(data)  # A view would keep the whole response in memory.
-        aborted = [(one.producer_id, one.first_offset) for one in row.aborted_transactions or ()]
+        aborted = [(transaction.producer_id, transaction.first_offset) for transaction in row.aborted_transactions or ()]
         found = read_committed(data, offset, aborted)
         is_stable_known = row.last_stable_offset >= 0
         has_moved = found.next_offset > offset

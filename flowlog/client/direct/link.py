@@ -72,7 +72,10 @@ class _OversizedError(Exception):
 
 
 class Link:
-    """Used by one thread at a time. It connects at the first `send`."""
+    """A non-blocking, pipelined connection to one broker.
+
+    Used by one thread at a time. It connects at the first `send`.
+    """
 
     def __init__(
         self,

@@ -19,7 +19,10 @@ as one does that is restored from a backup."""
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """`node_id` is `NO_NODE` while a partition has none; `epoch` is -1 if the broker does not say."""
+    """A partition's leader.
+
+    `node_id` is `NO_NODE` while a partition has none; `epoch` is -1 if the broker does not say.
+    """
 
     node_id: int
     epoch: int
@@ -37,7 +40,7 @@ class Topic:
 
 
 class Metadata:
-    """It takes responses and the time, and does no I/O."""
+    """The known brokers and topics. It takes responses and the time, and does no I/O."""
 
     def __init__(self) -> None:
         self.addresses: dict[int, Address] = {}

@@ -80,6 +80,8 @@ class DeliveryError(ClientError):
 
 @dataclass(slots=True, eq=False)
 class _Batch:
+    """An encoded batch that is not acknowledged yet."""
+
     body: Body
     """Without its records, which follow the space for the header in `encoded`."""
     encoded: bytearray
@@ -113,6 +115,8 @@ class _Queue:
 
 @dataclass(slots=True, eq=False)
 class _Flight:
+    """A Produce request in flight, and the batches that it carries."""
+
     pending: Pending
     batches: list[tuple[_Queue, _Batch]]
 
@@ -177,7 +181,7 @@ class Producer:
         self.size_bytes += len(encoded)
 
     def partition_count(self, topic: str) -> int:
-        """As far as known; 0 while it is looked up.
+        """The topic's count of partitions, as far as known; 0 while it is looked up.
 
         Raises:
             DeliveryError: the topic is forbidden, or has been missing for too long.
@@ -321,7 +325,7 @@ class Producer:
                     break  # Later batches must not go first on the next connection.
 
     def _next_batches(self, waiting: deque[_Queue]) -> list[tuple[_Queue, _Batch]]:
-        """Those of one request: at most one for each partition."""
+        """Take the batches of one request: at most one for each partition."""
         batches: list[tuple[_Queue, _Batch]] = []
         room_bytes = self._request_bytes
         while waiting:
@@ -375,7 +379,7 @@ class Producer:
             if error is not None and error.code == UNSUPPORTED:
                 raise error
             topics = () if error else response.responses
-            rows = {(one.name, row.index): row for one in topics for row in one.partition_responses}
+            rows = {(topic.name, row.index): row for topic in topics for row in topic.partition_responses}
             for queue, batch in flight.batches:
                 if batch.attempt is flight:
                     batch.attempt = None

@@ -40,7 +40,7 @@ def topic_rows(kind: Any, rows: Iterable[tuple[str, Any]], field: str = "partiti
 
 
 def list_offsets_request(asked: Iterable[tuple[str, int, int, int]], *, is_committed: bool) -> Any:
-    """`asked`: topic, partition, timestamp, and the leader's epoch or -1."""
+    """A ListOffsets request. `asked`: topic, partition, timestamp, and the leader's epoch or -1."""
     kinds = messages.list_offsets
     row = kinds.ListOffsetsPartition
     rows = (
@@ -74,11 +74,11 @@ def _errors_in(
         yield refusal(code, action + place, getattr(row, "error_message", None), needs=named)
     for name in getattr(row, "__slots__", None) or getattr(row, "__dict__", ()):
         if type(inner := getattr(row, name)) in (list, tuple):
-            for one in inner:
-                yield from _errors_in(one, topic, action, needs, tolerated)
+            for inner_row in inner:
+                yield from _errors_in(inner_row, topic, action, needs, tolerated)
 
 
 def raise_worst(errors: Iterable[ClientError]) -> None:
     """Raise the first error that has no remedy, or else the first one, if there is any."""
-    if error := min(errors, key=lambda one: has_remedy(one.code), default=None):
+    if error := min(errors, key=lambda failure: has_remedy(failure.code), default=None):
         raise error

@@ -45,7 +45,10 @@ _TLS_REFUSALS: Final = ("certificate verify failed", " alert ")
 
 
 class FallbackClient(WireClient):
-    """It makes no librdkafka client before it has to. Requests that librdkafka lacks go to the router."""
+    """A `WireClient` that hands a request to librdkafka if the router cannot send it.
+
+    It makes no librdkafka client before it has to. Requests that librdkafka lacks go to the router.
+    """
 
     def __init__(self, settings: ClientSettings, **options: Any) -> None:
         super().__init__(settings, **options)
@@ -149,7 +152,10 @@ class FallbackClient(WireClient):
 
     @property
     def admin(self) -> Any:
-        """A socket goes first: librdkafka waits out its whole timeout even if nothing listens."""
+        """The AdminClient, connected.
+
+        A socket goes first: librdkafka waits out its whole timeout even if nothing listens.
+        """
         if self._admin is None:
             address = probe(self.settings.addresses(), self.settings.timeout_s)
             self._reported.clear()
@@ -168,7 +174,7 @@ class FallbackClient(WireClient):
         with self._replacing:
             now_s = time.monotonic()
             kept = [
-                one for one in self._replaced if now_s - one[0] < 2 * self.settings.timeout_s + 5
+                replaced for replaced in self._replaced if now_s - replaced[0] < 2 * self.settings.timeout_s + 5
             ]
             if self._admin is not None and not (kept and now_s - kept[-1][0] < _RECONNECT_PAUSE_S):
                 self._replaced = [*kept, (now_s, self._admin)]
@@ -189,7 +195,9 @@ class FallbackClient(WireClient):
         raise failure
 
     def _list_topics(self, admin: Any, unprobed: Address | None = None) -> Any:
-        """It asks in threads, and looks for login errors meanwhile. `unprobed`: at the first time.
+        """Get the cluster's metadata from librdkafka.
+
+        It asks in threads, and looks for login errors meanwhile. `unprobed`: at the first time.
 
         If a later request takes long, a second one follows, which may reach another broker.
         """
@@ -200,12 +208,12 @@ class FallbackClient(WireClient):
                 ask = partial(admin.list_topics, timeout=max(0.1, timeout_s - waited_s))
                 requests.add(in_background(ask, "flowlog-metadata"))
             done, requests = wait(requests, _LOOK_S, FIRST_COMPLETED)
-            if found := [one.result() for one in done if one.exception() is None]:
+            if found := [request.result() for request in done if request.exception() is None]:
                 self._reported.clear()
                 response = metadata_response(found[0])
                 if self._given.pin is not None:
                     self.pin.check(response.cluster_id, self.settings.bootstrap)
-                self.pin.brokers = tuple(Address(one.host, one.port) for one in response.brokers)
+                self.pin.brokers = tuple(Address(broker.host, broker.port) for broker in response.brokers)
                 return response
             admin.poll(0.05 if done else 0)
             waited_s = time.monotonic() - started_s
@@ -215,16 +223,16 @@ class FallbackClient(WireClient):
     def _raise_reported(self, unprobed: Address | None, *, is_late: bool) -> None:
         """librdkafka tells only its error callback why it cannot connect."""
         reported, bootstrap = self._reported, self.settings.bootstrap
-        is_all_down = is_late or any(one.name() == "_ALL_BROKERS_DOWN" for one in reported)
-        refused = next((one for one in reported if code_of(one) == AUTH_FAILED), None)
+        is_all_down = is_late or any(error.name() == "_ALL_BROKERS_DOWN" for error in reported)
+        refused = next((error for error in reported if code_of(error) == AUTH_FAILED), None)
         is_suspect = reported and (is_all_down or refused)
         if is_suspect and unprobed and (mismatch := find_mismatch(self.settings, unprobed)):
             raise mismatch
         if refused is not None:
             raise client_error(refused, f"log in to {bootstrap}")
-        for one in reported if is_all_down else ():
-            if any(sign in one.str() for sign in _TLS_REFUSALS):
-                raise ClientError(f"TLS failed: {one.str()}", code=TLS_FAILED)
+        for error in reported if is_all_down else ():
+            if any(sign in error.str() for sign in _TLS_REFUSALS):
+                raise ClientError(f"TLS failed: {error.str()}", code=TLS_FAILED)
         if is_late:
             reason = reported[0].str() if reported else "no response"
             raise ClientError(f"cannot connect to {bootstrap}: {reason}", code=CANNOT_CONNECT)

@@ -34,7 +34,10 @@ _OFF: Final = _Setting()
 
 
 class ExitTimer:
-    """Runs during a `with` block, which costs about 10 microseconds. Does nothing without timers."""
+    """Ends the process if a `with` block takes longer than `limit_s`.
+
+    A block costs about 10 microseconds. It does nothing on a system without timers.
+    """
 
     def __init__(self, limit_s: float, message: str, exit_code: int) -> None:
         self._timers: list[tuple[ctypes.c_void_p, Any]] = []

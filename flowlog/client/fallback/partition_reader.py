@@ -44,7 +44,7 @@ class EmptyBatches:
 
 
 class KafkaPartitionReader:
-    """See `PartitionReader`."""
+    """A `PartitionReader` on librdkafka's consumer."""
 
     def __init__(
         self, settings: ClientSettings, *, is_strict: bool, committed_only: bool = True

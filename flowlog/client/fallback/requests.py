@@ -28,7 +28,10 @@ _NEVER_S: Final = 3600
 
 
 class Translator:
-    """Each private method is named after the API that it stands in for. They raise `ClientError`."""
+    """Answers protocol requests by calls of confluent-kafka's AdminClient.
+
+    Each private method is named after the API that it stands in for. They raise `ClientError`.
+    """
 
     def __init__(
         self,
@@ -110,11 +113,11 @@ class Translator:
             }
 
         futures = self.admin.describe_topics(self.kafka.TopicCollection(list(names)), **self.limit)
-        return Row(topics=[self.row(one, fields, name=name) for name, one in futures.items()])
+        return Row(topics=[self.row(future, fields, name=name) for name, future in futures.items()])
 
     def _create_topics(self, request: Any) -> None:
         [t] = request.topics
-        config = {one.name: one.value for one in t.configs}
+        config = {setting.name: setting.value for setting in t.configs}
         new = self.kafka.admin.NewTopic(
             t.name, t.num_partitions, t.replication_factor, config=config
         )
@@ -123,7 +126,7 @@ class Translator:
         )
 
     def _create_partitions(self, request: Any) -> None:
-        new = [self.kafka.admin.NewPartitions(one.name, one.count) for one in request.topics]
+        new = [self.kafka.admin.NewPartitions(topic.name, topic.count) for topic in request.topics]
         self.only(
             self.admin.create_partitions(new, validate_only=request.validate_only, **self.limits)
         )
@@ -142,7 +145,7 @@ class Translator:
         )
         named = {-1: kind.latest(), -2: kind.earliest()}
         asked = self.partitions(request, "timestamp")
-        specs = {one: named.get(one.offset) or kind.for_timestamp(one.offset) for one in asked}
+        specs = {partition: named.get(partition.offset) or kind.for_timestamp(partition.offset) for partition in asked}
         lost = {"error_code": ErrorCode.request_timed_out}
         return self.by_partition(
             self.admin.list_offsets(specs, isolation_level=level, **self.limit),
@@ -152,10 +155,10 @@ class Translator:
     # Settings
 
     def resources(self, request: Any, changes: list[Any] | None = None) -> list[Any]:
-        [one] = request.resources
-        kind = {2: "topic", 4: "broker", 32: "group"}[one.resource_type]
+        [resource] = request.resources
+        kind = {2: "topic", 4: "broker", 32: "group"}[resource.resource_type]
         return [
-            self.kafka.admin.ConfigResource(kind, one.resource_name, incremental_configs=changes)
+            self.kafka.admin.ConfigResource(kind, resource.resource_name, incremental_configs=changes)
         ]
 
     def _describe_configs(self, request: Any) -> Row:
@@ -168,8 +171,8 @@ class Translator:
     def _incremental_alter_configs(self, request: Any) -> None:
         entry, operation = self.kafka.admin.ConfigEntry, self.kafka.admin.AlterConfigOpType
         changes = [
-            entry(one.name, one.value, incremental_operation=operation(one.config_operation))
-            for one in request.resources[0].configs
+            entry(setting.name, setting.value, incremental_operation=operation(setting.config_operation))
+            for setting in request.resources[0].configs
         ]
         options = {"validate_only": request.validate_only, **self.limit}
         self.only(self.admin.incremental_alter_configs(self.resources(request, changes), **options))
@@ -183,16 +186,16 @@ class Translator:
         return Row(groups=[*map(_group, listed.valid)])
 
     def _describe_groups(self, request: Any) -> Row:
-        """It also describes groups of the consumer protocol."""
+        """Describe a group of either protocol, classic or consumer."""
         futures = self.admin.describe_consumer_groups([*request.groups], request_timeout=_NEVER_S)
         group = _group(found := self.only(futures, 0))
         group.protocol_data = found.partition_assignor or ""
-        for one in group.members:
-            own = one.assignment.topic_partitions if one.assignment else []
-            one.assignment = Row(
+        for member in group.members:
+            own = member.assignment.topic_partitions if member.assignment else []
+            member.assignment = Row(
                 topic_partitions=[Row(topic_name=p.topic, partitions=[p.partition]) for p in own]
             )
-            one.client_host = one.host
+            member.client_host = member.host
         return Row(groups=[group])
 
     def _delete_groups(self, request: Any) -> None:
@@ -216,7 +219,7 @@ class Translator:
         """By a consumer: the AdminClient crashes on NOT_COORDINATOR (confluentinc/librdkafka#5040)."""
         consumer, kind = self.consumer_of(request.group_id), self.kafka.TopicPartition
         wanted = [
-            kind(one.name, number) for one in request.topics for number in one.partition_indexes
+            kind(topic.name, number) for topic in request.topics for number in topic.partition_indexes
         ]
         ask = partial(consumer.committed, wanted, timeout=self.limit["request_timeout"])
         future = in_background(ask, "flowlog-offsets")
@@ -227,16 +230,16 @@ class Translator:
 
 
 def metadata_response(found: Any) -> Row:
-    """From confluent-kafka's ClusterMetadata."""
-    brokers = [Row(node_id=one.id, host=one.host, port=one.port) for one in found.brokers.values()]
+    """A Metadata response, made from confluent-kafka's ClusterMetadata."""
+    brokers = [Row(node_id=broker.id, host=broker.host, port=broker.port) for broker in found.brokers.values()]
     topics = [
         Row(
             name=name,
             partitions=[
-                _partition(p.id, p.leader, p.replicas, p.isrs) for p in one.partitions.values()
+                _partition(p.id, p.leader, p.replicas, p.isrs) for p in topic.partitions.values()
             ],
         )
-        for name, one in found.topics.items()
+        for name, topic in found.topics.items()
     ]
     return Row(**vars(found) | {"brokers": brokers, "topics": topics})
 
@@ -250,14 +253,14 @@ def _partition(number: int, leader: int, replicas: list[int], in_sync: list[int]
 
 
 def _group(found: Any) -> Row:
-    state, kind = (one.name.replace("_", " ") if one else "" for one in (found.state, found.type))
+    state, kind = (value.name.replace("_", " ") if value else "" for value in (found.state, found.type))
     return Row(**vars(found), protocol_type="", group_state=state, group_type=kind)
 
 
 def _offsets(entries: list[Any]) -> Row:
-    def row(one: Any) -> Row:
-        code = ErrorCode(max(-1, one.error.code()) if one.error else 0)
-        fields = {"committed_offset": one.offset, "committed_leader_epoch": -1, "error_code": code}
-        return Row(partition_index=one.partition, metadata=one.metadata, **fields)
+    def row(entry: Any) -> Row:
+        code = ErrorCode(max(-1, entry.error.code()) if entry.error else 0)
+        fields = {"committed_offset": entry.offset, "committed_leader_epoch": -1, "error_code": code}
+        return Row(partition_index=entry.partition, metadata=entry.metadata, **fields)
 
-    return Row(topics=topic_rows(Row, ((one.topic, row(one)) for one in entries)))
+    return Row(topics=topic_rows(Row, ((entry.topic, row(entry)) for entry in entries)))

@@ -45,7 +45,9 @@ class _Call:
 
 
 class WatchedConsumer:
-    """Has the methods of confluent-kafka's Consumer. One thread uses it.
+    """A wrapper of confluent-kafka's Consumer that ends the process if a call never returns.
+
+    It has the Consumer's methods. One thread uses it.
 
     A thread of its own watches the calls. Those that do not wait for a broker hold the GIL, which
     stops that thread too, so they also run under an `ExitTimer`.

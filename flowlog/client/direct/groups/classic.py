@@ -22,7 +22,10 @@ _ASSIGNMENT: Final = "consumer_protocol_assignment"
 
 
 class ClassicMember(Member):
-    """It can share a group with librdkafka's and Java's consumers, and lead it."""
+    """A member of a group in the classic protocol.
+
+    It can share a group with librdkafka's and Java's consumers, and lead it.
+    """
 
     def __init__(
         self, *arguments: Any, session_timeout_s: float, heartbeat_s: float, **options: Any
@@ -33,7 +36,10 @@ class ClassicMember(Member):
         self._start_over()
 
     def rejoin(self) -> None:
-        """It leaves first: a follower that joins with the same topics starts no rebalance."""
+        """Join the group again.
+
+        It leaves first: a follower that joins with the same topics starts no rebalance.
+        """
         self._wants_new_id = True
         self.brokers.wake()
 
@@ -119,11 +125,11 @@ class ClassicMember(Member):
     # The leader
 
     def _assign(self, members: Sequence[Any]) -> list[Any]:
-        wanted = {one.member_id: _decode(_SUBSCRIPTION, one.metadata).topics for one in members}
+        wanted = {member.member_id: _decode(_SUBSCRIPTION, member.metadata).topics for member in members}
         names = {name for topics in wanted.values() for name in topics}
         found = self.brokers.wait_for_topics(names, self._session_timeout_s / 2)
         self._counts = {name: len(topic.leaders) for name, topic in found.items()}
-        instances = {one.member_id: one.group_instance_id for one in members}
+        instances = {member.member_id: member.group_instance_id for member in members}
         api = messages.consumer_protocol_assignment
         assignments = []
         for member_id, parts in assign_ranges(wanted, instances, self._counts).items():
@@ -153,8 +159,8 @@ def assign_ranges(
     ids = {name: UUID(int=number) for number, name in enumerate(counts)}
     group = GroupSpec(
         {
-            one: MemberSpec(one, frozenset(ids[n] for n in names), instance_id=instance_ids[one])
-            for one, names in topics.items()
+            member: MemberSpec(member, frozenset(ids[n] for n in names), instance_id=instance_ids[member])
+            for member, names in topics.items()
         },
         {ids[name]: TopicSpec(name, count) for name, count in counts.items()},
     )

@@ -21,7 +21,10 @@ IdPart = tuple[UUID, int]
 
 
 class ConsumerMember(Member):
-    """Every heartbeat is a full one. So each response has the assignment, and none must arrive."""
+    """A member of a group in the consumer protocol.
+
+    Every heartbeat is a full one. So each response has the assignment, and none must arrive.
+    """
 
     def __init__(self, *arguments: Any, assignor: str, **options: Any) -> None:
         super().__init__(*arguments, **options)

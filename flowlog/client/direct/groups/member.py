@@ -104,7 +104,10 @@ class _ClosingError(Exception):
 
 
 class Member:
-    """One thread owns it. A subclass speaks a protocol, in the member's thread."""
+    """A member of a consumer group, which takes part from a thread of its own.
+
+    One thread owns it. A subclass speaks a protocol, in the member's thread.
+    """
 
     def __init__(
         self,
@@ -235,7 +238,9 @@ class Member:
         self._on_change()
 
     def _request(self, request: Any, versions: Range, *, wait_s: float = 0.0) -> Any:
-        """`wait_s`: how long the coordinator may hold the request.
+        """Send a request to the coordinator, and return its response.
+
+        `wait_s`: how long the coordinator may hold the request.
 
         Raises `ClientError`, except for the codes that tell a member to join again.
         """
@@ -247,7 +252,9 @@ class Member:
         return response
 
     def _last_request(self, request: Any, versions: Range) -> None:
-        """Without a response, the member's session times out.
+        """Send the request that leaves the group.
+
+        Without a response, the member's session times out.
 
         When the group moves to Apache Kafka, that broker refuses our assignor even before it has
         loaded the group. Nobody can join until this member has left, so it then tries again.
