@@ -40,7 +40,10 @@ SPAN_S: Final = 7.0
 
 
 class Activities:
-    """Thread-safe. Its methods raise `ClientError` if the cluster does not respond."""
+    """Reads what the workers of apps report, and keeps it briefly for other pages.
+
+    Thread-safe. Its methods raise `ClientError` if the cluster does not respond.
+    """
 
     def __init__(self, cluster: Cluster, workers: Sequence[str], actor: Actor) -> None:
         """`workers`: see `MountedConsole`."""
@@ -60,7 +63,7 @@ class Activities:
                 answer = ask_worker(settings, address, "/v1/topology", timeout_s=TIMEOUT_S)
                 own.add(json.loads(answer)["app"])
         groups = sample.read_groups()
-        apps = {name: one for name, one in groups.items() if one.is_app or name in own}
+        apps = {name: group for name, group in groups.items() if group.is_app or name in own}
         known = tuple(f"{name_and_version(name)[0]}." for name in apps)
         others = [name for name in groups if not name.startswith(known)]
         with suppress(ClientError):  # A silent coordinator must not hide the other apps.
@@ -82,7 +85,10 @@ class Activities:
         return group
 
     def stale_tables(self, app: str) -> Mapping[str, Staleness]:
-        """Empty if the definition log cannot be read: other problems must still be shown."""
+        """The app's stale tables.
+
+        Empty if the definition log cannot be read: other problems must still be shown.
+        """
         with self._locks[app]:
             now_s = time.monotonic()
             if app not in self._stale or now_s - self._stale[app][0] > STALE_SHARED_S:
@@ -93,16 +99,16 @@ class Activities:
             return self._stale[app][1]
 
     def read(self, group: GroupSample) -> AppActivity:
-        """The first reading in a while has no rates."""
+        """What the app's workers report now. The first reading in a while has no rates."""
         app = group.summary.group_id
         with self._locks[app]:
             now_s = time.monotonic()
-            kept = [one for one in self._readings.get(app, ()) if now_s - one[0] < SPAN_S]
+            kept = [reading for reading in self._readings.get(app, ()) if now_s - reading[0] < SPAN_S]
             if kept and now_s - kept[-1][0] < SHARED_S:
                 return kept[-1][1]
             members = admin_of(self._cluster).members(app)
             commits = (group.commits or {}).values() if members else ()
-            positions = [p for one in commits if (p := decode_position(one.metadata, one.offset))]
+            positions = [p for commit in commits if (p := decode_position(commit.metadata, commit.offset))]
             before = kept[0][1] if kept else None
             access = self._cluster.settings.http
             others = other_addresses(admin_of(self._cluster), app, members, positions)
@@ -122,8 +128,8 @@ class Activities:
 
 def _without_steps(app: str, groups: Mapping[str, GroupSample]) -> GroupSample:
     """An app with only connectors has no group of its own. Its lag is that of its sinks."""
-    own = [one for name, one in groups.items() if name.startswith(f"{name_and_version(app)[0]}.")]
-    sinks = [one for one in own if one.summary.group_id.endswith("-sink")]
-    is_known = all(one.lag().lag is not None for one in sinks)
-    lags = {part: lag for one in sinks for part, lag in one.lags.items() if is_known}
+    own = [group for name, group in groups.items() if name.startswith(f"{name_and_version(app)[0]}.")]
+    sinks = [group for group in own if group.summary.group_id.endswith("-sink")]
+    is_known = all(sink.lag().lag is not None for sink in sinks)
+    lags = {part: lag for sink in sinks for part, lag in sink.lags.items() if is_known}
     return GroupSample(replace(own[0].summary, group_id=app), {}, lags, None)

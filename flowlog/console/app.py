@@ -57,7 +57,7 @@ HEADERS: Final = (
 
 
 class Console:
-    """The ASGI app."""
+    """The console's ASGI app: the page, its files and the JSON routes."""
 
     def __init__(self, contexts: Contexts) -> None:
         self.contexts = contexts
@@ -100,7 +100,10 @@ class Console:
 
 
 def _api(api: Endpoints) -> list[Route]:
-    """Names are parameters and not parts of paths: a group may be called `..` or `a/b`."""
+    """The routes under `/api/v1`.
+
+    Names are parameters and not parts of paths: a group may be called `..` or `a/b`.
+    """
     return [
         api.read("/home", home.home, filtered),
         api.read("/apps", apps.list_apps, filtered),

@@ -27,7 +27,10 @@ def is_internal(topic: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Catalog:
-    """`topics` are sorted by name. `brokers` are those that run."""
+    """The cluster's brokers and topics at one moment.
+
+    `topics` are sorted by name. `brokers` are those that run.
+    """
 
     cluster_id: str
     brokers: tuple[Broker, ...]
@@ -56,7 +59,10 @@ class CatalogCache(Cluster):
         self._lock = threading.Lock()
 
     def recent(self) -> Catalog:
-        """While the sampler runs, it keeps the catalog recent, and this call does not wait."""
+        """A recent catalog.
+
+        While the sampler runs, it keeps the catalog recent, and this call does not wait.
+        """
         return self._within(intervals=3)[0]
 
     def read(self) -> Catalog:
@@ -84,8 +90,8 @@ class CatalogCache(Cluster):
 
 def _catalog_of(metadata: Any) -> Catalog:
     brokers = sorted(
-        Broker(one.id, Address(one.host, one.port), None, False)
-        for one in metadata.brokers.values()
+        Broker(broker.id, Address(broker.host, broker.port), None, False)
+        for broker in metadata.brokers.values()
     )
     topics = {
         name: tuple(

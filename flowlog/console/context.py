@@ -23,7 +23,10 @@ from .sampler import Sampler
 
 
 class Context:
-    """Its parts are safe to use from several threads, and connect on first use."""
+    """The clients, caches and sampler that serve one person's requests.
+
+    Its parts are safe to use from several threads, and connect on first use.
+    """
 
     def __init__(
         self,

@@ -23,7 +23,10 @@ CONTEXTS_MAX: Final = 32
 
 
 class Contexts:
-    """Thread-safe. A person's context closes when the login ends or has been idle."""
+    """Keeps a `Context` for each person.
+
+    Thread-safe. A person's context closes when the login ends or has been idle.
+    """
 
     def __init__(
         self, settings: ClientSettings, mode: str, workers: Sequence[str], schemas: Store | None
@@ -40,7 +43,9 @@ class Contexts:
         self._diff_lock = threading.Lock()
 
     def of(self, caller: Caller) -> Context:
-        """It does not block. The token's holder gets the rights of the console's own login.
+        """The caller's context.
+
+        It does not block. The token's holder gets the rights of the console's own login.
 
         Raises:
             FlowlogError: NOT_ALLOWED if there is no such login; NOT_READY after `close`.

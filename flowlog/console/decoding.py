@@ -65,7 +65,10 @@ class DeclaredFormats:
 
 
 class Decoder:
-    """Text stays text, so that the browser rounds no number in it."""
+    """Turns records into documents for a page, and searches in them.
+
+    Text stays text, so that the browser rounds no number in it.
+    """
 
     def __init__(
         self,

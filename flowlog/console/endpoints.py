@@ -216,8 +216,8 @@ class _Parameters:
     def __init__(self, function: Callable[..., Any], own_count: int = 1) -> None:
         types = get_type_hints(function, include_extras=True)
         fields: list[Any] = [
-            (one.name, types[one.name], *(() if one.default is one.empty else (one.default,)))
-            for one in list(inspect.signature(function).parameters.values())[own_count:]
+            (parameter.name, types[parameter.name], *(() if parameter.default is parameter.empty else (parameter.default,)))
+            for parameter in list(inspect.signature(function).parameters.values())[own_count:]
         ]
         self._lists = {
             n for n, kind in get_type_hints(function).items() if get_origin(kind) is tuple
@@ -240,7 +240,10 @@ class _Parameters:
 
 
 async def _body(request: Request) -> bytes:
-    """A form of another site cannot send JSON, even in a browser that names no origin."""
+    """The request's body, which must be declared as JSON.
+
+    A form of another site cannot send JSON, even in a browser that names no origin.
+    """
     if request.headers.get("content-type", "").partition(";")[0].strip() != "application/json":
         raise ConfigError("the content type must be application/json")
     body = bytearray()

@@ -15,7 +15,10 @@ Key = tuple[str, str]
 
 
 class History:
-    """Four bytes for each value. Every series ends at the last time; a new one is shorter."""
+    """Series of numbers that share their sample times.
+
+    A value takes four bytes. Every series ends at the last time; a new one is shorter.
+    """
 
     def __init__(self) -> None:
         self._times: list[int] = []

@@ -70,12 +70,15 @@ class MarkerTally:
         """Go on through these batches, unless that would skip offsets."""
         if batches and fetched_from <= self.checked_to:
             left = range(self.checked_to, self.advance.end)
-            self.markers += sum(one.is_control and one.base_offset in left for one in batches)
+            self.markers += sum(batch.is_control and batch.base_offset in left for batch in batches)
             self.checked_to = max(self.checked_to, batches[-1].next_offset)
 
 
 class MarkerCounter:
-    """Each sample hands it to the next. It is not thread-safe."""
+    """Counts the transaction markers in advances.
+
+    Each sample hands it to the next. It is not thread-safe.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._wire = cluster.wire
@@ -96,8 +99,11 @@ class MarkerCounter:
         self._denied_until_s = {t: due for t, due in self._denied_until_s.items() if due > now_s}
 
     def count(self, advances: Iterable[Advance]) -> dict[Advance, MarkerTally]:
-        """Earlier advances get the budget first. A failure only leaves tallies that are not exact."""
-        tallies = {one: MarkerTally(one, one.start) for one in advances}
+        """Tally the markers of each advance.
+
+        Earlier advances get the budget first. A failure only leaves tallies that are not exact.
+        """
+        tallies = {advance: MarkerTally(advance, advance.start) for advance in advances}
         askable = grouped(
             (a.partition, t) for a, t in tallies.items() if self._may_ask(a.partition)
         )
@@ -116,7 +122,7 @@ class MarkerCounter:
             return producers_request((part.topic, part.number) for part in led)
 
         responses = self._ask([p for p in tallies if p not in self._must_fetch], request, (0, 0))
-        for part, row in self._rows((t.name, t) for one in responses for t in one.topics):
+        for part, row in self._rows((t.name, t) for response in responses for t in response.topics):
             producers = row.active_producers
             if len(producers) > PRODUCERS_MAX or any(map(_is_transactional, producers)):
                 self._must_fetch.add(part)
@@ -162,7 +168,7 @@ class MarkerCounter:
             )
 
         responses = self._ask(offsets, request, (4, 12))  # Later versions need topic ids.
-        found = self._rows((t.topic, t) for one in responses for t in one.responses)
+        found = self._rows((t.topic, t) for response in responses for t in response.responses)
         return {part: answer.records or b"" for part, answer in found}
 
     def _ask(
@@ -175,7 +181,7 @@ class MarkerCounter:
         led = grouped((self._leaders[part], part) for part in parts)
         requests = {leader: request_for(own) for leader, own in led.items()}
         found = self._wire.call_each(requests, versions) if requests else {}
-        return [one for one in found.values() if not isinstance(one, ClientError)]
+        return [outcome for outcome in found.values() if not isinstance(outcome, ClientError)]
 
     def _rows(self, topics: Iterable[tuple[str, Any]]) -> Iterator[tuple[Partition, Any]]:
         """The partitions' rows that have no error. Denials are noted."""

@@ -42,16 +42,16 @@ class Lag(NamedTuple):
     @classmethod
     def of(cls, unread: Collection[Unread]) -> Lag:
         """The records of all these partitions, and the longest wait that is known."""
-        count = sum(one.count for one in unread)
-        waits = [one.waited_s for one in unread if one.count and one.waited_s is not None]
-        is_bound = any(one.count and (one.is_lower_bound or one.waited_s is None) for one in unread)
+        count = sum(backlog.count for backlog in unread)
+        waits = [backlog.waited_s for backlog in unread if backlog.count and backlog.waited_s is not None]
+        is_bound = any(backlog.count and (backlog.is_lower_bound or backlog.waited_s is None) for backlog in unread)
         waited_s = max(waits, default=None if count else 0.0)
-        return cls(count, waited_s, bool(waits) and is_bound, sum(one.deleted for one in unread))
+        return cls(count, waited_s, bool(waits) and is_bound, sum(backlog.deleted for backlog in unread))
 
 
 @dataclass(frozen=True, slots=True)
 class GroupSample:
-    """`commits` is None if they cannot be read.
+    """One group in a sample. `commits` is None if they cannot be read.
 
     rate: records committed per second. With `is_rate_bound`, it may include transaction markers.
     partial_topics: those with a partition that `lags` lacks, such as an offline one.
@@ -69,7 +69,7 @@ class GroupSample:
     @property
     def is_app(self) -> bool:
         return any(
-            (one.metadata or "").startswith(APP_COMMIT) for one in (self.commits or {}).values()
+            (commit.metadata or "").startswith(APP_COMMIT) for commit in (self.commits or {}).values()
         )
 
     @property
@@ -78,7 +78,7 @@ class GroupSample:
 
     def lag(self, topic: str | None = None) -> Lag:
         """In one topic, or in all. Unknown before the first commit, or if a partition's is."""
-        unread = [one for part, one in self.lags.items() if topic in (None, part.topic)]
+        unread = [backlog for part, backlog in self.lags.items() if topic in (None, part.topic)]
         lag = Lag.of(unread)
         is_partial = any(topic in (None, name) for name in self.partial_topics)
         return Lag(deleted_unread=lag.deleted_unread) if is_partial or not unread else lag
@@ -86,7 +86,9 @@ class GroupSample:
 
 @dataclass(slots=True)
 class Sample:
-    """What could not be read is missing, and is among the `problems`.
+    """A cluster at one moment, with its rates and lags.
+
+    What could not be read is missing, and is among the `problems`.
 
     has_quorum: whether the cluster describes its quorum to this client.
     quorum_due_s: after a denial, when to ask again. Each one is a line in the audit log.
@@ -120,7 +122,10 @@ class Sample:
 
     @property
     def unreadable_groups(self) -> list[str]:
-        """Those whose commits cannot be read. Their topics are not known, nor whether they are apps."""
+        """The groups whose commits cannot be read.
+
+        Their topics are not known, nor whether they are apps.
+        """
         return [name for name, group in self.groups.items() if group.commits is None]
 
     def rate_of(self, topic: str) -> dict[str, float | bool | None]:
@@ -135,7 +140,7 @@ class Sample:
 
 
 def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sample:
-    """Rates cover the time since `before`."""
+    """Look at the cluster once. Rates cover the time since `before`."""
     partitions = tuple(catalog.partitions())
     state = ClusterState(catalog.cluster_id, None, catalog.brokers, partitions, ())
     markers = before.markers if before else MarkerCounter(cluster)
@@ -159,12 +164,12 @@ def take_sample(cluster: Cluster, catalog: Catalog, before: Sample | None) -> Sa
             message = f"the list would be incomplete: broker {min(unreachable)} cannot be reached"
             raise ClientError(message, code=NO_COORDINATOR)
         summaries = list_groups(cluster)
-        commits = commits_of_groups(cluster, [one.group_id for one in summaries])
+        commits = commits_of_groups(cluster, [listed.group_id for listed in summaries])
     sample.groups_error = errors[0] if errors else None
     led = {
-        Partition(one.topic, one.partition): one.leader
-        for one in partitions
-        if one.leader is not None and one.leader not in unreachable
+        Partition(partition.topic, partition.partition): partition.leader
+        for partition in partitions
+        if partition.leader is not None and partition.leader not in unreachable
     }
     lags: Mapping[str, Mapping[Partition, Unread]] = {}
     with _part(sample, "offsets"):
@@ -257,7 +262,7 @@ def _measure_rates(sample: Sample, before: Sample) -> None:
     """Set the rates of the sample's topics and groups."""
     span_s = sample.ends_s - before.ends_s
     written = _advances(before.ends, sample.ends)
-    written.sort(key=lambda one: is_internal(one.partition.topic))
+    written.sort(key=lambda advance: is_internal(advance.partition.topic))
     read = {
         name: _advances(_offsets(old.commits), _offsets(group.commits))
         for name, group in sample.groups.items()
@@ -268,15 +273,15 @@ def _measure_rates(sample: Sample, before: Sample) -> None:
     tallies = sample.markers.count([*written, *sorted(chain(*read.values()))])
 
     def rate(advances: Iterable[Advance]) -> float:
-        return sum(tallies[one].records for one in advances) / span_s
+        return sum(tallies[advance].records for advance in advances) / span_s
 
-    by_topic = grouped((one.partition.topic, one) for one in written)
+    by_topic = grouped((advance.partition.topic, advance) for advance in written)
     topics = dict.fromkeys(part.topic for part in sample.ends if part in before.ends)
     sample.rates = {topic: rate(by_topic.get(topic, ())) for topic in topics}
-    sample.bound_topics = {one.partition.topic for one in written if not tallies[one].is_exact}
+    sample.bound_topics = {advance.partition.topic for advance in written if not tallies[advance].is_exact}
     groups = dict(sample.groups)
     for name, own in read.items():
-        is_bound = not all(tallies[one].is_exact for one in own)
+        is_bound = not all(tallies[advance].is_exact for advance in own)
         groups[name] = replace(groups[name], rate=rate(own), is_rate_bound=is_bound)
     sample.groups = groups
 

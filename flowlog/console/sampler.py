@@ -31,7 +31,10 @@ TREND_POINTS: Final = 40
 
 
 class Sampler:
-    """Thread-safe. A sample is never changed once it is handed out."""
+    """Takes samples of the cluster in a thread, and keeps their history.
+
+    Thread-safe. A sample is never changed once it is handed out.
+    """
 
     def __init__(self, catalog: CatalogCache, closing: threading.Event) -> None:
         self.error: FlowlogError | None = None

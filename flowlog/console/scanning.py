@@ -32,7 +32,10 @@ Document = dict[str, Any]
 
 @dataclass(slots=True)
 class Page:
-    """`records` are in the order of the scan. `left`: the offsets that a later page covers."""
+    """The records that one step of a scan has found.
+
+    `records` are in the order of the scan. `left`: the offsets that a later page covers.
+    """
 
     records: list[Document] = field(default_factory=list)
     left: dict[Partition, OffsetRange] = field(default_factory=dict)
@@ -41,7 +44,10 @@ class Page:
 
 @dataclass(frozen=True, slots=True)
 class Scan:
-    """`show` turns a record that `matches` into a document with its `partition` and `offset`."""
+    """A search through ranges of partitions, a page at a time.
+
+    `show` turns a record that `matches` into a document with its `partition` and `offset`.
+    """
 
     reader: BoundedReader
     matches: Callable[[ReceivedRecord], bool]
@@ -55,7 +61,7 @@ class Scan:
         Raises:
             ClientError: as `BoundedReader.poll`.
         """
-        page = Page(left={part: one for part, one in ranges.items() if one.record_count > 0})
+        page = Page(left={part: offsets for part, offsets in ranges.items() if offsets.record_count > 0})
         found: dict[Partition, list[Document]] = {part: [] for part in page.left}
         started_s, size = time.monotonic(), self.limit
         while wanted := [p for p in page.left if len(found[p]) < self.limit]:
@@ -68,7 +74,7 @@ class Scan:
                 break
             size *= GROWTH if time.monotonic() - round_s < QUICK_S else 1
         merged = heapq.merge(
-            *found.values(), key=lambda one: one["timestamp_ms"], reverse=self.backwards
+            *found.values(), key=lambda document: document["timestamp_ms"], reverse=self.backwards
         )
         page.records = list(islice(merged, self.limit))
         self._give_back(page, ranges, found)
@@ -92,9 +98,9 @@ class Scan:
         self, page: Page, ranges: Ranges, found: Mapping[Partition, list[Document]]
     ) -> None:
         """The next page begins at each partition's first match that is not on this one."""
-        shown = {(one["partition"], one["offset"]) for one in page.records}
+        shown = {(document["partition"], document["offset"]) for document in page.records}
         for part, documents in found.items():
-            offsets = (one["offset"] for one in documents)
+            offsets = (document["offset"] for document in documents)
             offset = next((o for o in offsets if (part.number, o) not in shown), None)
             if offset is not None and self.backwards:
                 page.left[part] = OffsetRange(ranges[part].start, offset + 1)
@@ -116,4 +122,4 @@ class Scan:
                     has_room = self.backwards or len(documents) <= self.limit
                     if has_room and self.matches(record):
                         documents.append(self.show(record))
-        return {p: list(reversed(one) if self.backwards else one) for p, one in kept.items()}
+        return {p: list(reversed(matches) if self.backwards else matches) for p, matches in kept.items()}

@@ -38,8 +38,8 @@ from ..endpoints import Change, Count, Limit, Name, paged
 
 ResourceTitle = Literal["Topic", "Group", "Cluster", "TransactionalId"]
 
-_RESOURCES: Final = {title(Resource, one): one for one in OPERATIONS}
-_OPERATIONS: Final = {title(Operation, one): one for one in Operation}
+_RESOURCES: Final = {title(Resource, resource): resource for resource in OPERATIONS}
+_OPERATIONS: Final = {title(Operation, operation): operation for operation in Operation}
 _FLAGS: Final[dict[int, str]] = {
     Resource.TOPIC: "--topic",
     Resource.GROUP: "--group",
@@ -50,7 +50,10 @@ _FLAGS: Final[dict[int, str]] = {
 def list_acls(
     context: Context, search: str = "", user: str = "", offset: Count = 0, limit: Limit = 50
 ) -> dict[str, Any]:
-    """`user` keeps the entries that apply to this user. `operations` are by type of resource."""
+    """A page of ACLs.
+
+    `user` keeps the entries that apply to this user. `operations` are by type of resource.
+    """
     try:
         with _admin(context) as admin:
             acls = applying_to(admin.acls(), [parse_principal(user)] if user else (), ())
@@ -61,7 +64,7 @@ def list_acls(
     matching = [acl for acl in acls if search.casefold() in str(acl).casefold()]
     shown, page = paged(matching, offset, limit)
     operations = {
-        name: [title(Operation, one) for one in (*OPERATIONS[resource], Operation.ALL)]
+        name: [title(Operation, operation) for operation in (*OPERATIONS[resource], Operation.ALL)]
         for name, resource in _RESOURCES.items()
     }
     rows = [acl_row(acl) for acl in shown]
@@ -98,7 +101,7 @@ def add(
         raise ConfigError(f"there is no operation {min(unknown)!r}")
     acls = new_acls(
         [parse_principal(user)],
-        [_OPERATIONS[one] for one in dict.fromkeys(operations)],
+        [_OPERATIONS[operation] for operation in dict.fromkeys(operations)],
         _resources(resource, name),
         hosts=[parse_host(host)],
         is_prefix=prefix,
@@ -117,7 +120,7 @@ def add(
 
 
 def remove(context: Context, entry: dict[str, str]) -> Change:
-    """`entry` is a row of the list."""
+    """Remove one ACL. `entry` is a row of the list."""
     with _admin(context) as admin:
         acls = [acl for acl in admin.acls() if acl_row(acl) == entry]
     if not acls:
@@ -154,7 +157,7 @@ def _options(acls: Sequence[Acl]) -> list[str]:
             f"flowlog cannot name the ACL '{acl}'", hint="use Apache Kafka's kafka-acls.sh"
         )
     words = ["--user", acl.principal]
-    words += [word for one in acls for word in ("--operation", title(Operation, one.operation))]
+    words += [word for entry in acls for word in ("--operation", title(Operation, entry.operation))]
     words += ["--cluster"] if is_cluster else [_FLAGS[acl.resource_type], acl.resource_name]
     words += ["--prefix"] if acl.pattern_type == Pattern.PREFIXED else []
     words += ["--deny"] if acl.permission_type == Permission.DENY else []

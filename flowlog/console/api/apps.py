@@ -35,7 +35,7 @@ def _read(context: Context, group: GroupSample) -> AppActivity:
 
 
 def read_all(context: Context, groups: Iterable[GroupSample]) -> list[AppActivity]:
-    """Side by side, as a worker that does not respond takes seconds."""
+    """Read the apps' activities side by side, as a worker that does not respond takes seconds."""
     with ThreadPoolExecutor(THREADS, "flowlog-console") as pool:
         return list(pool.map(partial(_read, context), groups))
 
@@ -51,7 +51,10 @@ def list_apps(
 
 
 def app_row(context: Context, group: GroupSample, activity: AppActivity) -> dict[str, Any]:
-    """`rate`: the records per second that the app reads of its input topics."""
+    """What every list says of an app.
+
+    `rate`: the records per second that the app reads of its input topics.
+    """
     inputs = [topic.name for topic in activity.graph.topics if topic.role == "input"]
     rates = activity.topic_rates
     return {
@@ -79,16 +82,19 @@ def _state(activity: AppActivity) -> str:
 
 
 def show_app(context: Context, name: Name) -> dict[str, Any]:
-    """`activity` is an `AppActivity`. `topic_flows` has rates and lags for the topics of its graph."""
+    """One app in full.
+
+    `activity` is an `AppActivity`. `topic_flows` has rates and lags for the topics of its graph.
+    """
     sample = context.sampler.latest()
     group = context.activities.group_of(sample, name)
     activity = _read(context, group)
     graph = _with_connectors(activity)
     workers = tuple(  # Each report repeats the graph and its errors.
         structs.replace(
-            one, report=one.report and structs.replace(one.report, graph=Graph(), errors=())
+            worker, report=worker.report and structs.replace(worker.report, graph=Graph(), errors=())
         )
-        for one in activity.workers
+        for worker in activity.workers
     )
     read = {part.topic for part in group.lags}
     flows = [
@@ -105,9 +111,9 @@ def show_app(context: Context, name: Name) -> dict[str, Any]:
         "activity": structs.replace(activity, workers=workers, graph=graph),
         "topic_flows": flows,
         "sink_lags": {
-            one.group: sample.groups[one.group].lag().lag
-            for one in activity.connectors
-            if one.kind == "sink" and one.group in sample.groups
+            connector.group: sample.groups[connector.group].lag().lag
+            for connector in activity.connectors
+            if connector.kind == "sink" and connector.group in sample.groups
         },
         "history": group_history(context, name),
     }
@@ -117,9 +123,9 @@ def _with_connectors(activity: AppActivity) -> Graph:
     """The graph with each connector's topic, and an edge from "source:NAME" or to "sink:NAME"."""
     graph = activity.graph
     topics, edges = {topic.name: topic for topic in graph.topics}, list(graph.edges)
-    for one in activity.connectors:
-        own, end = f"{one.kind}:{one.name}", f"topic:{one.topic}"
-        role: TopicRole = "output" if one.kind == "source" else "input"
-        topics.setdefault(one.topic, GraphTopic(end, one.topic, role))
-        edges.append(Edge(own, end) if one.kind == "source" else Edge(end, own))
+    for connector in activity.connectors:
+        own, end = f"{connector.kind}:{connector.name}", f"topic:{connector.topic}"
+        role: TopicRole = "output" if connector.kind == "source" else "input"
+        topics.setdefault(connector.topic, GraphTopic(end, connector.topic, role))
+        edges.append(Edge(own, end) if connector.kind == "source" else Edge(end, own))
     return structs.replace(graph, topics=tuple(topics.values()), edges=tuple(edges))

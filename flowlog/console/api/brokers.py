@@ -19,15 +19,18 @@ T = TypeVar("T")
 
 
 def list_brokers(context: Context) -> dict[str, Any]:
-    """`quorum` is null if it has no leader, or if the cluster does not tell: see `has_quorum`."""
+    """The brokers, the counts of partitions, and the quorum.
+
+    `quorum` is null if it has no leader, or if the cluster does not tell: see `has_quorum`.
+    """
     sample = context.sampler.latest()
     state = sample.state
     return {
         "cluster_id": state.cluster_id,
         "brokers": _broker_rows(sample),
         "partition_count": len(state.partitions),
-        "offline": sum(one.leader is None for one in state.partitions),
-        "under_replicated": sum(len(one.in_sync) < len(one.replicas) for one in state.partitions),
+        "offline": sum(partition.leader is None for partition in state.partitions),
+        "under_replicated": sum(len(partition.in_sync) < len(partition.replicas) for partition in state.partitions),
         "moving": len(state.moves) if state.quorum else None,
         "has_quorum": sample.has_quorum,
         "quorum": state.quorum and _quorum(state.quorum, sample.cluster_ms),
@@ -42,9 +45,9 @@ def state_of(sample: Sample, broker: Broker | None) -> Literal["up", "unreachabl
 
 def _broker_rows(sample: Sample) -> list[dict[str, Any]]:
     state = sample.state
-    leaders = Counter(one.leader for one in state.partitions)
-    replicas = Counter(node for one in state.partitions for node in one.replicas)
-    in_sync = Counter(node for one in state.partitions for node in one.in_sync)
+    leaders = Counter(partition.leader for partition in state.partitions)
+    replicas = Counter(node for partition in state.partitions for node in partition.replicas)
+    in_sync = Counter(node for partition in state.partitions for node in partition.in_sync)
     known: dict[int, Broker | None] = dict.fromkeys(
         replicas
     )  # Not every cluster lists absent ones.
@@ -68,23 +71,26 @@ def _broker_rows(sample: Sample) -> list[dict[str, Any]]:
 def _quorum(quorum: QuorumState, now_ms: int) -> dict[str, Any]:
     members = [
         {
-            "id": one.node_id,
-            "role": "leader" if is_leader else "voter" if one.is_voter else "observer",
-            "end_offset": one.end_offset,
-            "lag": one.end_offset and max(0, quorum.high_watermark - one.end_offset),
-            "silent_seconds": one.fetched_ms and max(0, now_ms - one.fetched_ms) / 1000,
-            "is_away": not is_leader and one.is_away(now_ms),
+            "id": member.node_id,
+            "role": "leader" if is_leader else "voter" if member.is_voter else "observer",
+            "end_offset": member.end_offset,
+            "lag": member.end_offset and max(0, quorum.high_watermark - member.end_offset),
+            "silent_seconds": member.fetched_ms and max(0, now_ms - member.fetched_ms) / 1000,
+            "is_away": not is_leader and member.is_away(now_ms),
         }
-        for one in quorum.members
-        for is_leader in [one.is_voter and one.node_id == quorum.leader]
+        for member in quorum.members
+        for is_leader in [member.is_voter and member.node_id == quorum.leader]
     ]
     return {**quorum._asdict(), "members": members}
 
 
 def show_broker(context: Context, id: int) -> dict[str, Any]:
-    """`directories` and `settings` are null if the broker does not tell; `refusals` say why."""
+    """One broker in full.
+
+    `directories` and `settings` are null if the broker does not tell; `refusals` say why.
+    """
     sample = context.sampler.latest()
-    row = next((one for one in _broker_rows(sample) if one["id"] == id), None)
+    row = next((listed for listed in _broker_rows(sample) if listed["id"] == id), None)
     if row is None:
         raise FlowlogError(f"no broker {id}", code="NOT_FOUND")
     refusals: list[str] = []
@@ -114,23 +120,26 @@ def list_replicas(
     offset: Count = 0,
     limit: Limit = 50,
 ) -> dict[str, Any]:
-    """Offline partitions come first, then those with a replica that is not in sync."""
+    """A page of partitions with their replicas.
+
+    Offline partitions come first, then those with a replica that is not in sync.
+    """
     state, folded = context.sampler.latest().state, search.casefold()
     moves = {(move.topic, move.partition): move for move in state.moves}
     matching = sorted(
         (
-            one
-            for one in state.partitions
-            if folded in one.topic.casefold() and (broker is None or broker in one.replicas)
+            partition
+            for partition in state.partitions
+            if folded in partition.topic.casefold() and (broker is None or broker in partition.replicas)
         ),
-        key=lambda one: (
-            one.leader is not None,
-            len(one.in_sync) >= len(one.replicas),
-            one.topic.startswith("__"),
+        key=lambda partition: (
+            partition.leader is not None,
+            len(partition.in_sync) >= len(partition.replicas),
+            partition.topic.startswith("__"),
         ),
     )
     shown, page = paged(matching, offset, limit)
-    rows = [{**one._asdict(), "is_moving": (one.topic, one.partition) in moves} for one in shown]
+    rows = [{**partition._asdict(), "is_moving": (partition.topic, partition.partition) in moves} for partition in shown]
     return {"partitions": rows, **page}
 
 

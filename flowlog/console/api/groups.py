@@ -51,20 +51,20 @@ def list_groups(
     limit: Limit = 50,
 ) -> dict[str, Any]:
     folded, known = search.casefold(), context.sampler.latest().read_groups()
-    groups = [one for name, one in known.items() if folded in name.casefold()]
+    groups = [sampled for name, sampled in known.items() if folded in name.casefold()]
     orders: Mapping[str, Any] = {
-        "name": lambda one: one.summary.group_id.casefold(),
-        "state": lambda one: one.summary.state,
-        "rate": lambda one: one.rate or 0.0,
-        "lag": lambda one: one.lag().lag or 0,
-        "lag_seconds": lambda one: one.lag().lag_seconds or 0.0,
+        "name": lambda sampled: sampled.summary.group_id.casefold(),
+        "state": lambda sampled: sampled.summary.state,
+        "rate": lambda sampled: sampled.rate or 0.0,
+        "lag": lambda sampled: sampled.lag().lag or 0,
+        "lag_seconds": lambda sampled: sampled.lag().lag_seconds or 0.0,
     }
     shown, page = paged(sorted(groups, key=orders[sort], reverse=descending), offset, limit)
     return {"groups": [group_row(context, group) for group in shown], **page}
 
 
 def show_group(context: Context, name: Name) -> dict[str, Any]:
-    """`members` is None if they cannot be read, and `problem` then says why."""
+    """One group in full. `members` is None if they cannot be read, and `problem` then says why."""
     detail, problem = _describe(context, name)
     unsampled = GroupSample(GroupSummary(name, detail.state, detail.type), None, {}, None)
     group = context.sampler.latest().groups.get(name, unsampled)
@@ -107,6 +107,8 @@ def _describe(context: Context, name: str) -> tuple[GroupDetail, str | None]:
 
 
 class PlannedMove(Struct, frozen=True, forbid_unknown_fields=True):
+    """One row of a reset's plan, which the page shows and sends back."""
+
     topic: Name
     partition: PartitionNumber
     current_offset: Count | None
@@ -120,7 +122,7 @@ def reset(
     topics: tuple[Name, ...] = (),
     plan: tuple[PlannedMove, ...] | None = None,
 ) -> Change:
-    """`to` is a position as in `flowlog groups reset`.
+    """Reset a group's offsets. `to` is a position as in `flowlog groups reset`.
 
     Send back the `plan` that was shown: its offsets are committed, even if the log has grown since.
     It is refused if the group's offsets have changed.
@@ -135,8 +137,8 @@ def reset(
     if plan is not None:
         current = {move.partition: move.current for move in moves}
         moves = tuple(
-            OffsetMove(Partition(one.topic, one.partition), one.current_offset, one.new_offset)
-            for one in plan
+            OffsetMove(Partition(planned.topic, planned.partition), planned.current_offset, planned.new_offset)
+            for planned in plan
         )
         if {move.partition: move.current for move in moves} != current:
             message = f"the offsets of {name!r} have changed since the plan was made"

@@ -46,22 +46,22 @@ def home(context: Context) -> dict[str, Any]:
     asked = list(apps.values())[:APPS_MAX]
     activities = read_all(context, asked)
     findings = [*_of_cluster(sample.problems), *_of_groups(sample, apps)]
-    findings += [found for one in activities for found in _of_workers(one, sample.at_ms)]
-    findings += _of_stale_tables(context, [x.summary.group_id for x in asked if not x.inactive])
+    findings += [found for activity in activities for found in _of_workers(activity, sample.at_ms)]
+    findings += _of_stale_tables(context, [app.summary.group_id for app in asked if not app.inactive])
     if late_s := context.sampler.late_s():
         detail = f"No answer for {late_s:.0f} s. What you see is from before."
         findings.append(Finding("error", "The cluster is slow to respond", detail, "brokers"))
-    findings.sort(key=lambda one: one.severity != "error")
-    active = (one for one in sample.groups.values() if not one.inactive)
-    behind = [one for one in active if one.lag().lag or one.lag().deleted_unread]
-    behind.sort(key=lambda one: (one.lag().lag_seconds or 0.0, one.lag().lag or 0), reverse=True)
+    findings.sort(key=lambda finding: finding.severity != "error")
+    active = (sampled for sampled in sample.groups.values() if not sampled.inactive)
+    behind = [sampled for sampled in active if sampled.lag().lag or sampled.lag().deleted_unread]
+    behind.sort(key=lambda sampled: (sampled.lag().lag_seconds or 0.0, sampled.lag().lag or 0), reverse=True)
     busy = [topic for topic, rate in sample.rates.items() if rate and not is_internal(topic)]
     busy.sort(key=lambda topic: -sample.rates[topic])
     return {
         "health": findings[0].severity if findings else "ok",
         "verdict": _verdict(sample, findings),
-        "problems": [one._asdict() for one in findings[:50]],
-        "broker_count": sum(state_of(sample, one) == "up" for one in sample.state.brokers),
+        "problems": [finding._asdict() for finding in findings[:50]],
+        "broker_count": sum(state_of(sample, broker) == "up" for broker in sample.state.brokers),
         "topic_count": sum(not is_internal(name) for name in sample.catalog.topics),
         "partition_count": len(sample.state.partitions),
         "group_count": None if sample.groups_error else len(sample.groups),
@@ -69,7 +69,7 @@ def home(context: Context) -> dict[str, Any]:
         "is_measuring": not sample.rates and bool(sample.ends),
         "knows_rates": bool(sample.ends) or not sample.state.partitions,
         "knows_lags": not sample.groups_error
-        and all(one.lag().lag is not None for one in sample.groups.values()),
+        and all(sampled.lag().lag is not None for sampled in sample.groups.values()),
         "lags": [group_row(context, group) for group in behind[:ROWS]],
         "topics": [
             {"name": t, **sample.rate_of(t), "trend": context.sampler.trend(("written", t))}
@@ -103,26 +103,26 @@ def _are(count: int, noun: str) -> str:
 def _of_cluster(problems: Sequence[Problem]) -> Iterator[Finding]:
     """The partitions with one kind of problem make one finding."""
     partitions: defaultdict[str, list[Problem]] = defaultdict(list)
-    for one in problems:
-        if one.problem in _OF_PARTITIONS:
-            partitions[one.problem].append(one)
-        elif one.problem == "no-controller":
-            yield Finding("error", "The cluster has no controller", one.detail, "brokers")
-        elif one.problem == "unreadable":
-            yield Finding("error", f"The {one.subject} cannot be read", one.detail, "brokers")
-        elif one.problem == "unreachable":
-            text = f"{one.subject.capitalize()} cannot be reached"
-            yield Finding("error", text, one.detail, "brokers")
-        elif one.problem == "remote-storage":
-            yield Finding("error", f"Remote storage fails for {one.subject}", one.detail, "brokers")
-        elif one.problem in ("set-aside", "remote-set-aside"):
-            text = f"Records of {one.subject} are set aside"
-            yield Finding("error", text, one.detail, "brokers")
-        elif one.problem == "broker-away":
-            yield Finding("error", f"{one.subject.capitalize()} is down", one.detail, "brokers")
+    for problem in problems:
+        if problem.problem in _OF_PARTITIONS:
+            partitions[problem.problem].append(problem)
+        elif problem.problem == "no-controller":
+            yield Finding("error", "The cluster has no controller", problem.detail, "brokers")
+        elif problem.problem == "unreadable":
+            yield Finding("error", f"The {problem.subject} cannot be read", problem.detail, "brokers")
+        elif problem.problem == "unreachable":
+            text = f"{problem.subject.capitalize()} cannot be reached"
+            yield Finding("error", text, problem.detail, "brokers")
+        elif problem.problem == "remote-storage":
+            yield Finding("error", f"Remote storage fails for {problem.subject}", problem.detail, "brokers")
+        elif problem.problem in ("set-aside", "remote-set-aside"):
+            text = f"Records of {problem.subject} are set aside"
+            yield Finding("error", text, problem.detail, "brokers")
+        elif problem.problem == "broker-away":
+            yield Finding("error", f"{problem.subject.capitalize()} is down", problem.detail, "brokers")
         else:
-            text = f"{one.subject.capitalize()} is missing from the quorum"
-            yield Finding("warning", text, one.detail, "brokers")
+            text = f"{problem.subject.capitalize()} is missing from the quorum"
+            yield Finding("warning", text, problem.detail, "brokers")
     for kind, (first, *more) in partitions.items():
         subject = f"{len(more) + 1:,} partitions have" if more else "1 partition has"
         yield Finding(
@@ -150,7 +150,7 @@ def _of_groups(sample: Sample, apps: Mapping[str, GroupSample]) -> Iterator[Find
         waiting = f"There {_are(records or 0, 'unread record')}."
         if deleted:
             text = f"{noun} {name} has missed {plural(deleted, 'record')}"
-            topics = sorted({part.topic for part, one in group.lags.items() if one.deleted})
+            topics = sorted({part.topic for part, unread in group.lags.items() if unread.deleted})
             detail = f"They were deleted before it read them. Check the retention of {', '.join(topics)}."
             severity: Severity = "error" if name in apps or group.has_members else "warning"
             yield Finding(severity, text, detail, page, name)
@@ -165,9 +165,9 @@ def _of_stale_tables(context: Context, apps: Sequence[str]) -> Iterator[Finding]
     with ThreadPoolExecutor(THREADS, "flowlog-console") as pool:
         found = list(pool.map(context.activities.stale_tables, apps))
     for app, stale in zip(apps, found, strict=True):
-        for table, one in sorted(stale.items()):
+        for table, why in sorted(stale.items()):
             detail = (
-                f"{one.reason.capitalize()}. flowlog app plan says how to recompute or accept it."
+                f"{why.reason.capitalize()}. flowlog app plan says how to recompute or accept it."
             )
             yield Finding("warning", f"The table {table} of {app} is stale", detail, "apps", app)
 
@@ -186,16 +186,16 @@ def _of_workers(activity: AppActivity, now_ms: int) -> Iterator[Finding]:
             detail = f"A call does not return. The log of {worker.address} has its line."
             yield Finding("error", f"A worker of {app} is stuck", detail, "apps", app)
     losses = {
-        kind: one.address for one in activity.workers if one.report for kind in one.report.losses
+        kind: reporter.address for reporter in activity.workers if reporter.report for kind in reporter.report.losses
     }
     for kind, address in losses.items():
         detail = f"Since its start, the worker at {address} has noticed that"
         detail += f" {MEANINGS.get(kind, kind)}. Its log has the details."
         yield Finding("warning", f"The app {app} has lost data", detail, "apps", app)
-    for one in activity.connectors:
-        if one.state in ("retrying", "failed"):
-            text = f"The {one.kind} {one.name} of {app} is {one.state}"
-            yield Finding("error", text, one.error, "apps", app)
+    for connector in activity.connectors:
+        if connector.state in ("retrying", "failed"):
+            text = f"The {connector.kind} {connector.name} of {app} is {connector.state}"
+            yield Finding("error", text, connector.error, "apps", app)
     for error in activity.errors[:1]:
         if now_ms - error.at_ms < RECENT_MS:
             text = f"The step {error.step} of {app} has failed in the last 10 minutes"

@@ -44,7 +44,7 @@ def change_rule(given: Mapping[str, Any]) -> NeededRight:
 def list_letters(
     context: Context, app: Name, settled: bool = False, offset: Count = 0, limit: Limit = 50
 ) -> dict[str, Any]:
-    """Newest first. `settled`: also those that were replayed or dropped."""
+    """A page of letters, newest first. `settled`: also those that were replayed or dropped."""
     graph = _graph_of(context, app)
     letters = _letters_of(context, app, graph).read()[::-1]
     wanted = [letter for letter in letters if settled or not letter.is_settled]
@@ -109,13 +109,13 @@ def _graph_of(context: Context, app: str) -> Graph:
 def _letters_of(context: Context, app: str, graph: Graph) -> AppLetters:
     """Only a running worker can name a dead-letter topic other than `<app>-dlq`."""
     known = context.catalog.recent().topics
-    named = {dlq_topic(app), *(one.name for one in graph.topics if one.role == "dead_letters")}
+    named = {dlq_topic(app), *(graph_topic.name for graph_topic in graph.topics if graph_topic.role == "dead_letters")}
     grant = grant_dlq_command(app, named)
     for topic in sorted({*named, replay_topic(app)}):  # A hidden topic would look like no letters.
         context.actor.require(NeededRight(Operation.READ, Resource.TOPIC, topic, command=grant))
     store = AppLetters(admin_of(context.cluster), app, None, named & known.keys())
-    parts = [Partition(t, one.partition) for t in store.topics for one in known.get(t, ())]
-    count = sum(one.record_count for one in offset_ranges(context.cluster, parts).values())
+    parts = [Partition(t, state.partition) for t in store.topics for state in known.get(t, ())]
+    count = sum(offsets.record_count for offsets in offset_ranges(context.cluster, parts).values())
     if count > OFFSETS_MAX:
         raise FlowlogError(
             f"{app} has up to {count:,} dead letters; the console lists {OFFSETS_MAX:,} at most",
@@ -137,7 +137,7 @@ def _chosen(context: Context, app: str, ids: tuple[str, ...]) -> tuple[AppLetter
 def _command(context: Context, verb: str, store: AppLetters, letters: list[Letter]) -> str:
     topics = [] if store.topics == [dlq_topic(store.app)] else store.topics
     options = [word for topic in topics for word in ("--topic", topic)]
-    return context.command(f"dlq {verb}", store.app, *(one.id for one in letters), options=options)
+    return context.command(f"dlq {verb}", store.app, *(letter.id for letter in letters), options=options)
 
 
 def _plan_row(letter: Letter) -> dict[str, str]:
@@ -152,5 +152,5 @@ def _outcome(letters: list[Letter]) -> str:
     """As in "2 dead letters replayed; 1 dead letter waiting for a worker."."""
     words = {"waiting": "waiting for a worker", "refused": "refused by a worker"}
     states = sorted({letter.state for letter in letters})
-    counts = (_count([one for one in letters if one.state == state]) for state in states)
+    counts = (_count([counted for counted in letters if counted.state == state]) for state in states)
     return "; ".join(f"{n} {words.get(s, s)}" for n, s in zip(counts, states, strict=True)) + "."

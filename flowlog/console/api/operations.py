@@ -21,7 +21,10 @@ from ..endpoints import Name
 
 
 def list_operations(context: Context, app: Name) -> dict[str, Any]:
-    """The answer is the same for each version of an app."""
+    """An app's operations and inactive versions.
+
+    The answer is the same for each version of an app.
+    """
     admin, name = admin_of(context.catalog), _name_of(context, app)
     build = build_progress(admin, name)
     return {
@@ -32,7 +35,10 @@ def list_operations(context: Context, app: Name) -> dict[str, Any]:
 
 
 def diff(context: Context, is_cancelled: Callable[[], bool], app: Name) -> VersionDiff:
-    """It reads both versions' changelogs with the caller's login, into a temporary file."""
+    """Compare the held version with the live one.
+
+    It reads both versions' changelogs with the caller's login, into a temporary file.
+    """
 
     def check() -> None:
         if is_cancelled():

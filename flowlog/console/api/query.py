@@ -17,7 +17,7 @@ Sql = Annotated[str, msgspec.Meta(min_length=1, max_length=100_000)]
 
 
 def run(context: Context, is_cancelled: Callable[[], bool], sql: Sql) -> dict[str, Any]:
-    """Each cell is text or null, so that the browser rounds no number."""
+    """Run a statement. Each cell is text or null, so that the browser rounds no number."""
     answer = run_locked(context.settings, sql, limits=LIMITS, is_cancelled=is_cancelled)
     return {
         "columns": [{"name": name, "type": kind} for name, kind in answer.columns],

@@ -67,8 +67,8 @@ def search(
         firsts = resolve(context.cluster, position, parts)
         ranges = {part: OffsetRange(firsts[part], visible[part]) for part in parts}
     kept = {
-        p: OffsetRange(max(one.start, starts[p]), min(one.end, visible[p]))
-        for p, one in ranges.items()
+        p: OffsetRange(max(offsets.start, starts[p]), min(offsets.end, visible[p]))
+        for p, offsets in ranges.items()
     }
     with _scan(context, text, uncommitted, limit, backwards=not start) as scan:
         page = scan.page(kept)
@@ -108,7 +108,7 @@ def tail(
     uncommitted: bool = False,
     last_id: str = "",
 ) -> Feed:
-    """The event `records` has the new ones, newest first.
+    """Follow a topic. The event `records` has the new records, newest first.
 
     Where more arrive than a person can read, the older ones are left out: `skipped` counts their
     offsets. The first event has no records, and says that the feed has begun.
@@ -116,7 +116,7 @@ def tail(
     parts, offline = _partitions(context, topic, partition)
     read_ends = end_offsets if uncommitted else last_stable_offsets
     seen = read_ends(context.cluster, parts)
-    seen |= {p: one.end for p, one in _parse_cursor(topic, last_id).items() if p in seen}
+    seen |= {p: offsets.end for p, offsets in _parse_cursor(topic, last_id).items() if p in seen}
 
     def news(records: Sequence[Any], skipped: int) -> bytes:
         place = _cursor({part: OffsetRange(end, end) for part, end in seen.items()})
@@ -128,7 +128,7 @@ def tail(
         while not context.closing.wait(TAIL_PAUSE_S):
             ends = read_ends(context.cluster, parts)
             page = scan.page({p: OffsetRange(seen[p], ends[p]) for p in parts}, TAIL_BUDGET_S)
-            seen, skipped = ends, sum(one.record_count for one in page.left.values())
+            seen, skipped = ends, sum(offsets.record_count for offsets in page.left.values())
             yield news(page.records, skipped) if page.records or skipped else b""
 
 
@@ -146,6 +146,8 @@ def _data(given: Text | None) -> bytes | None:
 
 
 class Header(Struct, frozen=True, forbid_unknown_fields=True):
+    """A header of a record to produce."""
+
     name: Name
     value: Text | None
 
@@ -158,9 +160,9 @@ def produce(
     headers: tuple[Header, ...] = (),
     partition: PartitionNumber | None = None,
 ) -> Change:
-    """One record. A `value` of null is a tombstone."""
+    """Write one record. A `value` of null is a tombstone."""
     _partitions(context, topic, partition)
-    pairs = tuple((one.name, _data(one.value)) for one in headers)
+    pairs = tuple((header.name, _data(header.value)) for header in headers)
     record = OutgoingRecord(_data(key), _data(value), pairs, partition)
 
     def apply() -> str:
@@ -181,7 +183,7 @@ def produce(
 
 
 def _command(context: Context, topic: str, record: OutgoingRecord) -> str:
-    """As a JSON line, which can hold any bytes, and line breaks."""
+    """The command that writes the record. Its JSON line can hold any bytes, and line breaks."""
     fields = {} if record.key is None else _json_field("key", record.key)
     fields |= _json_field("value", record.value)
     if record.headers:
@@ -204,12 +206,12 @@ def _partitions(
 ) -> tuple[list[Partition], list[int]]:
     """The partitions that can be read, and the numbers of those without a leader."""
     existing = describe_topic(context.cluster, topic).partitions
-    chosen = [one for one in existing if only in (None, one.number)]
+    chosen = [detail for detail in existing if only in (None, detail.number)]
     if not chosen:
         hint = f"it has {len(existing)}, numbered from 0"
         raise ClientError(f"{topic} has no partition {only}", code="PARTITION_NOT_FOUND", hint=hint)
-    led = [Partition(topic, one.number) for one in chosen if one.leader is not None]
-    return led, [one.number for one in chosen if one.leader is None]
+    led = [Partition(topic, detail.number) for detail in chosen if detail.leader is not None]
+    return led, [detail.number for detail in chosen if detail.leader is None]
 
 
 @contextmanager
@@ -235,7 +237,7 @@ def _scan(
 
 
 def _cursor(ranges: Ranges) -> str:
-    return ",".join(f"{part.number}:{one.start}-{one.end}" for part, one in ranges.items())
+    return ",".join(f"{part.number}:{offsets.start}-{offsets.end}" for part, offsets in ranges.items())
 
 
 def _parse_cursor(topic: str, text: str) -> Ranges:

@@ -24,7 +24,7 @@ def list_share_groups(
 ) -> dict[str, Any]:
     """Each row is as in `show_share_group`, or has only a name, a state and a `problem`."""
     listed = admin.list_share_groups(context.cluster)
-    matching = [one for one in listed if search.casefold() in one.group_id.casefold()]
+    matching = [summary for summary in listed if search.casefold() in summary.group_id.casefold()]
     shown, page = paged(matching, offset, limit)
     # The rows share one reading of the metadata, and a silent broker delays them only briefly.
     cluster = CatalogCache(context.cluster.quick().settings)

@@ -36,17 +36,20 @@ def history_rule(given: Mapping[str, Any]) -> NeededRight:
 
 
 def list_tables(context: Context) -> dict[str, Any]:
-    """`silent` names the apps whose tables are not known, as no worker answers."""
+    """The tables that the caller may read.
+
+    `silent` names the apps whose tables are not known, as no worker answers.
+    """
     apps = context.activities.apps(context.sampler.latest()).values()
-    activities = read_all(context, (one for one in apps if not one.inactive))
+    activities = read_all(context, (group for group in apps if not group.inactive))
     return {
         "tables": [
-            {"app": one.app, **structs.asdict(table)}
-            for one in activities
-            for table in one.graph.listed_tables
-            if context.actor.has(table_right(one.app, table.name))
+            {"app": activity.app, **structs.asdict(table)}
+            for activity in activities
+            for table in activity.graph.listed_tables
+            if context.actor.has(table_right(activity.app, table.name))
         ],
-        "silent": [one.app for one in activities if not _addresses(one)],
+        "silent": [activity.app for activity in activities if not _addresses(activity)],
     }
 
 
@@ -148,7 +151,7 @@ def _ask(context: Context, app: str, path: str) -> bytes:
 
 def _ask_aggregate(context: Context, app: str, table: str, rest: str) -> bytes:
     address, graph = _worker_of(context, app), _activity_of(context, app).graph
-    found = next((one for one in graph.tables if one.name == table and one.events), None)
+    found = next((listed for listed in graph.tables if listed.name == table and listed.events), None)
     if found is None:
         raise FlowlogError(f"there is no aggregate {table!r}", code="NOT_FOUND")
     if found.secrets:

@@ -66,9 +66,9 @@ def _summary(name: str, partitions: Sequence[PartitionState | admin.PartitionDet
         "name": name,
         "is_internal": is_internal(name),
         "partition_count": len(partitions),
-        "replication_factor": min((len(one.replicas) for one in partitions), default=0),
-        "offline": sum(one.leader is None for one in partitions),
-        "under_replicated": sum(len(one.in_sync) < len(one.replicas) for one in partitions),
+        "replication_factor": min((len(state.replicas) for state in partitions), default=0),
+        "offline": sum(state.leader is None for state in partitions),
+        "under_replicated": sum(len(state.in_sync) < len(state.replicas) for state in partitions),
     }
 
 
@@ -78,8 +78,8 @@ def sizes(
     """By topic: `records`, an upper bound, and `size_bytes` of one replica. None if unknown."""
     known = context.catalog.recent().topics
     topics = {topic: known[topic] for topic in name if topic in known}
-    online = [t for t, parts in topics.items() if all(one.leader is not None for one in parts)]
-    parts = [Partition(topic, one.partition) for topic in online for one in topics[topic]]
+    online = [t for t, parts in topics.items() if all(state.leader is not None for state in parts)]
+    parts = [Partition(topic, state.partition) for topic in online for state in topics[topic]]
     records: Counter[str] = Counter()
     for part, bounds in offset_ranges(context.cluster, parts).items():
         records[part.topic] += bounds.record_count
@@ -91,7 +91,10 @@ def sizes(
 
 
 def _partition_sizes(context: Context, parts: Collection[Partition]) -> dict[Partition, int]:
-    """Of the largest replica. Empty if a broker does not tell, as the sums would be too low."""
+    """The size of each partition's largest replica.
+
+    It is empty if a broker does not tell, as the sums would be too low.
+    """
     numbers = grouped((part.topic, part.number) for part in parts)
     found: dict[Partition, int] = {}
     with suppress(FlowlogError):
@@ -103,7 +106,9 @@ def _partition_sizes(context: Context, parts: Collection[Partition]) -> dict[Par
 
 
 def show_topic(context: Context, name: Name) -> dict[str, Any]:
-    """`groups` is None while they are not known, and `groups_problem` says why some are missing.
+    """One topic in full.
+
+    `groups` is None while they are not known, and `groups_problem` says why some are missing.
 
     `letters_of`: the app whose dead letters it has.
     """
@@ -111,24 +116,24 @@ def show_topic(context: Context, name: Name) -> dict[str, Any]:
         admin.describe_topic(context.cluster, name, partial=True),
         context.sampler.peek(),
     )
-    led = [Partition(name, one.number) for one in detail.partitions if one.range]
+    led = [Partition(name, partition.number) for partition in detail.partitions if partition.range]
     stable, size_bytes = dict[Partition, int](), _partition_sizes(context, led)
     with suppress(FlowlogError):  # The page shows these offsets as unknown.
         stable = last_stable_offsets(context.cluster, led)
     partitions = [
         {
-            "partition": one.number,
-            "leader": one.leader,
-            "replicas": one.replicas,
-            "in_sync": one.in_sync,
-            "start_offset": one.range and one.range.start,
-            "end_offset": one.range and one.range.end,
-            "stable_offset": stable.get(Partition(name, one.number)),
-            "size_bytes": size_bytes.get(Partition(name, one.number)),
+            "partition": partition.number,
+            "leader": partition.leader,
+            "replicas": partition.replicas,
+            "in_sync": partition.in_sync,
+            "start_offset": partition.range and partition.range.start,
+            "end_offset": partition.range and partition.range.end,
+            "stable_offset": stable.get(Partition(name, partition.number)),
+            "size_bytes": size_bytes.get(Partition(name, partition.number)),
         }
-        for one in detail.partitions
+        for partition in detail.partitions
     ]
-    leaders = {one.number: one.leader for one in detail.partitions if one.range}
+    leaders = {partition.number: partition.leader for partition in detail.partitions if partition.range}
     tiers = topic_tiers(context.cluster.wire, name, leaders) if size_bytes else {}
     groups = sample and [
         {"name": group_id, "state": group.summary.state, "is_app": group.is_app}
@@ -167,7 +172,9 @@ def settings(context: Context, name: Name) -> dict[str, Any]:
 def alter(
     context: Context, name: Name, settings: tuple[Name, ...] = (), reset: tuple[Name, ...] = ()
 ) -> Change:
-    """`settings`: each as KEY=VALUE. `reset`: the keys that go back to their default.
+    """Change a topic's settings.
+
+    `settings`: each as KEY=VALUE. `reset`: the keys that go back to their default.
 
     The broker checks the change before anyone is asked. In the plan, a `new` of None is the default.
     """
@@ -206,7 +213,10 @@ def create(
     replication_factor: Annotated[int, Meta(ge=1, lt=2**15)] | None = None,
     settings: tuple[Name, ...] = (),
 ) -> Change:
-    """`settings`: each as KEY=VALUE. The broker checks the topic before anyone is asked."""
+    """Create a topic.
+
+    `settings`: each as KEY=VALUE. The broker checks the topic before anyone is asked.
+    """
     values = dict(map(parse_property, settings))
     topic = admin.NewTopic(name, partitions or -1, replication_factor or -1, values)
     admin.create_topic(context.cluster, topic, validate_only=True)
@@ -224,8 +234,8 @@ def create(
 
 
 def delete(context: Context, name: Name) -> Change:
-    ranges = [one.range for one in admin.describe_deletable(context.cluster, name).partitions]
-    count = sum(one.record_count for one in ranges if one)
+    ranges = [partition.range for partition in admin.describe_deletable(context.cluster, name).partitions]
+    count = sum(offsets.record_count for offsets in ranges if offsets)
     records = f"up to {plural(count, 'record')}" if all(ranges) else "its records"
 
     def apply() -> str:

@@ -18,15 +18,15 @@ MAX_TIMEOUT_S: Final = 900
 def list_transactions(
     context: Context, search: str = "", offset: Count = 0, limit: Limit = 50
 ) -> dict[str, Any]:
-    """Open ones come first."""
+    """A page of transactional ids. Open ones come first."""
     folded = search.casefold()
     admin = TransactionAdmin(context.catalog)
     listed = admin.list_transactions(Filters())
-    matching = [one for one in listed if folded in one.transactional_id.casefold()]
-    matching.sort(key=lambda one: (one.state != "Ongoing", one.transactional_id))
+    matching = [listing for listing in listed if folded in listing.transactional_id.casefold()]
+    matching.sort(key=lambda listing: (listing.state != "Ongoing", listing.transactional_id))
     shown, page = paged(matching, offset, limit)
-    rows = [_row(admin, one) for one in shown]
-    return {"transactions": rows, "open": sum(one.state == "Ongoing" for one in listed), **page}
+    rows = [_row(admin, listing) for listing in shown]
+    return {"transactions": rows, "open": sum(listing.state == "Ongoing" for listing in listed), **page}
 
 
 def _row(admin: TransactionAdmin, listing: Listing) -> dict[str, Any]:
@@ -41,7 +41,10 @@ def _row(admin: TransactionAdmin, listing: Listing) -> dict[str, Any]:
 
 
 def find_hanging(context: Context, max_timeout_s: Count = MAX_TIMEOUT_S) -> dict[str, Any]:
-    """It asks about every partition, so pages call it only on request."""
+    """Find hanging transactions.
+
+    It asks about every partition, so pages call it only on request.
+    """
     now_ms = SystemClock().now_ms()
     admin = TransactionAdmin(context.cluster)
     found = admin.find_hanging(now_ms=now_ms, max_timeout_ms=max_timeout_s * 1000)
@@ -60,7 +63,7 @@ def find_hanging(context: Context, max_timeout_s: Count = MAX_TIMEOUT_S) -> dict
 
 
 def abort(context: Context, topic: Name, partition: PartitionNumber, start_offset: Count) -> Change:
-    """Only a transaction that hangs."""
+    """Abort a transaction, but only one that hangs."""
     admin = TransactionAdmin(context.cluster)
     state = admin.abortable((topic, partition), start_offset)
 

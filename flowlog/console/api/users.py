@@ -19,7 +19,7 @@ Password = Annotated[str, Meta(min_length=1, max_length=1000)]
 def list_users(
     context: Context, search: str = "", offset: Count = 0, limit: Limit = 50
 ) -> dict[str, Any]:
-    """`credentials`: by mechanism, the count of iterations."""
+    """A page of users. `credentials`: by mechanism, the count of iterations."""
     with _admin(context) as admin:
         users = admin.users()
     names = sorted(name for name in users if search.casefold() in name.casefold())
