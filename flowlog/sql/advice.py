@@ -22,30 +22,36 @@ _CASTS: Final = {
 
 
 def type_warnings(sources: Mapping[Place, Source], needs: Needs) -> list[str]:
-    """For the columns that a statement has read; or for all, if that is not known."""
+    """Warnings about the types of the columns that a statement has read.
+
+    If those are not known, they are about all columns.
+    """
     warnings = []
     for (app, name), source in sources.items():
         scans = needs.scans.get((app.lower(), name.lower()))
         warnings += [
-            _advice(source, one)
-            for one in source.caveats()
-            if not scans or any(one.path[0] in scan.columns for scan in scans)
+            _advice(source, caveat)
+            for caveat in source.caveats()
+            if not scans or any(caveat.path[0] in scan.columns for scan in scans)
         ]
     return warnings
 
 
 def type_hint(sources: Mapping[Place, Source], text: str) -> str:
-    """For an error about types, in a statement that names a field with a caveat."""
+    """The hint for an error about types, in a statement that names a field with a caveat."""
     return "; ".join(
-        _advice(source, one)
+        _advice(source, caveat)
         for source in sources.values()
-        for one in source.caveats()
-        if mentions(text, [*filter(None, one.path)][-1])
+        for caveat in source.caveats()
+        if mentions(text, [*filter(None, caveat.path)][-1])
     )
 
 
 def blob_warnings(names: list[str], types: list[object]) -> list[str]:
-    """For a result in CSV or JSON. No app reads the record's own columns from there."""
+    """Warnings about bytes in a result in CSV or JSON.
+
+    No app reads the record's own columns from there.
+    """
     return [
         f"the bytes in {as_typed(name)} are written as escaped text; for an app to read them,"
         " select their base64(), or use flowlog export"
@@ -55,7 +61,7 @@ def blob_warnings(names: list[str], types: list[object]) -> list[str]:
 
 
 def text_warning(name: str, *, is_stored: bool) -> str:
-    """For a statement that makes text of dates or times which are stored in another spelling."""
+    """The warning for a statement that makes text of dates or times stored in another spelling."""
     name = as_typed(name)
     if is_stored:
         return (
@@ -72,7 +78,7 @@ def mentions(text: str, name: str) -> bool:
 
 
 def _advice(source: Source, caveat: Caveat) -> str:
-    name = "".join("[1]" if one is None else f".{as_typed(one)}" for one in caveat.path)[1:]
+    name = "".join("[1]" if part is None else f".{as_typed(part)}" for part in caveat.path)[1:]
     start = f"{name} of {source.name} {caveat.problem}, so it is"
     if caveat.kind == "json":
         return f"{start} JSON; write ({name}->>'$') to compare or group its values as text"
@@ -88,9 +94,9 @@ def _advice(source: Source, caveat: Caveat) -> str:
 
 
 def whole_row_warnings(tree: Node, needs: Needs) -> list[str]:
-    """For a statement that compares all columns, and so also the records' own."""
-    scans = [one for some in needs.scans.values() for one in some]
-    count = sum(not one.columns.isdisjoint(("_offset", "_timestamp")) for one in scans)
+    """Warnings for a statement that compares all columns, and so also the records' own."""
+    scans = [scan for of_table in needs.scans.values() for scan in of_table]
+    count = sum(not scan.columns.isdisjoint(("_offset", "_timestamp")) for scan in scans)
     own = "also compares _offset, _timestamp and the other columns of the record"
     warnings = []
     for node in nodes(tree) if count else ():
@@ -100,9 +106,9 @@ def whole_row_warnings(tree: Node, needs: Needs) -> list[str]:
         selects: list[Node] = []
         if word != "DISTINCT" and not (word == "UNION" and node["setop_all"]):
             selects = node.get("children") or [node["left"], node["right"]]
-        elif any(one.get("distinct_on_targets") == [] for one in node.get("modifiers", ())):
+        elif any(modifier.get("distinct_on_targets") == [] for modifier in node.get("modifiers", ())):
             selects = [node]
-        columns = [column for one in selects for column in one.get("select_list", ())]
-        if any(one["class"] == "STAR" and not one["expr"] for one in columns):
+        columns = [column for select in selects for column in select.get("select_list", ())]
+        if any(selected["class"] == "STAR" and not selected["expr"] for selected in columns):
             warnings.append(f"{word} with * {own}; for the fields alone, select columns('^[^_]')")
     return warnings

@@ -106,8 +106,8 @@ class Catalog:
 
     @property
     def topics(self) -> list[TopicSource]:
-        """Those that are open."""
-        return [one for one in self.sources.values() if isinstance(one, TopicSource)]
+        """The topics that are open."""
+        return [source for source in self.sources.values() if isinstance(source, TopicSource)]
 
     def names(self) -> dict[str, str]:
         """Whether it is a topic or a table, for each name as it is typed. None is internal."""
@@ -137,7 +137,7 @@ class Catalog:
     def forget_tables(self) -> bool:
         """Have the tables of apps read again. Returns whether there were any."""
         had_tables = bool(self._copies)
-        self.sources = {(MAIN, one.name): one for one in self.topics}
+        self.sources = {(MAIN, topic.name): topic for topic in self.topics}
         self._copies.clear()
         self._stack.close()
         vars(self).pop("_apps", None)
@@ -145,14 +145,14 @@ class Catalog:
 
     def read_whole_tables(self) -> bool:
         """Give the tables the columns of all their rows. Returns whether any lacked rows."""
-        partial = [one for one in self._copies.values() if not one.is_whole]
+        partial = [copy for copy in self._copies.values() if not copy.is_whole]
         for table in partial:
             table.read_whole()
         return bool(partial)
 
     def sample_both_ends(self) -> bool:
         """Returns whether a topic had only the columns of its last records."""
-        return bool([one for one in self.topics if one.sample_both_ends()])
+        return bool([topic for topic in self.topics if topic.sample_both_ends()])
 
     def open_dotted(self, text: str) -> None:
         """Open topics such as "orders.json", which DuckDB would take for files."""
@@ -176,14 +176,14 @@ class Catalog:
                 return self._open_table(place, place)
         if schema is not None or any(_same(place, (MAIN, name)) for place in self.sources):
             raise self._missing(schema, name)
-        topics = [one for one in self.topic_names if one.lower() == name.lower()]
+        topics = [topic for topic in self.topic_names if topic.lower() == name.lower()]
         if name in topics or len(topics) == 1:
             return self._open_topic(name if name in topics else topics[0], text)
         tables = [] if topics else self._tables(name, None)
-        tables = [one for one in tables if name_and_version(one[0])[1] == 1] or tables
+        tables = [candidate for candidate in tables if name_and_version(candidate[0])[1] == 1] or tables
         if len(tables) == 1:
             return self._open_table((MAIN, name), tables[0])
-        if meanings := [*map(as_typed, topics), *(as_typed(*one) for one in tables)]:
+        if meanings := [*map(as_typed, topics), *(as_typed(*candidate) for candidate in tables)]:
             raise FlowlogError(f"{name} could be {' or '.join(meanings)}", code="SQL_ERROR")
         raise self._missing(None, name)
 
@@ -251,16 +251,16 @@ class Catalog:
             name = f"{app}.{name}"
         elif (refusal := self._cluster.missing(name, ())).code == NOT_ALLOWED:
             return refusal
-        known = {one: as_typed(one) for one in self.topic_names if not one.endswith("-changelog")}
+        known = {topic: as_typed(topic) for topic in self.topic_names if not topic.endswith("-changelog")}
         for place in self._workers:
             known |= dict.fromkeys((place[1], ".".join(place)), as_typed(*place))
-        hints = [f"did you mean {known[one]}?" for one in get_close_matches(name, known, n=1)]
+        hints = [f"did you mean {known[close]}?" for close in get_close_matches(name, known, n=1)]
         hints += [
-            f"the worker of {one} cannot be asked for its tables: {problem}"
-            for one, problem in self._apps[1].items()
-            if app is None or one.lower() == app.lower()
+            f"the worker of {app_name} cannot be asked for its tables: {problem}"
+            for app_name, problem in self._apps[1].items()
+            if app is None or app_name.lower() == app.lower()
         ][:1]
-        running = {*self._apps[1], *(one for one, _ in self._workers)}
+        running = {*self._apps[1], *(app_name for app_name, _ in self._workers)}
         if app is not None and app.lower() not in map(str.lower, running):
             hints.append(_NEEDS_WORKER)
         return FlowlogError(

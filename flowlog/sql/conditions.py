@@ -37,7 +37,8 @@ _ORDERED_TYPES: Final = {
 
 @dataclass(slots=True)
 class Conditions:
-    """
+    """What the conditions of one scan say about the values of its columns.
+
     intervals: they hold the values of every row that the statement uses. They are sorted and apart.
     types: of those columns, as the plan has them.
     is_exact: the scan has no other condition.
@@ -58,14 +59,14 @@ class FirstRows(NamedTuple):
 
 
 def conditions_of(read: Node) -> Conditions:
-    """For a LOGICAL_GET."""
+    """The conditions of a scan, which is a LOGICAL_GET in the plan."""
     if not read.get("table_filters_by_projection"):
         return Conditions(is_exact=False)
     filters = read["table_filters"]
     found = Conditions(is_exact=not any(filters[name] for name in filters.keys() - {"filters"}))
-    for one in filters.get("filters", ()):
-        if column := _read_column(read, one["key"]):
-            _add(found, *column, one["value"])
+    for entry in filters.get("filters", ()):
+        if column := _read_column(read, entry["key"]):
+            _add(found, *column, entry["value"])
         else:
             found.is_exact = False
     return found
@@ -101,8 +102,8 @@ def _filter_type(condition: Node) -> str:
 def _add(found: Conditions, column: Column, kind: Node, condition: Node) -> None:
     match _filter_type(condition):
         case "CONJUNCTION_AND":
-            for one in condition["child_filters"]:
-                _add(found, column, kind, one)
+            for child in condition["child_filters"]:
+                _add(found, column, kind, child)
         case "STRUCT_EXTRACT":
             name, inner = _struct_field(kind, condition["child_idx"])
             _add(found, (*column, name), inner, condition["child_filter"])
@@ -126,13 +127,13 @@ def _intervals(condition: Node, kind: Node) -> list[Interval] | None:
         case "CONSTANT_COMPARISON":
             return _compared(condition["comparison_type"], condition["constant"], kind)
         case "IN_FILTER":
-            return _either(_compared("COMPARE_EQUAL", one, kind) for one in condition["values"])
+            return _either(_compared("COMPARE_EQUAL", constant, kind) for constant in condition["values"])
         case "CONJUNCTION_OR":
-            return _either(_intervals(one, kind) for one in condition["child_filters"])
+            return _either(_intervals(child, kind) for child in condition["child_filters"])
         case "CONJUNCTION_AND":
             found = [ANYTHING]
-            for one in condition["child_filters"]:
-                if (own := _intervals(one, kind)) is None:
+            for child in condition["child_filters"]:
+                if (own := _intervals(child, kind)) is None:
                     return None
                 found = _both(found, own)
             return found
@@ -163,10 +164,10 @@ def _both(first: Sequence[Interval], second: Sequence[Interval]) -> list[Interva
 
 def _either(choices: Iterable[list[Interval] | None]) -> list[Interval] | None:
     intervals, joined = [], list[Interval]()
-    for one in choices:
-        if one is None:
+    for choice in choices:
+        if choice is None:
             return None
-        intervals += one
+        intervals += choice
     for low, high in sorted(intervals):
         if joined and low <= joined[-1][1]:
             joined[-1] = joined[-1][0], max(high, joined[-1][1])
@@ -177,7 +178,7 @@ def _either(choices: Iterable[list[Interval] | None]) -> list[Interval] | None:
 
 def limited_scans(operators: Iterable[Node]) -> Iterator[tuple[Node, FirstRows]]:
     """The scans that reach a LIMIT through nothing but projections and one ORDER BY."""
-    for limit in (one for one in operators if one["type"] == "LOGICAL_LIMIT"):
+    for limit in (operator for operator in operators if operator["type"] == "LOGICAL_LIMIT"):
         rows, offset = limit["limit_val"], limit["offset_val"]
         if rows["type"] != "CONSTANT_VALUE" or offset["type"] not in ("CONSTANT_VALUE", "UNSET"):
             continue

@@ -21,7 +21,10 @@ def open_database(stack: ExitStack, memory_bytes: int) -> Any:
 
 
 class LockedDatabase:
-    """For one session at a time. A statement that needs over `memory_bytes` fails."""
+    """A DuckDB database without access to files, for one locked session at a time.
+
+    A statement that needs over `memory_bytes` fails.
+    """
 
     def __init__(self, memory_bytes: int) -> None:
         self._owner = _connect(memory_bytes)

@@ -54,7 +54,7 @@ def follow(
                     show(result, is_whole)
                 shown = rows
         except FlowlogError as error:
-            blank = [one for one in query.catalog.topics if one.is_blank]
+            blank = [topic for topic in query.catalog.topics if topic.is_blank]
             if was_shown or error.code != "SQL_ERROR" or not blank:
                 raise
             query.watch.warnings["waiting"] = f"waiting for records in {blank[0].name}: {error}"
@@ -75,7 +75,7 @@ def follow(
 
 
 def _reads_one_topic(query: Query) -> bool:
-    names = [("main", one.name.lower()) for one in query.catalog.topics]
+    names = [("main", topic.name.lower()) for topic in query.catalog.topics]
     return len(query.needs.scans) == 1 and next(iter(query.needs.scans)) in names
 
 
@@ -88,13 +88,13 @@ def _wait_for_records(cluster: Cluster, topics: list[TopicSource], *, keeps_old:
 
 def _advance(cluster: Cluster, topics: list[TopicSource], *, keeps_old: bool) -> bool:
     """Move the topics' ends. Returns whether any has moved."""
-    found = committed_ranges(cluster, [one.name for one in topics], Watch())
+    found = committed_ranges(cluster, [source.name for source in topics], Watch())
     has_moved = False
     for topic in topics:
-        ends = {number: one.end for number, one in topic.ranges.items()}
+        ends = {number: offsets.end for number, offsets in topic.ranges.items()}
         ranges = found[topic.name]
         if ranges != topic.ranges:
-            has_moved |= ends != {number: one.end for number, one in ranges.items()}
+            has_moved |= ends != {number: offsets.end for number, offsets in ranges.items()}
             topic.move_to(ranges if keeps_old else _after(ends, ranges, topic.name))
     return has_moved
 
@@ -108,4 +108,4 @@ def _after(
                 f"{topic}-{number} no longer reaches offset {end}: it was truncated or made anew",
                 code="RECORDS_DELETED",
             )
-    return {n: OffsetRange(ends.get(n, one.start), one.end) for n, one in ranges.items()}
+    return {n: OffsetRange(ends.get(n, offsets.start), offsets.end) for n, offsets in ranges.items()}

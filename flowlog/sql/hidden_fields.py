@@ -18,19 +18,19 @@ _FUNCTIONS: Final = {
 
 
 def topics_to_search(tree: Node, topics: Sequence[TopicSource]) -> Iterator[TopicSource]:
-    """Those for which DuckDB would give no error.
+    """The topics in which a named field may be missing without an error from DuckDB.
 
     If a topic has no column `user`, DuckDB takes the name for a function. In a subquery, it takes any
     missing name for a column of the outer query.
     """
-    columns = {one.name.lower(): set(map(str.lower, one.schema.names)) for one in topics}
+    columns = {topic.name.lower(): set(map(str.lower, topic.schema.names)) for topic in topics}
     if (_bare_names(tree) & {*_FUNCTIONS, *columns}).difference(*columns.values()):
         yield from topics
     outer_names = set[str]().union(*columns.values())
-    for subquery in (one["subquery"] for one in nodes(tree) if one.get("subquery")):
-        tables = {one["table_name"].lower() for one in nodes(subquery) if "table_name" in one}
+    for subquery in (node["subquery"] for node in nodes(tree) if node.get("subquery")):
+        tables = {node["table_name"].lower() for node in nodes(subquery) if "table_name" in node}
         if (_bare_names(subquery) & outer_names).difference(*(columns.get(t, ()) for t in tables)):
-            yield from (one for one in topics if one.name.lower() in tables)
+            yield from (topic for topic in topics if topic.name.lower() in tables)
 
 
 def selecting_statements(connection: Any, tree: Node, topic: TopicSource) -> Iterator[str]:
@@ -39,26 +39,26 @@ def selecting_statements(connection: Any, tree: Node, topic: TopicSource) -> Ite
     DuckDB cannot plan the whole statement while a field is missing, but it can plan these.
     """
     columns = set(map(str.lower, topic.schema.names))
-    for select in (one for one in nodes(tree) if one.get("where_clause")):
+    for select in (node for node in nodes(tree) if node.get("where_clause")):
         for table in nodes(select["from_table"]):
             if table.get("table_name", "").lower() == topic.name.lower():
                 own = {(table["alias"] or topic.name).lower(), *columns}
-                parts = [one for one in _parts_of_and(select["where_clause"]) if _uses(one, own)]
+                parts = [part for part in _parts_of_and(select["where_clause"]) if _uses(part, own)]
                 alias = quoted(table["alias"] or topic.name)
-                conditions = " and ".join(["true", *(_text_of(connection, one) for one in parts)])
+                conditions = " and ".join(["true", *(_text_of(connection, part) for part in parts)])
                 yield f"from {quoted(topic.name)} {alias} where {conditions}"
 
 
 def _parts_of_and(condition: Node) -> list[Node]:
     if condition["type"] != "CONJUNCTION_AND":
         return [condition]
-    return [part for one in condition["children"] for part in _parts_of_and(one)]
+    return [part for child in condition["children"] for part in _parts_of_and(child)]
 
 
 def _uses(condition: Node, names: Set[str]) -> bool:
     """Whether it has no subquery, and no other names than these."""
-    used = {name.lower() for one in nodes(condition) for name in one.get("column_names", ())}
-    return used <= names and not any(one.get("subquery") for one in nodes(condition))
+    used = {name.lower() for node in nodes(condition) for name in node.get("column_names", ())}
+    return used <= names and not any(node.get("subquery") for node in nodes(condition))
 
 
 def _text_of(connection: Any, expression: Node) -> str:
@@ -72,11 +72,11 @@ def _text_of(connection: Any, expression: Node) -> str:
 def _bare_names(tree: Node) -> set[str]:
     """The first parts of the names of columns, unless the statement defines them."""
     used, defined = set(), set()
-    tables = {one.get("table_name", "").lower() for one in nodes(tree)}
+    tables = {table.get("table_name", "").lower() for table in nodes(tree)}
     for node in nodes(tree):
         alias, parts = (
             node.get("alias", "").lower(),
-            [one.lower() for one in node.get("column_names", ())],
+            [name.lower() for name in node.get("column_names", ())],
         )
         if parts and (len(parts) == 1 or parts[0] not in tables):
             used.add(parts[0])

@@ -13,7 +13,7 @@ from flowlog.base.extras import require
 def load_libraries(
     needed_by: str, names: Sequence[str] = ("duckdb", "pyarrow"), *, extra: str = "duckdb"
 ) -> None:
-    """Raises MissingExtraError.
+    """Import these libraries. Raises MissingExtraError.
 
     Arrow and DuckDB import pandas and NumPy if they can. That takes longer than most queries, and
     no query needs them. Hypothesis, which kio may import, fails if NumPy alone is blocked.

@@ -29,7 +29,7 @@ _HIDDEN_VIEWS: Final = {"pg_settings", "duckdb_databases", "pragma_database_list
 
 
 def check_query(connection: Any, text: str) -> None:
-    """Raises SQL_REFUSED."""
+    """Raise SQL_REFUSED unless the text is one query that a locked session may run."""
     tree = syntax_tree(connection, text)
     if tree["error"] or len(tree["statements"]) != 1:
         raise refusal("only one query is allowed here, such as SELECT or DESCRIBE")

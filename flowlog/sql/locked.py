@@ -35,7 +35,10 @@ _running: Final = threading.BoundedSemaphore(RUNNING_MAX)
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Half of `memory_bytes` is DuckDB's. Where there is no /proc, only that half is checked."""
+    """The limits of one locked query.
+
+    Half of `memory_bytes` is DuckDB's. Where there is no /proc, only that half is checked.
+    """
 
     seconds: float = 30
     rows: int = 1000

@@ -17,13 +17,18 @@ _POLL_S: Final = 0.05
 
 
 class _IdleChild(NamedTuple):
+    """A child that waits for a job, with its login and the time since which it waits."""
+
     child: LockedChild
     settings: ClientSettings
     since_s: float
 
 
 class LockedPool:
-    """At most `size` children. A child only ever works for one login. Thread-safe."""
+    """A pool of at most `size` locked children.
+
+    A child only ever works for one login. The pool is thread-safe.
+    """
 
     def __init__(self, size: int, memory_bytes: int) -> None:
         self._size, self._memory_bytes = size, memory_bytes
@@ -50,10 +55,10 @@ class LockedPool:
     def end_idle(self, idle_s: float = IDLE_S) -> None:
         """End the children that have been idle for so long, or cannot take another job."""
         with self._changed:
-            for one in list(self._idle):
-                if time.monotonic() - one.since_s >= idle_s or not one.child.is_reusable:
-                    self._idle.remove(one)
-                    one.child.close()
+            for idle in list(self._idle):
+                if time.monotonic() - idle.since_s >= idle_s or not idle.child.is_reusable:
+                    self._idle.remove(idle)
+                    idle.child.close()
 
     def _wait_for_turn(
         self, settings: ClientSettings, check: Callable[[], None]
@@ -68,10 +73,10 @@ class LockedPool:
                 self._queue.remove(ticket)
             self.end_idle()
             self._busy_count += 1
-            for one in reversed(self._idle):
-                if one.settings is settings:
-                    self._idle.remove(one)
-                    return one.child
+            for idle in reversed(self._idle):
+                if idle.settings is settings:
+                    self._idle.remove(idle)
+                    return idle.child
             if self._busy_count + len(self._idle) > self._size:
                 self._idle.pop(0).child.close()
             return None

@@ -47,15 +47,18 @@ class Scan:
                 _ALL[0] if low.value is None else low.value + low.is_after,
                 _ALL[1] if high.value is None else high.value + high.is_after - 1,
             )
-            for one in self.conditions.intervals.get((name,), [ANYTHING])
-            for low, high in [ANYTHING if one[1] == LAST else one]
+            for interval in self.conditions.intervals.get((name,), [ANYTHING])
+            for low, high in [ANYTHING if interval[1] == LAST else interval]
         ]
         return [(low, high) for low, high in spans if low <= high]
 
 
 @dataclass(frozen=True, slots=True)
 class Needs:
-    """Without scans of a table, nothing is known about its use."""
+    """What a statement uses of its sources.
+
+    Without scans of a table, nothing is known about its use.
+    """
 
     scans: dict[tuple[str, str], list[Scan]] = field(default_factory=dict)
     """By schema and table, in lower case."""
@@ -68,7 +71,10 @@ class Needs:
 
 
 def find_needs(connection: Any, text: str) -> Needs:
-    """Call it in the transaction that runs the statement, so that `now()` is the same."""
+    """Plan a statement, and find what it uses.
+
+    Call it in the transaction that runs the statement, so that `now()` is the same.
+    """
     others = connection.execute(
         "select string_agg(name) from duckdb_optimizers() where name not in ?", [_OPTIMIZERS]
     ).fetchall()[0][0]
@@ -77,8 +83,8 @@ def find_needs(connection: Any, text: str) -> Needs:
     connection.execute("reset disabled_optimizers")
     if plan["error"]:
         return Needs()
-    operators = [one for one in nodes(plan) if str(one.get("type")).startswith("LOGICAL_")]
-    reads = [one for one in operators if one["type"] == "LOGICAL_GET"]
+    operators = [node for node in nodes(plan) if str(node.get("type")).startswith("LOGICAL_")]
+    reads = [operator for operator in operators if operator["type"] == "LOGICAL_GET"]
     scans: dict[tuple[str, str], list[Scan]] = {}
     limits = {id(read): first for read, first in limited_scans(operators)}
     for read in reads:
@@ -87,9 +93,9 @@ def find_needs(connection: Any, text: str) -> Needs:
             scans.setdefault(place, []).append(_scan(read, limits.get(id(read))))
     tree = syntax_tree(connection, text)
     has_star = tree["error"] or any(
-        one.get("class") == "STAR" or one.get("ref_type") == "NATURAL" for one in nodes(tree)
+        node.get("class") == "STAR" or node.get("ref_type") == "NATURAL" for node in nodes(tree)
     )
-    is_row_by_row = len(reads) == 1 and {one["type"] for one in operators} <= _ROW_BY_ROW
+    is_row_by_row = len(reads) == 1 and {operator["type"] for operator in operators} <= _ROW_BY_ROW
     return Needs(scans, has_star, is_row_by_row, any(map(_compares_times, operators)))
 
 
@@ -99,18 +105,18 @@ def _compares_times(operator: Node) -> bool:
         conditions += operator["expressions"]
     elif operator["type"] in ("LOGICAL_AGGREGATE_AND_GROUP_BY", "LOGICAL_WINDOW"):
         conditions += (
-            one.get("filter") or one.get("filter_expr") for one in operator["expressions"]
+            expression.get("filter") or expression.get("filter_expr") for expression in operator["expressions"]
         )
-    return any(str(one.get("id")).startswith(("TIMESTAMP", "DATE")) for one in nodes(conditions))
+    return any(str(node.get("id")).startswith(("TIMESTAMP", "DATE")) for node in nodes(conditions))
 
 
 def describes(tree: Node) -> bool:
     """Whether a statement asks for the columns of something."""
-    return any(one.get("show_type") == "DESCRIBE" for one in nodes(tree))
+    return any(node.get("show_type") == "DESCRIBE" for node in nodes(tree))
 
 
 def syntax_tree(connection: Any, text: str) -> Node:
-    """Its field `error` is true for any statement but a query."""
+    """DuckDB's syntax tree. Its field `error` is true for any statement but a query."""
     return _document(connection, "json_serialize_sql(?)", text)
 
 
@@ -125,19 +131,19 @@ def _document(connection: Any, call: str, text: str) -> Node:
 
 
 def nodes(document: Any) -> Iterator[Node]:
-    """Every object in it."""
+    """Every object in a JSON document, such as a plan or a syntax tree."""
     left = [document]
     while left:
-        if isinstance(one := left.pop(), dict):
-            yield one
-            left += one.values()
-        elif isinstance(one, list):
-            left += one
+        if isinstance(part := left.pop(), dict):
+            yield part
+            left += part.values()
+        elif isinstance(part, list):
+            left += part
 
 
 def _scan(read: Node, first_rows: FirstRows | None) -> Scan:
     names = dict(enumerate(read["names"]))
-    used = [names.get(one["index"], "") for one in read.get("column_indexes", ())]
+    used = [names.get(column["index"], "") for column in read.get("column_indexes", ())]
     return Scan(frozenset(used), conditions_of(read), first_rows)
 
 
@@ -146,12 +152,12 @@ def selection_of(scans: Sequence[Scan], partitions: Collection[int]) -> Selectio
     offsets = {}
     for number in partitions:
         readers = [
-            one for one in scans if any(a <= number <= b for a, b in one.spans("_partition"))
+            scan for scan in scans if any(a <= number <= b for a, b in scan.spans("_partition"))
         ]
-        if spans := [span for one in readers for span in one.spans("_offset")]:
+        if spans := [span for scan in readers for span in scan.spans("_offset")]:
             low, high = _hull(spans)
             offsets[number] = OffsetRange(low, high + 1)
-    first_us, last_us = _hull([span for one in scans for span in one.spans("_timestamp")] or [_ALL])
+    first_us, last_us = _hull([span for scan in scans for span in scan.spans("_timestamp")] or [_ALL])
     return Selection(
         offsets,
         since_ms=None if first_us == _ALL[0] else -(-first_us // 1000),
@@ -165,7 +171,7 @@ def _time_field(scans: Sequence[Scan]) -> FieldRange | None:
     for (name, *inner), kind in scans[0].conditions.types.items():
         least = _LEAST_TIMES.get(kind["id"])
         if least is not None and not inner and name not in _OWN_COLUMNS:
-            low, high = _hull([span for one in scans for span in one.spans(name)] or [_ALL])
+            low, high = _hull([span for scan in scans for span in scan.spans(name)] or [_ALL])
             if low >= least:
                 return FieldRange(name, low, min(high, _ALL[1]))
     return None

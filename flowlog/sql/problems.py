@@ -63,7 +63,10 @@ class Problem:
         return (found["schema"], found["name"]) if found else None
 
     def error(self, text: str, *, columns: Iterable[str] = (), hint: str = "") -> FlowlogError:
-        """`text` is the statement. `hint` is for errors that have none of their own."""
+        """The error to raise.
+
+        `text` is the statement. `hint` is for errors that have none of their own.
+        """
         lines = self.message.partition("Candidate functions:")[0].strip().splitlines()
         first, *more = [line.strip() for line in lines] or [""]
         if self.kind == "Permission":
@@ -98,7 +101,7 @@ class Problem:
 
 
 def keyword_hint(connection: Any, text: str) -> str:
-    """For a syntax error that goes away, or moves on, if a keyword near it is put in quotes."""
+    """A hint for a syntax error that goes away, or moves on, if a keyword near it is quoted."""
 
     def parsed_bytes(statement: str) -> float:
         try:
@@ -110,7 +113,7 @@ def keyword_hint(connection: Any, text: str) -> str:
 
     reached = parsed_bytes(text)
     end = len(text.encode()[: int(min(reached, 2**31))].decode(errors="ignore"))
-    tokens = [one for one in _TOKEN.finditer(text) if one.start() <= end][-_NEAR_TOKENS - 1 :]
+    tokens = [match for match in _TOKEN.finditer(text) if match.start() <= end][-_NEAR_TOKENS - 1 :]
     best, hint = reached + len('""'), ""
     for before, token in pairwise(tokens):
         word, last = token[0], before[0].lower()
@@ -123,6 +126,6 @@ def keyword_hint(connection: Any, text: str) -> str:
 
 
 def quoting_hint(text: str) -> str:
-    """For a statement that has a name such as page-views without quotes."""
+    """A hint for a statement that has a name such as page-views without quotes."""
     found = re.search(r"(?i)\b(?:from|join|describe|summarize)\s+(\w+(?:-|\.\w+\.)[\w.-]+)", text)
     return f'a topic with - or . in its name needs double quotes: "{found[1]}"' if found else ""

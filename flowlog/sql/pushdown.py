@@ -42,8 +42,8 @@ def select_rows(
         if isinstance(source, AppTable):
             uses.setdefault(source, []).append(needs.scans.get((app.lower(), name.lower()), []))
     for table, by_name in uses.items():
-        scans, is_known = [one for some in by_name for one in some], all(by_name)
-        read = {name for one in scans for name in one.columns}
+        scans, is_known = [use for of_name in by_name for use in of_name], all(by_name)
+        read = {name for use in scans for name in use.columns}
         # The plan lacks a column whose type alone has decided something, as in `typeof`.
         columns = [
             name
@@ -51,7 +51,7 @@ def select_rows(
             if name in read or mentions(text, name) or (needs.has_star and not is_known)
         ]
         has_filters = is_known and needs_rows
-        table.select(columns, [_filter_of(table, one) for one in scans] if has_filters else None)
+        table.select(columns, [_filter_of(table, use) for use in scans] if has_filters else None)
         for scan in scans if has_filters and "_window_start" in table.schema.names else ():
             _check_retention(table, scan, compares_times=needs.compares_times)
 
@@ -60,7 +60,7 @@ def _check_retention(table: AppTable, scan: Scan, *, compares_times: bool) -> No
     """A window's `_timestamp` lies between its start and its end."""
     spans = [scan.spans(name) for name in ("_window_start", "_window_end", "_timestamp")]
     if all(spans):
-        start_ms, *others_ms = (max(0, -(-one[0][0] // 1000)) for one in spans)
+        start_ms, *others_ms = (max(0, -(-of_column[0][0] // 1000)) for of_column in spans)
         until_ms = min(
             spans[0][-1][1] // 1000 + 1, spans[1][-1][1] // 1000, spans[2][-1][1] // 1000 + 1
         )
@@ -150,7 +150,7 @@ def _encoded(edge: Edge, kind: Node, path: ColumnPath) -> bytes:
 
 
 def _python_value(stored: Any, kind: Node) -> Any:
-    """Raises OverflowError."""
+    """A constant of the plan as a Python value. Raises OverflowError."""
     match kind["id"]:
         case "DECIMAL":
             return Decimal(f"{stored}e-{kind['type_info'].get('scale', 0)}")

@@ -66,7 +66,7 @@ def _type_name(kind: Any) -> str:
 
 def _contains(kind: Any, names: Collection[str]) -> bool:
     if kind.id in ("list", "map", "struct"):
-        return any(_contains(one, names) for _, one in kind.children)
+        return any(_contains(child, names) for _, child in kind.children)
     return _type_name(kind) in names
 
 
@@ -87,8 +87,8 @@ def _converted(value: str, kind: Any, forms: Mapping[str, str]) -> str:
 
 def _packed(value: str, kind: Any, forms: Mapping[str, str]) -> str:
     fields = (
-        f"{quoted(n)} := {_converted(f'({value}).{quoted(n)}', one, forms)}"
-        for n, one in kind.children
+        f"{quoted(n)} := {_converted(f'({value}).{quoted(n)}', child, forms)}"
+        for n, child in kind.children
     )
     return f"struct_pack({', '.join(fields)})"
 

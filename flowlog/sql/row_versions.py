@@ -28,15 +28,15 @@ def version_warnings(
     catalog: Catalog, tree: Node, needs: Needs
 ) -> Iterator[tuple[str, Gap | None]]:
     """Each warning, with a gap if the statement adds up several versions of a row."""
-    names = {one["column_names"][-1].lower() for one in nodes(tree) if one.get("column_names")}
+    names = {node["column_names"][-1].lower() for node in nodes(tree) if node.get("column_names")}
     if names & _VERSION_COLUMNS:
         return
-    has_total = any(one.get("function_name") in _TOTALS for one in nodes(tree))
+    has_total = any(node.get("function_name") in _TOTALS for node in nodes(tree))
     for topic in catalog.topics:
         scans = needs.scans.get((MAIN, topic.name.lower()), [])
         if scans and (table := catalog.table_named_like(topic.name)):
-            used = [topic.schema.field(name) for one in scans for name in one.columns if name]
-            is_over_time = any(pa.types.is_temporal(one.type) for one in used)
+            used = [topic.schema.field(name) for scan in scans for name in scan.columns if name]
+            is_over_time = any(pa.types.is_temporal(column.type) for column in used)
             hint = f"for the current rows write {table}, and for all versions add _offset >= 0 to the conditions"
             text = f"{as_typed(topic.name)} is a topic, with every version of the rows of {table}"
             is_wrong = has_total and not is_over_time and _has_old_versions(topic)
@@ -44,7 +44,7 @@ def version_warnings(
 
 
 def _has_old_versions(topic: TopicSource) -> bool:
-    """It looks at the first `_KEYS_MAX` records."""
+    """Whether a key repeats or is deleted, among the first `_KEYS_MAX` records."""
     keys: set[bytes | None] = set()
     with closing(topic.raw()) as batches:
         for raw in batches:

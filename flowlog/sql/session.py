@@ -123,9 +123,9 @@ class Session:
             raise Problem(error).error(text, hint=hint) from None
         if "\0" in text:
             raise FlowlogError("the query has a NUL character", code="SQL_ERROR")
-        if any(one.type == duckdb.StatementType.TRANSACTION for one in statements):
+        if any(statement.type == duckdb.StatementType.TRANSACTION for statement in statements):
             raise FlowlogError("each statement is a transaction of its own", code="SQL_ERROR")
-        return [one.query for one in statements]
+        return [statement.query for statement in statements]
 
     @contextmanager
     def query(self, text: str) -> Iterator[Query]:
@@ -259,7 +259,7 @@ class Query:
             self._recover(failure)
 
     def _read_texts_as_stored(self) -> None:
-        """For the dates and times of which the statement wants the stored text."""
+        """Read dates and times as they are stored where the statement wants their stored text."""
         for source in self.catalog.sources.values():
             kept, new = self._as_stored.setdefault(source, set()), set[str]()
             for path, kind in source.respelled().items():
@@ -296,7 +296,7 @@ class Query:
                 continue
             self._described.add(topic.name)
             topic.sample_both_ends()
-            if sum(one.record_count for one in topic.ranges.values()) <= SMALL_RECORDS:
+            if sum(offsets.record_count for offsets in topic.ranges.values()) <= SMALL_RECORDS:
                 topic.learn_all()
             else:
                 self.watch.warnings[f"sample {topic.name}"] = (
@@ -314,7 +314,7 @@ class Query:
         self._warn_once(whole_row_warnings(self._tree, self.needs))
 
     def _warn_once(self, warnings: list[str]) -> None:
-        """However often the statement runs."""
+        """Give each warning once, however often the statement runs."""
         for text in warnings:
             if text not in self._warned:
                 self._warned.add(text)
@@ -402,7 +402,7 @@ class Query:
         """Take the columns from more rows, if that is cheap. Returns whether any were left out."""
         if self.catalog.sample_both_ends() or self.catalog.read_whole_tables():
             return True
-        sampled = [one for one in self.catalog.topics if one.is_sampled]
+        sampled = [opened for opened in self.catalog.topics if opened.is_sampled]
         if not self._is_small():
             return self._search_selected_records(sampled)
         for topic in sampled:
@@ -410,9 +410,12 @@ class Query:
         return bool(sampled)
 
     def _search_selected_records(self, topics: list[TopicSource]) -> bool:
-        """Once for each topic. It reads no more than the statement would."""
-        new = [one for one in topics if one.name not in self._searched]
-        self._searched.update(one.name for one in new)
+        """Look for more columns in the records that the statement selects, once for each topic.
+
+        It reads no more than the statement would.
+        """
+        new = [opened for opened in topics if opened.name not in self._searched]
+        self._searched.update(opened.name for opened in new)
         for topic in new:
             for text in selecting_statements(self._connection, self._tree, topic):
                 views = Views(self._connection, {(MAIN, topic.name): topic})
@@ -439,8 +442,8 @@ class Query:
         )
 
     def _is_small(self) -> bool:
-        ranges = [one for topic in self.catalog.topics for one in topic.ranges.values()]
-        return sum(one.record_count for one in ranges) <= SMALL_RECORDS
+        ranges = [offsets for topic in self.catalog.topics for offsets in topic.ranges.values()]
+        return sum(offsets.record_count for offsets in ranges) <= SMALL_RECORDS
 
     def _explained(self, failure: BaseException) -> BaseException:
         if isinstance(failure, FlowlogError):
@@ -452,13 +455,13 @@ class Query:
         if problem.may_be_about_types and not hint:
             hint = type_hint(self.catalog.sources, self.text)
         if problem.kind in _MISFITS and not hint:
-            if empty := [one.name for one in topics if not one.columns.layout.columns]:
+            if empty := [topic.name for topic in topics if not topic.columns.layout.columns]:
                 hint = f"{empty[0]} has no values to take columns from"
-            elif any(one.is_sampled for one in topics):
+            elif any(topic.is_sampled for topic in topics):
                 hint = "the columns are those of a sample; flowlog sql --sample all finds all"
             elif self.catalog.sources and problem.kind == "Binder":
                 hint = "DESCRIBE lists the columns of a topic or table"
-        columns = [name for one in self.catalog.sources.values() for name in one.schema.names]
+        columns = [name for source in self.catalog.sources.values() for name in source.schema.names]
         return problem.error(self.text, columns=columns, hint=hint)
 
 

@@ -26,7 +26,7 @@ def stored_type_attempts(
 
     At the end, all columns have their own types again, except the `kept` ones.
     """
-    named = {one: [n for n in one.interpreted() if mentions(text, n)] for one in sources}
+    named = {opened: [n for n in opened.interpreted() if mentions(text, n)] for opened in sources}
     names = tuple(dict.fromkeys(name for some in named.values() for name in some))
     fewer = (some for count in range(1, len(names)) for some in combinations(names, count))
     for chosen in *islice(fewer, _ATTEMPTS_MAX), names, ():

@@ -50,7 +50,7 @@ _QUERY_WITHIN: Final = re.compile(
 
 
 def query_tree(connection: Any, text: str) -> Node:
-    """Of the query within a statement such as CREATE TABLE AS, INSERT or COPY."""
+    """The syntax tree of the query within a statement such as CREATE TABLE AS, INSERT or COPY."""
     found = _QUERY_WITHIN.fullmatch(text)
     return syntax_tree(connection, (found[1] or (found[2] or "") + found[3]) if found else text)
 
@@ -80,13 +80,13 @@ def _with_parents(part: Any, parents: tuple[Node, ...]) -> Iterator[tuple[Node, 
         if isinstance(part, dict):
             yield part, parents
             inner = (*parents, part) if "type" in part else parents  # An argument has a wrapper.
-            left += [(one, inner) for one in part.values()]
+            left += [(child, inner) for child in part.values()]
         elif isinstance(part, list):
-            left += [(one, parents) for one in part]
+            left += [(child, parents) for child in part]
 
 
 def _name_of(node: Node) -> str:
-    """Of a column, or of a field as in `a.day` and `a['day']`."""
+    """The name of a column, or of a field as in `a.day` and `a['day']`."""
     if node.get("class") == "COLUMN_REF":
         return str(node["column_names"][-1]).lower()
     is_field = _operation(node) in ("ARRAY_EXTRACT", "STRUCT_EXTRACT", "struct_extract")
@@ -102,7 +102,7 @@ def _uses(parents: tuple[Node, ...], kind: str) -> Iterator[Use]:
     if (target := _cast_target(parent)) == "interval":
         yield "stored"
     elif target in _TEXT_TYPES or _operation(parent) in _TO_TEXT:
-        if any(_cast_target(one).startswith(("date", "timestamp")) for one in parents):
+        if any(_cast_target(ancestor).startswith(("date", "timestamp")) for ancestor in parents):
             yield "iso"
         else:
             yield from _text_uses(parents[-2] if target else parent, kind)
@@ -113,13 +113,13 @@ def _uses(parents: tuple[Node, ...], kind: str) -> Iterator[Use]:
 def _text_uses(user: Node, kind: str) -> Iterator[Use]:
     """From the constants of the expression that takes the text."""
     operation = _operation(user)
-    constants = [_constant(one) for one in _operands(user) if operation not in _TO_TEXT]
+    constants = [_constant(operand) for operand in _operands(user) if operation not in _TO_TEXT]
     if _cast_target(user) == "interval":
         yield "stored"
     elif operation in ("left", "substr", "substring"):
-        *_, start, length = 1, 1, *(one for one in constants if isinstance(one, int))
+        *_, start, length = 1, 1, *(constant for constant in constants if isinstance(constant, int))
         yield "iso" if start in _ISO_STARTS and start + length - 1 in _ISO_ENDS else "text"
-    elif texts := [one for one in constants if isinstance(one, str) and one]:
+    elif texts := [constant for constant in constants if isinstance(constant, str) and constant]:
         if "regexp" in operation:
             yield "stored" if "/" in texts[0] else "iso" if "-" in texts[0] else "text"
         else:
@@ -136,7 +136,7 @@ def _cast_target(node: Node) -> str:
 
 def _operands(node: Node) -> list[Node]:
     sides = [node[side] for side in ("left", "right", "lower", "upper") if node.get(side)]
-    arguments = [one["expression"] for one in node.get("arguments", ())]
+    arguments = [argument["expression"] for argument in node.get("arguments", ())]
     return [*node.get("children", ()), *arguments, *sides]
 
 
@@ -153,5 +153,5 @@ def _fits_iso(pattern: str, kind: str) -> bool:
     """Whether a pattern of LIKE can match a date or a time as DuckDB spells it."""
     shape = re.sub(r"\d", "9", pattern).replace("%", "*").replace("_", "?")
     shape = re.sub(r"(?<=:99)\.9*", "", shape)  # A fraction of a second is optional.
-    fits = any(fnmatchcase(one, shape) for one in _ISO_SHAPES[kind])
+    fits = any(fnmatchcase(iso_shape, shape) for iso_shape in _ISO_SHAPES[kind])
     return fits and not re.match("[3-9]", pattern)  # No year or hour begins so.

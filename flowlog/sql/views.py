@@ -38,7 +38,9 @@ class Views:
         self._is_closed = False
 
     def create(self, text: str, *, plans: bool, needs_rows: bool) -> Needs:
-        """Call it in a transaction. Without `plans`, the views read everything.
+        """Make the views for a statement.
+
+        Call it in a transaction. Without `plans`, the views read everything.
 
         Raises:
             ColumnsChangedError: the plan has changed the columns of a source.
@@ -73,7 +75,7 @@ class Views:
         schema, selection = source.schema, EVERYTHING
         names = schema.names
         if scans := needs.scans.get((place[0].lower(), place[1].lower())):
-            used = {name for one in scans for name in one.columns}
+            used = {name for use in scans for name in use.columns}
             names = [name for name in names if name in used] or ["_partition"]
             if isinstance(source, TopicSource):
                 selection = selection_of(scans, source.ranges)
@@ -83,8 +85,8 @@ class Views:
         read = pa.schema(map(schema.field, names))
         self._connection.register(stream, _Stream(read, partial(self._start, scan)))
         columns = [
-            _column(one) if one.name in names else f"error('{UNREAD}')::{kind} {quoted(one.name)}"
-            for one, kind in zip(schema, types, strict=True)
+            _column(column) if column.name in names else f"error('{UNREAD}')::{kind} {quoted(column.name)}"
+            for column, kind in zip(schema, types, strict=True)
         ]
         self._connection.execute(
             f"create view {quoted(*place)} as select {', '.join(columns)} from {stream}"

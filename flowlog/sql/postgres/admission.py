@@ -36,7 +36,7 @@ CurrentLogin = Callable[[], ClientSettings]
 
 
 class ClientAdmission:
-    """Thread-safe."""
+    """Takes each new client through TLS and the login. It is thread-safe."""
 
     def __init__(self, settings: ClientSettings, *, is_loopback: bool) -> None:
         """Raises `ConfigError`."""
@@ -85,7 +85,10 @@ class ClientAdmission:
         return {name: value for name, value in given.items() if name not in extensions}
 
     def log_in(self, client: ClientSocket, user: str) -> CurrentLogin:
-        """The password itself is needed, to log in to the cluster. Raises `FlowlogError`."""
+        """Ask the client for its password, if logins are needed, and check it.
+
+        The password itself is needed, to log in to the cluster. Raises `FlowlogError`.
+        """
         if not self._access.has_token:
             return lambda: self._own
         client.send(messages.PASSWORD_REQUEST)
@@ -132,5 +135,5 @@ class ClientAdmission:
 
     def _is_shared_token(self, secret: PersonalSecret) -> bool:
         return not secret.user and any(
-            hmac.compare_digest(secret.text.encode(), one.encode()) for one in self._access.tokens()
+            hmac.compare_digest(secret.text.encode(), token.encode()) for token in self._access.tokens()
         )

@@ -50,9 +50,9 @@ _TIME_FUNCTIONS: Final = {
 def answer(
     open_session: Callable[[Decoding], Session], decoding: Decoding, request: StatementRequest
 ) -> Iterator[ChildReply]:
-    """Raises as `Query.run`."""
+    """Run one statement, and yield its replies. Raises as `Query.run`."""
     if request.samples_all:
-        by_topic = {name: replace(one, samples_all=True) for name, one in decoding.by_topic.items()}
+        by_topic = {name: replace(options, samples_all=True) for name, options in decoding.by_topic.items()}
         decoding = Decoding(replace(decoding.common, samples_all=True), by_topic, decoding.registry)
     try:
         yield from _replies(open_session(decoding), request)
@@ -98,7 +98,7 @@ def _replies(session: Session, request: StatementRequest) -> Iterator[ChildReply
 
 
 def _is_about_catalogue(text: str) -> bool:
-    """Or about the server, as `select version()` is."""
+    """Whether a statement is about the catalogue, or about the server as `select version()` is."""
     if _LISTING.fullmatch(text):
         return True
     if not may_use_system(text):
@@ -140,6 +140,8 @@ def _result(
 
 
 class _RowWriter:
+    """Chooses PostgreSQL's type for each column of a result, and encodes the rows."""
+
     def __init__(
         self,
         formats: Sequence[int],
@@ -182,8 +184,8 @@ class _RowWriter:
         for start in range(0, len(batch), step):
             columns = [
                 [
-                    None if one is None else encode(one)
-                    for one in column.slice(start, step).to_pylist()
+                    None if cell is None else encode(cell)
+                    for cell in column.slice(start, step).to_pylist()
                 ]
                 for (encode, _), column in zip(self._forms, batch.columns, strict=True)
             ]

@@ -38,7 +38,7 @@ def with_exact_casts(text: str) -> str:
 def _bare_types(text: str) -> Iterator[re.Match[str]]:
     """These names without a precision, in `x::T`, `cast(x as T)` and `T '1.5'`."""
     found = list(tokens(text))
-    words = ["", *(one[0].lower() for one in found), ""]
+    words = ["", *(match[0].lower() for match in found), ""]
     calls: list[str] = []  # The word before each open parenthesis.
     for token, before, word, after in zip(found, words, words[1:], words[2:], strict=False):
         if word == "(":

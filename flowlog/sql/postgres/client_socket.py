@@ -17,7 +17,10 @@ _LINGER_S: Final = 1.0
 
 
 class ClientSocket:
-    """Its methods raise OSError or EOFError if the client is gone or too slow."""
+    """The connection to one client.
+
+    Its methods raise OSError or EOFError if the client is gone or too slow.
+    """
 
     def __init__(self, connection: socket.socket, host: str, send_timeout_s: float) -> None:
         self.host = host
@@ -83,7 +86,10 @@ class ClientSocket:
             socket.socket.shutdown(self._socket, socket.SHUT_RD)  # SSLSocket's own would end TLS.
 
     def close(self) -> None:
-        """Unread input would reset the connection, and the client could lose its last error."""
+        """Send what is left, read what the client still sends, and close.
+
+        Unread input would reset the connection, and the client could lose its last error.
+        """
         with self._socket, suppress(OSError, EOFError):
             self.flush()
             self._socket.shutdown(socket.SHUT_WR)

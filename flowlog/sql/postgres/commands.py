@@ -39,8 +39,8 @@ _LONG_NAMES: Final = {
 
 
 def first_words(text: str) -> list[str]:
-    """In lower case, unless they are quoted."""
-    found = [one[0] for one in islice(tokens(text), _WORDS_MAX)]
+    """The first words of a statement, in lower case unless they are quoted."""
+    found = [token[0] for token in islice(tokens(text), _WORDS_MAX)]
     return [word if word[0] in "'\"" else word.lower() for word in found]
 
 
@@ -70,6 +70,8 @@ def local_replies(words: list[str], request: StatementRequest) -> Replies | None
 
 
 class _Savepoint(NamedTuple):
+    """The connection's settings at a savepoint, which a rollback restores."""
+
     name: str | None
     lasting: dict[str, str]
     local: dict[str, str]
@@ -184,7 +186,7 @@ class SessionCommands:
 
     def _set_modes(self, words: list[str]) -> None:
         allows_repeatable = is_postgres(self._variables.lasting)
-        _check_modes([one for one in words if one != "repeatable" or not allows_repeatable])
+        _check_modes([word for word in words if word != "repeatable" or not allows_repeatable])
         if "repeatable" in words:
             self._is_repeatable = True
             self._variables.local["transaction_isolation"] = "repeatable read"
@@ -198,7 +200,7 @@ class SessionCommands:
     def _find(self, name: str | None) -> int:
         if not self._savepoints:
             raise PgError(SqlState.NO_TRANSACTION, "savepoints need a transaction")
-        found = [number for number, one in enumerate(self._savepoints) if one.name == name]
+        found = [number for number, savepoint in enumerate(self._savepoints) if savepoint.name == name]
         if not found:
             raise PgError(SqlState.NO_SAVEPOINT, f"there is no savepoint {name!r}")
         return found[-1]

@@ -34,6 +34,8 @@ _PARAMETER_BYTES: Final = 100
 
 @dataclass(slots=True)
 class _PreparedStatement:
+    """A statement's text, with its first words and the types of its parameters."""
+
     text: str
     words: list[str]
     parameter_types: Sequence[int] = ()
@@ -44,6 +46,8 @@ class _PreparedStatement:
 
 @dataclass(slots=True)
 class _Portal:
+    """A statement with the values of its parameters, and its result once it has started."""
+
     statement: _PreparedStatement
     values: Sequence[tuple[bytes | None, bool]] | None = ()
     formats: Sequence[int] = ()
@@ -52,7 +56,10 @@ class _Portal:
 
 
 class PgConversation:
-    """It runs in the client's thread. Only `cancel` is for other threads."""
+    """The exchange of messages with one client that has logged in.
+
+    It runs in the client's thread. Only `cancel` is for other threads.
+    """
 
     def __init__(
         self,
@@ -75,7 +82,7 @@ class PgConversation:
         self._cancelled.set()
 
     def run(self) -> None:
-        """Until the client leaves. Raises `FatalPgError`, or as `ClientSocket`."""
+        """Answer messages until the client leaves. Raises `FatalPgError`, or as `ClientSocket`."""
         try:
             self._ready()
             while True:
@@ -313,7 +320,7 @@ class PgConversation:
     def _park(self) -> None:
         running, self._running = self._running, None
         if running is not None:
-            sizes = [one.result.parked_bytes for one in self._portals.values() if one.result]
+            sizes = [portal.result.parked_bytes for portal in self._portals.values() if portal.result]
             has_room = sum(map(bool, sizes)) < PARKED_MAX
             running.park(PARKED_MAX_BYTES - sum(sizes) if has_room else 0)
 
@@ -349,7 +356,7 @@ _HANDLERS: Final[dict[bytes, Callable[[PgConversation, MessageFields], None]]] =
 
 
 def _inner_portal(outer: _Portal, query: str, formats: Sequence[int]) -> _Portal:
-    """For the query within a COPY or a DECLARE, with their parameters."""
+    """The portal for the query within a COPY or a DECLARE, with their parameters."""
     statement = _PreparedStatement(query, first_words(query), outer.statement.parameter_types)
     if is_command(statement.words):
         raise PgError(SqlState.SYNTAX, "syntax error: a query must stand here")
@@ -366,11 +373,11 @@ def _target(fields: MessageFields) -> tuple[bool, str]:
 
 
 def _names_and_types(heading: ResultHeading) -> list[tuple[str, int]]:
-    return [(one.name, one.oid) for one in heading.columns]
+    return [(column.name, column.oid) for column in heading.columns]
 
 
 def _check_room(
     kept: Mapping[str, _PreparedStatement | _Portal], size_bytes: int, noun: str
 ) -> None:
-    if size_bytes + sum(one.size_bytes for one in kept.values()) > KEPT_MAX_BYTES:
+    if size_bytes + sum(entry.size_bytes for entry in kept.values()) > KEPT_MAX_BYTES:
         raise PgError(SqlState.LIMIT, f"this connection has too many {noun}", "close some")

@@ -11,6 +11,8 @@ from ..locked import QueryStoppedError
 
 
 class SqlState(StrEnum):
+    """The SQLSTATE codes that this server sends."""
+
     WARNING = "01000"
     PROTOCOL_VIOLATION = "08P01"
     NOT_SUPPORTED = "0A000"
@@ -68,7 +70,7 @@ _BY_MESSAGE: Final = {
 
 
 class PgError(FlowlogError):
-    """It ends a statement. Drivers recognise some errors by PostgreSQL's `routine`."""
+    """An error that ends a statement. Drivers recognise some errors by PostgreSQL's `routine`."""
 
     def __init__(self, state: SqlState, message: str, hint: str = "", routine: str = "") -> None:
         super().__init__(message, code="SQL_ERROR", hint=hint)
@@ -76,7 +78,7 @@ class PgError(FlowlogError):
 
 
 class FatalPgError(PgError):
-    """It ends the connection."""
+    """An error that ends the connection."""
 
 
 def as_pg_error(error: FlowlogError) -> PgError:
@@ -85,5 +87,5 @@ def as_pg_error(error: FlowlogError) -> PgError:
     state = _BY_CODE.get(error.code, SqlState.SYSTEM)
     if isinstance(error, QueryStoppedError):
         state = SqlState.CANCELLED
-    state = next((one for start, one in _BY_MESSAGE.items() if str(error).startswith(start)), state)
+    state = next((named for start, named in _BY_MESSAGE.items() if str(error).startswith(start)), state)
     return PgError(state, str(error), error.hint)

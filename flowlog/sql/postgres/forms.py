@@ -83,14 +83,14 @@ def read_binary_numeric(data: bytes) -> str:
     if sign not in (0, _NEGATIVE) or max(digits, default=0) > 9999:
         raise ValueError
     text = (
-        f"{'-' if sign else ''}0{''.join(f'{one:04}' for one in digits)}e{4 * (weight + 1 - count)}"
+        f"{'-' if sign else ''}0{''.join(f'{n:04}' for n in digits)}e{4 * (weight + 1 - count)}"
     )
     whole, _, fraction = read_numeric(text).partition(".")
     return f"{whole}.{fraction.rstrip('0').ljust(scale, '0')}".rstrip(".")
 
 
 def read_binary_bytes(data: bytes) -> str:
-    return "".join(f"\\x{one:02x}" for one in data)
+    return "".join(f"\\x{byte:02x}" for byte in data)
 
 
 def read_bytes(text: str) -> str:
@@ -180,10 +180,10 @@ def read_binary_interval(data: bytes) -> str:
 
 
 def array_text(elements: Sequence[bytes | None]) -> bytes:
-    def shown(one: bytes) -> bytes:
-        return b'"%s"' % re.sub(rb'["\\]', rb"\\\g<0>", one) if _NEEDS_QUOTES.search(one) else one
+    def shown(element: bytes) -> bytes:
+        return b'"%s"' % re.sub(rb'["\\]', rb"\\\g<0>", element) if _NEEDS_QUOTES.search(element) else element
 
-    return b"{%s}" % b",".join(b"NULL" if one is None else shown(one) for one in elements)
+    return b"{%s}" % b",".join(b"NULL" if element is None else shown(element) for element in elements)
 
 
 def array_binary(elements: Sequence[bytes | None], oid: int) -> bytes:
@@ -194,7 +194,7 @@ def array_binary(elements: Sequence[bytes | None], oid: int) -> bytes:
 
 
 def read_array(text: str) -> list[str | None]:
-    """Of one dimension."""
+    """The elements in the text of an array of one dimension."""
     if (text := text.strip())[:1] + text[-1:] != "{}":
         raise ValueError
     inner, position, found = text[1:-1], 0, list[str | None]()

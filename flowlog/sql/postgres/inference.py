@@ -20,7 +20,7 @@ _GUESSES: Final = ("varchar", "tinyint", "interval", "timestamp with time zone")
 
 
 def inferred_types(connection: Any, query: Query, numbers: list[int]) -> dict[int, PgType]:
-    """By number. The variables of these parameters must not be set yet."""
+    """The types of these parameters, by number. Their variables must not be set yet."""
     try:
         with query.run("text", rows_max=0):
             for place in query.catalog.sources:  # Only a plan over tables can be read.
@@ -63,7 +63,7 @@ def _widened(plan: list[Node]) -> PgType:
 
 
 def _plan(connection: Any, text: str, numbers: Collection[int], cast: str = "") -> list[Node]:
-    """It has no nodes unless DuckDB can tell the types of all these parameters."""
+    """The plan's nodes. There are none unless DuckDB can tell the types of all these parameters."""
 
     def as_parameter(use: re.Match[str]) -> str:
         """The elements in `x = ANY($1)` have the type that `x = ($1)` asks for."""
@@ -79,7 +79,7 @@ def _plan(connection: Any, text: str, numbers: Collection[int], cast: str = "") 
 
 def _parameter_types(plan: list[Node]) -> dict[str, PgType]:
     return {
-        one["identifier"]: _pg_type(one["return_type"]) for one in plan if "parameter_data" in one
+        node["identifier"]: _pg_type(node["return_type"]) for node in plan if "parameter_data" in node
     }
 
 

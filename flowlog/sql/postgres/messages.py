@@ -102,14 +102,14 @@ def parameter_description(oids: Sequence[int]) -> bytes:
 
 def row_description(columns: Sequence[PgColumn], formats: Sequence[int] = ()) -> bytes:
     fields = (
-        _text(one.name) + struct.pack("!6xihih", one.oid, one.size_bytes, one.modifier, is_binary)
-        for one, is_binary in zip(columns, are_binary(formats, len(columns)), strict=True)
+        _text(column.name) + struct.pack("!6xihih", column.oid, column.size_bytes, column.modifier, is_binary)
+        for column, is_binary in zip(columns, are_binary(formats, len(columns)), strict=True)
     )
     return _message(b"T", uint16(len(columns)), *fields)
 
 
 def with_lengths(values: Iterable[bytes | None]) -> list[bytes]:
-    return [_NULL if one is None else int32(len(one)) + one for one in values]
+    return [_NULL if value is None else int32(len(value)) + value for value in values]
 
 
 def data_rows(columns: Sequence[Iterable[bytes | None]]) -> list[bytes]:

@@ -22,7 +22,7 @@ from .types import BY_OID, FLOAT8, NUMERIC, PgType
 _UNKNOWN_OIDS: Final = (0, 705)
 _NANOSECONDS: Final = re.compile(rb":\d\d\.\d{6}0*[1-9]")
 _DIGITS_MAX: Final = 38
-_BY_NAME: Final = {name: one for one in BY_OID.values() for name in (one.sql_name, one.name)}
+_BY_NAME: Final = {name: kind for kind in BY_OID.values() for name in (kind.sql_name, kind.name)}
 _BY_NAME.update(float=FLOAT8, decimal=NUMERIC, int=_BY_NAME["int4"])
 _CAST: Final = re.compile(r"(?i)\s*::\s*(\w++)(\[\])?+(?!\s*(?:[(\[]|with|varying))")
 
@@ -62,7 +62,7 @@ class BoundParameters:
     @property
     def variables(self) -> dict[int, str | None]:
         """The expression for each parameter, or None if it is not bound yet."""
-        return {one: _variable(one) if one in self._bound else None for one in self._numbers}
+        return {number: _variable(number) if number in self._bound else None for number in self._numbers}
 
     def set_types(self, types: Mapping[int, PgType]) -> None:
         self._types |= types
@@ -127,7 +127,7 @@ def _read(kind: PgType, data: bytes | None, is_binary: bool) -> Any:
 
 def _decimal_type(texts: Sequence[str | None]) -> str:
     """A type that holds all these numbers exactly."""
-    parts = [NUMERIC.read_text(one).lstrip("-0").partition(".") for one in texts if one is not None]
+    parts = [NUMERIC.read_text(text).lstrip("-0").partition(".") for text in texts if text is not None]
     scale = max((len(fraction) for _, _, fraction in parts), default=0)
     digits = scale + max((len(whole) for whole, _, _ in parts), default=0)
     if digits > _DIGITS_MAX:

@@ -20,7 +20,10 @@ _IN_MEMORY_BYTES: Final = 256 << 10
 
 
 class PortalResult:
-    """Rows come from the child as they are sent. The methods raise the statement's `FlowlogError`."""
+    """The result of a running statement.
+
+    Rows come from the child as they are sent. The methods raise the statement's `FlowlogError`.
+    """
 
     def __init__(self, replies: Replies) -> None:
         self.parked_bytes = 0
@@ -47,7 +50,7 @@ class PortalResult:
         rows_max: int,
         convert: Callable[[bytes], bytes] | None = None,
     ) -> int:
-        """Returns their number. `convert` makes another message of each DataRow."""
+        """Send rows, and return their number. `convert` makes another message of each DataRow."""
         count = 0
         while not rows_max or count < rows_max:
             if rows := self._rows[: rows_max - count if rows_max else None]:

@@ -33,6 +33,8 @@ class StatementRequest:
 
 
 class PgColumn(msgspec.Struct, frozen=True):
+    """A column of a result, as a RowDescription message gives it."""
+
     name: str
     oid: int
     size_bytes: int = -1
@@ -40,6 +42,8 @@ class PgColumn(msgspec.Struct, frozen=True):
 
 
 class ResultHeading(msgspec.Struct, frozen=True, tag=True):
+    """The first reply to a statement: its columns, and the types of its parameters."""
+
     columns: list[PgColumn]
     parameter_types: list[int]
     reads_records: bool = False
@@ -47,14 +51,20 @@ class ResultHeading(msgspec.Struct, frozen=True, tag=True):
 
 
 class DataRows(msgspec.Struct, frozen=True, tag=True):
+    """Some rows of a result, each encoded as a DataRow message."""
+
     messages: list[bytes]
 
 
 class ResultWarning(msgspec.Struct, frozen=True, tag=True):
+    """A warning that the client gets as a notice."""
+
     text: str
 
 
 class ResultFailure(msgspec.Struct, frozen=True, tag=True):
+    """A `PgError` on its way from the child."""
+
     state: SqlState
     message: str
     hint: str
@@ -64,7 +74,10 @@ ChildReply = ResultHeading | DataRows | ResultWarning | ResultFailure
 
 
 def are_binary(formats: Sequence[int], count: int) -> list[bool]:
-    """A client sends no format for text, or one for all values, or one for each."""
+    """Whether each value is binary.
+
+    A client sends no format for text, or one for all values, or one for each.
+    """
     if len(formats) not in (0, 1, count) or not set(formats) <= {0, 1}:
         raise PgError(SqlState.PROTOCOL_VIOLATION, f"the format codes do not fit {count} values")
     return list(map(bool, formats)) if len(formats) == count else [any(formats)] * count

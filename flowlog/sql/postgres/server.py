@@ -42,7 +42,7 @@ _STOP_WAIT_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class ServerLimits:
-    """The time and the memory are those of one statement."""
+    """The server's limits. The time and the memory are those of one statement."""
 
     seconds: float
     memory_bytes: int
@@ -51,7 +51,7 @@ class ServerLimits:
 
 
 class SqlServer:
-    """Listens at once, and answers during `serve`."""
+    """The server for PostgreSQL's clients. It listens at once, and answers during `serve`."""
 
     def __init__(
         self,

@@ -39,6 +39,8 @@ _CASTS: Final = {"name": "text", "oid": "bigint", '"char"': "text", "regnamespac
 
 
 class SystemQuery(NamedTuple):
+    """A query of the catalogue, translated for DuckDB."""
+
     text: str
     columns_condition: str = "true"
     """It holds for each topic or table whose columns can be part of the answer."""
@@ -46,8 +48,11 @@ class SystemQuery(NamedTuple):
 
 
 def translate(text: str, *, is_postgres: bool = False) -> SystemQuery | None:
-    """None if the statement is not about the catalogue. Raises `PgError`."""
-    words = [unquoted(one[0]) for one in tokens(text) if one[0][0] != "'"]
+    """Translate a query of the catalogue.
+
+    None if the statement is not about the catalogue. Raises `PgError`.
+    """
+    words = [unquoted(token[0]) for token in tokens(text) if token[0][0] != "'"]
     if words[:3] == ["with", "recursive", "typeinfo_tree"]:
         return SystemQuery(_ASYNCPG_TYPES)
     try:
@@ -66,7 +71,7 @@ def translate(text: str, *, is_postgres: bool = False) -> SystemQuery | None:
                 node.replace(replacement)
         return SystemQuery(_sql(tree), _columns_condition(tree), reads_tables)
     except (SqlglotError, RecursionError) as error:
-        if not any(one in SCHEMAS or (one in TABLES and one.startswith("pg_")) for one in words):
+        if not any(word in SCHEMAS or (word in TABLES and word.startswith("pg_")) for word in words):
             return None
         reason = str(error).partition("\n")[0]
         raise PgError(
@@ -81,7 +86,7 @@ def _sql(node: Any) -> str:
 def _with_own_names(text: str) -> Iterator[str]:
     """Drop `pg_catalog.`, and rename our functions before the parser takes them for its own."""
     found, position = list(tokens(text)), 0
-    words = ["", *(one[0].lower() for one in found), ""]
+    words = ["", *(match[0].lower() for match in found), ""]
     for token, before, word, after in zip(found, words, words[1:], words[2:], strict=False):
         yield text[position : token.start()]
         position = token.end()
@@ -102,10 +107,10 @@ def _is_system(table: Any) -> bool:
 
 
 def _reads_only_system(tree: Any) -> bool:
-    local = {one.alias for one in tree.find_all(exp.CTE)}
-    named = [one for one in tree.find_all(exp.Table) if isinstance(one.this, exp.Identifier)]
-    tables = [one for one in named if one.db or one.name not in local]
-    others = [one.name for one in tables if not _is_system(one) or one.name not in TABLES]
+    local = {cte.alias for cte in tree.find_all(exp.CTE)}
+    named = [table for table in tree.find_all(exp.Table) if isinstance(table.this, exp.Identifier)]
+    tables = [table for table in named if table.db or table.name not in local]
+    others = [table.name for table in tables if not _is_system(table) or table.name not in TABLES]
     if others and any(map(_is_system, tables)):
         hint = "a query reads either the catalogue, or topics and tables"
         raise PgError(SqlState.NO_TABLE, f"the catalogue has no table {others[0]!r}", hint)
@@ -135,7 +140,7 @@ def _keep_meaning(tree: Any) -> None:
     if similar := tree.find(exp.SimilarTo):
         message = f"{similar.sql('postgres')} in a query of the catalogue is not supported"
         raise PgError(SqlState.NOT_SUPPORTED, message)
-    for column in [one for select in tree.find_all(exp.Select) for one in select.expressions]:
+    for column in [output for select in tree.find_all(exp.Select) for output in select.expressions]:
         if isinstance(column, exp.AggFunc):
             column.replace(exp.alias_(column, column.sql_name().lower(), quoted=True))
         elif isinstance(column, exp.Binary | exp.Literal) and column.parent is tree:
@@ -153,13 +158,13 @@ def _is_empty(source: Any) -> bool:
 def _simplify_if_empty(select: Any) -> None:
     """A query of indexes, triggers and the like has no rows, whichever functions it calls."""
     joins, first = select.args.get("joins") or [], select.args.get("from_")
-    if not first or select.is_star or any(one.side in ("RIGHT", "FULL") for one in joins):
+    if not first or select.is_star or any(joined.side in ("RIGHT", "FULL") for joined in joins):
         return
-    aggregates = any(one.parent_select is select for one in select.find_all(exp.AggFunc))
+    aggregates = any(call.parent_select is select for call in select.find_all(exp.AggFunc))
     if aggregates and not select.args.get("group"):
         return
-    if any(_is_empty(one.this) for one in [first, *(join for join in joins if not join.side)]):
-        names = [one.output_name or "?column?" for one in select.expressions]
+    if any(_is_empty(source.this) for source in [first, *(join for join in joins if not join.side)]):
+        names = [output.output_name or "?column?" for output in select.expressions]
         select.args.clear()
         select.set("expressions", [exp.alias_(exp.null(), name, quoted=True) for name in names])
         select.where(exp.false(), copy=False)
@@ -228,8 +233,8 @@ def _columns_condition(tree: Any) -> str:
             continue
         conditions = _conjuncts(select.args["where"].this) if select.args.get("where") else []
         known = _naming_columns(table, select, conditions)
-        usable = [one.copy() for one in conditions if _uses_only(one, known)]
-        for column in (column for one in usable for column in one.find_all(exp.Column)):
+        usable = [condition.copy() for condition in conditions if _uses_only(condition, known)]
+        for column in (column for condition in usable for column in condition.find_all(exp.Column)):
             column.set("table", None)
         alternatives.append(exp.and_(exp.true(), *usable))
     return _sql(exp.or_(exp.false(), *alternatives))
@@ -241,27 +246,27 @@ def _naming_columns(table: Any, select: Any, conditions: list[Any]) -> set[tuple
     own_join = table.parent if isinstance(table.parent, exp.Join) else None
     known = set()
     # On the outer side of a join, a missing row would turn into a row of nulls.
-    if not (own_join and own_join.side) and not any(one.side in ("RIGHT", "FULL") for one in joins):
+    if not (own_join and own_join.side) and not any(joined.side in ("RIGHT", "FULL") for joined in joins):
         names = ["attrelid"] if table.name.endswith("attribute") else ["table_schema", "table_name"]
         known = {(alias, name) for alias in (table.alias, "") for name in names}
     for join in joins:
         if (join is own_join or not join.side) and join.args.get("on"):
             conditions = conditions + _conjuncts(join.args["on"])
-    for one in conditions:
+    for condition in conditions:
         sides = {
-            side.name: side.table for side in one.iter_expressions() if isinstance(side, exp.Column)
+            side.name: side.table for side in condition.iter_expressions() if isinstance(side, exp.Column)
         }
-        if isinstance(one, exp.EQ) and sides.get("attrelid") == table.alias and sides.get("oid"):
+        if isinstance(condition, exp.EQ) and sides.get("attrelid") == table.alias and sides.get("oid"):
             known.add((sides["oid"], "relname"))
     return known
 
 
 def _uses_only(condition: Any, known: set[tuple[str, str]]) -> bool:
     """A subquery may read functions, whose aliases are then columns, but no table."""
-    if any(isinstance(one.this, exp.Identifier) for one in condition.find_all(exp.Table)):
+    if any(isinstance(table.this, exp.Identifier) for table in condition.find_all(exp.Table)):
         return False
-    known = known | {("", one.name) for one in condition.find_all(exp.TableAlias)}
-    return all((one.table, one.name) in known for one in condition.find_all(exp.Column))
+    known = known | {("", alias.name) for alias in condition.find_all(exp.TableAlias)}
+    return all((column.table, column.name) in known for column in condition.find_all(exp.Column))
 
 
 def _conjuncts(condition: Any) -> list[Any]:

@@ -171,7 +171,7 @@ def may_use_system(text: str) -> bool:
 
 
 def used_names(text: str) -> set[str]:
-    """Of the tables and functions in a translated statement."""
+    """The names of the catalogue's tables and functions in a translated statement."""
     return set(map(str.lower, _USED.findall(text)))
 
 
@@ -209,13 +209,13 @@ class SystemTables:
         types = [
             (
                 oid,
-                one.name,
-                one.sql_name,
-                one.size_bytes,
-                one.element.oid if one.element else 0,
-                one.array_oid,
+                kind.name,
+                kind.sql_name,
+                kind.size_bytes,
+                kind.element.oid if kind.element else 0,
+                kind.array_oid,
             )
-            for oid, one in BY_OID.items()
+            for oid, kind in BY_OID.items()
         ]
         self._insert("types", types)
         if self._made & {"relations", "fields"}:

@@ -18,7 +18,7 @@ _COMMENT_MARK: Final = re.compile(r"/\*|\*/")
 
 
 def tokens(text: str) -> Iterator[re.Match[str]]:
-    """Without comments. The group `parameter` has the number of a parameter."""
+    """The tokens of SQL, without comments. The group `parameter` has the number of a parameter."""
     position = 0
     while token := _TOKEN.search(text, position):
         position = token.end()
@@ -49,7 +49,7 @@ def split_statements(text: str) -> list[str]:
 
 
 def parameter_count(text: str) -> int:
-    return max((int(one["parameter"] or 0) for one in tokens(text)), default=0)
+    return max((int(token["parameter"] or 0) for token in tokens(text)), default=0)
 
 
 def unquoted(token: str) -> str:

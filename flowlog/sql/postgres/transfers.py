@@ -38,7 +38,7 @@ class CopyOut:
         """The data that comes before the rows."""
         if self.form == "binary":
             return _BINARY_START
-        return self._line([one.name.encode() for one in columns]) if self.has_header else b""
+        return self._line([column.name.encode() for column in columns]) if self.has_header else b""
 
     def row(self, data_row: bytes) -> bytes:
         """From a DataRow message, whose fields are those of a binary row."""
@@ -53,7 +53,7 @@ class CopyOut:
     def _line(self, cells: Sequence[bytes | None]) -> bytes:
         if self.form == "csv":
             is_end_mark = list(cells) == [b"\\."]
-            return b",".join(_csv_cell(one, is_end_mark) for one in cells) + b"\n"
+            return b",".join(_csv_cell(cell, is_end_mark) for cell in cells) + b"\n"
         return b"\t".join(map(_text_cell, cells)) + b"\n"
 
 
@@ -68,7 +68,7 @@ def _csv_cell(cell: bytes | None, needs_quotes: bool) -> bytes:
 def _text_cell(cell: bytes | None) -> bytes:
     if cell is None:
         return b"\\N"
-    return re.sub(rb"[\\\x08-\r]", lambda one: b"\\%c" % _TEXT_ESCAPES[one[0][0]], cell)
+    return re.sub(rb"[\\\x08-\r]", lambda match: b"\\%c" % _TEXT_ESCAPES[match[0][0]], cell)
 
 
 class CopyWriter:
@@ -90,12 +90,12 @@ class CopyWriter:
 
 
 def read_copy(text: str) -> CopyOut:
-    """Raises `PgError`."""
+    """Parse a COPY statement. Raises `PgError`."""
     found = list(tokens(text))
-    words = [one[0].lower() for one in found]
+    words = [token[0].lower() for token in found]
     ends = [n for n in range(2, len(words)) if words[n : n + 2] == ["to", "stdout"]]
     options = (
-        _OPTIONS.fullmatch("".join(f"{one} " for one in words[ends[-1] + 2 :])) if ends else None
+        _OPTIONS.fullmatch("".join(f"{word} " for word in words[ends[-1] + 2 :])) if ends else None
     )
     if options:
         source = text[found[1].start() : found[ends[-1] - 1].end()]
@@ -116,7 +116,7 @@ def read_declare(text: str, words: list[str]) -> tuple[str, str]:
     if not re.fullmatch("(no scroll )?cursor( without hold)?", " ".join(words[2:end])):
         hint = "write DECLARE name CURSOR FOR query"
         raise PgError(SqlState.NOT_SUPPORTED, "this form of DECLARE is not supported", hint)
-    token = next(one for n, one in enumerate(tokens(text)) if n == end)
+    token = next(match for n, match in enumerate(tokens(text)) if n == end)
     return unquoted(words[1]), text[token.end() :]
 
 

@@ -17,7 +17,10 @@ from . import forms
 
 
 class OutputForm(NamedTuple):
-    """`encode` gets the value of the SQL expression, in which {0} is the column."""
+    """How a column is sent in one format, text or binary.
+
+    `encode` gets the value of the SQL expression, in which {0} is the column.
+    """
 
     encode: Callable[[Any], bytes] = forms.plain_text
     expression: str = "{0}::varchar"
@@ -25,7 +28,10 @@ class OutputForm(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PgType:
-    """`read_text` and `read_binary` turn a parameter into text that DuckDB casts to `duckdb_name`."""
+    """A type of PostgreSQL, with the ways to send its values and to read parameters.
+
+    `read_text` and `read_binary` turn a parameter into text that DuckDB casts to `duckdb_name`.
+    """
 
     oid: int
     array_oid: int
@@ -65,7 +71,7 @@ def _since_2000(layout: str, difference: str) -> OutputForm:
 
 def _array(element: PgType) -> PgType:
     def each(convert: Callable[[Any], Any], items: list[Any]) -> list[Any]:
-        return [None if one is None else convert(one) for one in items]
+        return [None if value is None else convert(value) for value in items]
 
     def output(form: OutputForm, join: Callable[[list[Any]], bytes]) -> OutputForm:
         expression = f"list_transform({{0}}, lambda item: {form.expression.format('item')})"
@@ -187,16 +193,19 @@ _ONLY_PARAMETERS: Final = (
     PgType(3802, 3807, "jsonb", "jsonb", "json", read_binary=lambda data: data[1:].decode()),
 )
 BY_OID: Final = {
-    one.oid: one
+    kind.oid: kind
     for scalar in (*BY_DUCKDB_ID.values(), JSON, CHAR, *_ONLY_PARAMETERS)
-    for one in (scalar, _array(scalar))
+    for kind in (scalar, _array(scalar))
 }
-BY_NAME: Final = {one.name: one for one in BY_OID.values()}
+BY_NAME: Final = {kind.name: kind for kind in BY_OID.values()}
 _NESTED: Final = ("list", "array", "struct", "tuple", "map")
 
 
 def pg_type(kind: Any) -> PgType:
-    """A list of plain values is an array. All other nested values are JSON."""
+    """The PostgreSQL type for a type of DuckDB.
+
+    A list of plain values is an array. All other nested values are JSON.
+    """
     if kind.id in ("list", "array") and (element := pg_type(kind.children[0][1])) is not JSON:
         return BY_OID.get(element.array_oid, JSON)
     return JSON if kind.id in _NESTED or str(kind) == "JSON" else BY_DUCKDB_ID.get(kind.id, TEXT)

@@ -16,7 +16,11 @@ Dialect = Literal["duckdb", "postgres"]
 
 
 class _Variable(NamedTuple):
-    """`accepted` is a pattern for other values that a client may set. Unless `is_kept`, they mean the default."""
+    """A setting's default, and what a client may change it to.
+
+    `accepted` is a pattern for other values that a client may set. Unless `is_kept`, they mean the
+    default.
+    """
 
     default: str
     accepted: str = ""
@@ -67,14 +71,14 @@ _REPORTED: Final = (
 
 
 class SessionVariables:
-    """Names are in lower case. The methods raise `PgError`."""
+    """The settings of one connection. Names are in lower case. The methods raise `PgError`."""
 
     def __init__(
         self, startup: Mapping[str, str], seconds_max: float, dialect: Dialect = "duckdb"
     ) -> None:
         given = dict(startup)
         self._known = _POSTGRES_VARIABLES if dialect == "postgres" else _VARIABLES
-        self.lasting = {name: one.default for name, one in self._known.items()} | {
+        self.lasting = {name: variable.default for name, variable in self._known.items()} | {
             "session_authorization": given.pop("user"),
             "database": given.pop("database", "flowlog"),
             "flowlog_version": __version__,

@@ -76,8 +76,8 @@ CASTS: Final[dict[tuple[str, str], Callable[[Value], Value]]] = {
         for target in targets
         if source != target
     },
-    **{(one, "numeric"): lambda value: numbers.from_units(value.sql) for one in INTEGERS},
-    **{("text", one): _parsed(one, r"[-+]?\d+") for one in INTEGERS},
+    **{(integer, "numeric"): lambda value: numbers.from_units(value.sql) for integer in INTEGERS},
+    **{("text", integer): _parsed(integer, r"[-+]?\d+") for integer in INTEGERS},
     ("float8", "numeric"): numbers.from_float,
     ("float8", "float4"): _plain("float4"),
     ("float8", "text"): _plain("text", _FLOAT_TEXT),
@@ -142,14 +142,14 @@ def known(value: Value) -> Value:
 
 
 def widens(source: str, target: str) -> bool:
-    return any(source in one and target in one[one.index(source) :] for one in _LADDERS)
+    return any(source in ladder and target in ladder[ladder.index(source) :] for ladder in _LADDERS)
 
 
 def common_type(values: Sequence[Value], place: str) -> str:
     """Raises `PgError`."""
-    kinds = list(dict.fromkeys(one.type for one in values if one.type != UNKNOWN)) or ["text"]
+    kinds = list(dict.fromkeys(value.type for value in values if value.type != UNKNOWN)) or ["text"]
     for kind in kinds:
-        if all(one == kind or widens(one, kind) for one in kinds):
+        if all(other == kind or widens(other, kind) for other in kinds):
             return kind
     names = " and ".join(map(type_name, kinds))
     raise PgError(SqlState.TYPE_MISMATCH, f"{place} cannot combine {names}", "add a cast")
@@ -158,13 +158,13 @@ def common_type(values: Sequence[Value], place: str) -> str:
 def unify(values: Sequence[Value], place: str) -> list[Value]:
     """The values in one type of DuckDB, as for the branches of a CASE."""
     kind = common_type(values, place)
-    converted = [convert(one, kind) for one in values]
+    converted = [convert(value, kind) for value in values]
     if kind.lstrip("_") != "numeric":
         return converted
-    scales = {one.scale for one in converted if not one.sql.startswith("null::")} or {0}
-    scale, varies = max(scales), len(scales) > 1 or any(one.has_varying_scale for one in converted)
+    scales = {value.scale for value in converted if not value.sql.startswith("null::")} or {0}
+    scale, varies = max(scales), len(scales) > 1 or any(value.has_varying_scale for value in converted)
     return [
-        Value(f"{one.sql}::{duckdb_type(kind, scale)}", kind, scale, varies) for one in converted
+        Value(f"{value.sql}::{duckdb_type(kind, scale)}", kind, scale, varies) for value in converted
     ]
 
 
@@ -174,7 +174,7 @@ def comparable(values: Sequence[Value], place: str) -> list[str]:
     An exact number gets no needless cast, which would hide a condition on a column from `conditions`.
     """
     kind = common_type(values, place)
-    if kind == "float4" and any(one.type not in (kind, UNKNOWN) for one in values):
+    if kind == "float4" and any(value.type not in (kind, UNKNOWN) for value in values):
         if len(values) > 2:  # There PostgreSQL rounds the others to real, or not.
             raise unsupported(f"{place} on a real and other numbers", "cast the real to float8")
         kind = "float8"
@@ -182,9 +182,9 @@ def comparable(values: Sequence[Value], place: str) -> list[str]:
         hint = "->> gives the text of a field" if kind == "json" else ""
         raise unsupported(f"{place} on values of type {type_name(kind)}", hint)
     if kind not in (*INTEGERS, "numeric"):
-        return [convert(one, kind).sql for one in values]
-    exact = [convert(one, kind) if one.type == UNKNOWN else one for one in values]
-    return [_at_scale(one, max(other.scale for other in exact)) for one in exact]
+        return [convert(value, kind).sql for value in values]
+    exact = [convert(value, kind) if value.type == UNKNOWN else value for value in values]
+    return [_at_scale(value, max(other.scale for other in exact)) for value in exact]
 
 
 def _at_scale(value: Value, scale: int) -> str:

@@ -81,7 +81,7 @@ class Statement(Protocol):
 
 
 class Expressions:
-    """Those of one scope. The methods raise `PgError`."""
+    """Translates the expressions of one scope. The methods raise `PgError`."""
 
     def __init__(self, statement: Statement, scope: Scope) -> None:
         self._statement, self._scope = statement, scope
@@ -124,9 +124,9 @@ class Expressions:
             case exp.DPipe():
                 return self._concatenation(node)
             case exp.Array() if node.expressions:
-                items = unify([self.value(one) for one in node.expressions], "ARRAY")
+                items = unify([self.value(element) for element in node.expressions], "ARRAY")
                 if not items[0].type.startswith("_"):
-                    sql = f"[{', '.join(one.sql for one in items)}]"
+                    sql = f"[{', '.join(element.sql for element in items)}]"
                     return items[0].with_sql(sql, f"_{items[0].type}")
             case exp.Bracket() if len(node.expressions) == 1:
                 return self._element(node)
@@ -152,7 +152,7 @@ class Expressions:
         return self._call(node, allows_rows=True)
 
     def column_name(self, node: Any) -> str:
-        """Call it after `value`."""
+        """The name that PostgreSQL gives an expression's column. Call it after `value`."""
         if name := self._own_name(node):
             return name
         node = node.unnest() if isinstance(node, exp.Paren) else node
@@ -210,9 +210,9 @@ class Expressions:
     def _apply(self, name: str, *operands: Any) -> Value:
         """An operator, or a function that has its own syntax. Operands are nodes or values."""
         values = [
-            one if isinstance(one, Value) else self.value(one)
-            for one in operands
-            if one is not None
+            operand if isinstance(operand, Value) else self.value(operand)
+            for operand in operands
+            if operand is not None
         ]
         signature, arguments = choose(name, values)
         assert signature.build is not None
@@ -223,9 +223,9 @@ class Expressions:
         return Value(f"(not {value.sql})", "bool") if node.args.get("negate") else value
 
     def _concatenation(self, node: Any) -> Value:
-        operands = [known(self.value(one)) for one in (node.this, node.expression)]
-        if any(one.type == "text" for one in operands):
-            operands = [convert(one, "text") for one in operands]
+        operands = [known(self.value(operand)) for operand in (node.this, node.expression)]
+        if any(operand.type == "text" for operand in operands):
+            operands = [convert(operand, "text") for operand in operands]
         return self._apply("||", *operands)
 
     def _special_call(self, node: Any) -> Value | None:
@@ -264,7 +264,7 @@ class Expressions:
                     f"{operand} is {'not ' * bool(node.args.get('negate'))}{node.expression.sql()}"
                 )
             case exp.Between():
-                value, low, high = (self.value(node.args[one]) for one in ("this", "low", "high"))
+                value, low, high = (self.value(node.args[side]) for side in ("this", "low", "high"))
                 sql = " and ".join(
                     operator.join(comparable([value, end], "BETWEEN"))
                     for operator, end in ((" >= ", low), (" <= ", high))
@@ -272,7 +272,7 @@ class Expressions:
             case exp.In() if node.args.get("query"):
                 sql = self._with_rows("=", "any", self.value(node.this), node.args["query"])
             case exp.In() if node.expressions:
-                values = [self.value(one) for one in (node.this, *node.expressions)]
+                values = [self.value(member) for member in (node.this, *node.expressions)]
                 first, *others = comparable(values, "IN")
                 sql = f"{first} in ({', '.join(others)})"
             case exp.Exists():
@@ -317,19 +317,19 @@ class Expressions:
     def _case(self, node: Any) -> Value:
         branches, default = node.args["ifs"], node.args.get("default")
         if node.this is None:
-            conditions = [self.condition(one.this) for one in branches]
+            conditions = [self.condition(branch.this) for branch in branches]
         else:
             subject = known(self.value(node.this))
-            pairs = [comparable([subject, self.value(one.this)], "CASE") for one in branches]
+            pairs = [comparable([subject, self.value(branch.this)], "CASE") for branch in branches]
             conditions = [" = ".join(pair) for pair in pairs]
-        results = [self.value(one.args["true"]) for one in branches]
+        results = [self.value(branch.args["true"]) for branch in branches]
         *results, last = unify([*results, self.value(default or exp.Null())], "CASE")
         whens = (f"when {a} then {b.sql}" for a, b in zip(conditions, results, strict=True))
         return last.with_sql(f"(case {' '.join(whens)} else {last.sql} end)")
 
     def _cast(self, node: Any) -> Value:
         kind, value = _type_of(node.to), self.value(node.this)
-        sizes = [one.name for one in node.to.expressions if isinstance(one, exp.DataTypeParam)]
+        sizes = [parameter.name for parameter in node.to.expressions if isinstance(parameter, exp.DataTypeParam)]
         if not sizes:
             return convert(value, kind)
         if all(map(str.isdecimal, sizes)):
@@ -354,13 +354,13 @@ class Expressions:
             raise PgError(SqlState.NO_FUNCTION, message)
         path: list[Any]
         if isinstance(key, exp.JSONPath):
-            path = [one.this for one in key.expressions[1:]]
+            path = [step.this for step in key.expressions[1:]]
         elif isinstance(node, exp.JSONBExtract | exp.JSONBExtractScalar) and key.is_string:
             try:
                 path = list[Any](forms.read_array(key.name))
             except ValueError:
                 path = [None]
-            if any(one is None or re.fullmatch(r"[-+]?\d+", one) for one in path):
+            if any(step is None or re.fullmatch(r"[-+]?\d+", step) for step in path):
                 raise unsupported(f"the path {key.name}", "use -> for a place in an array")
         else:
             raise unsupported(f"the JSON key {shown(key)}", "write it as a plain literal")
@@ -384,9 +384,9 @@ class Expressions:
             operands[:1] = operands[0].expressions
         if name == "count" and not operands:
             raise PgError(SqlState.SYNTAX, "count needs an argument, or *")
-        if name == "count" and [type(one) for one in operands] == [exp.Star]:
+        if name == "count" and [type(operand) for operand in operands] == [exp.Star]:
             operands = []
-        values = [self.value(one) for one in [*operands, *(one.this for one in ordered or ())]]
+        values = [self.value(operand) for operand in [*operands, *(term.this for term in ordered or ())]]
         signature, arguments = choose(name, values)
         assert signature.build is not None
         if is_distinct:  # Sums of intervals and JSON are made of other values than their arguments.
@@ -416,7 +416,7 @@ class Expressions:
 
     def _order(self, node: Any) -> str:
         return ", ".join(
-            order_term(sort_key(self.value(one.this)), one) for one in node.expressions
+            order_term(sort_key(self.value(term.this)), term) for term in node.expressions
         )
 
     def _window(self, node: Any) -> str:
@@ -426,10 +426,10 @@ class Expressions:
                 raise PgError(SqlState.NO_SETTING, f"there is no window {name_of(base)!r}")
             if named.args.get("alias"):
                 raise unsupported("a named window that builds on another")
-            parts = named.args | {name: one for name, one in parts.items() if one}
+            parts = named.args | {name: part for name, part in parts.items() if part}
         clauses = []
         if keys := parts.get("partition_by"):
-            clauses.append("partition by " + ", ".join(sort_key(self.value(one)) for one in keys))
+            clauses.append("partition by " + ", ".join(sort_key(self.value(key)) for key in keys))
         if order := parts.get("order"):
             clauses.append(f"order by {self._order(order)}")
         if frame := parts.get("spec"):
@@ -449,7 +449,7 @@ class Expressions:
         return f"{place} {frame.args.get(f'{side}_side') or ''}"
 
     def row_count(self, node: Any) -> str:
-        """For LIMIT and OFFSET."""
+        """The SQL of the count in LIMIT or OFFSET."""
         count = convert(self.value(node), "int8")
         message = "LIMIT and OFFSET must not be negative"
         if (count.constant or "-").isdecimal():
@@ -458,7 +458,7 @@ class Expressions:
 
 
 def sort_key(value: Value) -> str:
-    """For a value by which rows are sorted or grouped."""
+    """The SQL of a value by which rows are sorted or grouped."""
     return comparable([value], "sorting or grouping")[0]
 
 

@@ -52,6 +52,8 @@ _UNITS: Final = {
 
 
 class IntervalParts(NamedTuple):
+    """An interval as PostgreSQL keeps it: months, days and microseconds, each counted apart."""
+
     months: int
     days: int
     micros: int
@@ -74,14 +76,14 @@ def number_literal(text: str) -> Value:
 
 
 def typed_literal(text: str, kind: str) -> Value:
-    """Raises `PgError`."""
+    """A literal as a value of this type. Raises `PgError`."""
     try:
         if kind == "numeric":
             return _numeric(text.strip())
         if kind.startswith("_") and kind != "_numeric":
             items = [
-                "null" if one is None else typed_literal(one, kind[1:]).sql
-                for one in forms.read_array(text)
+                "null" if element is None else typed_literal(element, kind[1:]).sql
+                for element in forms.read_array(text)
             ]
             return Value(f"[{', '.join(items)}]::{duckdb_type(kind)}", kind)
         spelled = text if kind == "text" else _for_duckdb(text.strip(), kind)
@@ -141,7 +143,7 @@ def _moment(text: str, kind: str) -> str:
 
 
 def interval_parts(text: str) -> IntervalParts:
-    """Raises `PgError`."""
+    """Parse the text of an interval. Raises `PgError`."""
     text, position, total = text.strip().lower(), 0, [Fraction(0)] * 3
     while part := _INTERVAL_PART.match(text, position):
         sign, hours, minutes, seconds, count, unit = part.groups()
@@ -151,7 +153,7 @@ def interval_parts(text: str) -> IntervalParts:
         elif unit in _UNITS and not (_UNITS[unit][0] and "." in count):
             months, days, micros = (Fraction(count) * size for size in _UNITS[unit])
             amounts = months, Fraction(int(days)), micros + (days - int(days)) * DAY_US
-            total = [one + more for one, more in zip(total, amounts, strict=True)]
+            total = [so_far + more for so_far, more in zip(total, amounts, strict=True)]
         else:
             break
         position = part.end()

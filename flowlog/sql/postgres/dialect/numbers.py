@@ -115,10 +115,10 @@ def floor(value: Value) -> Value:
     """Grafana floors a quotient for each record, so this skips the long division."""
     if value.ratio is None:
         return decimal(f"floor({value.sql})", 0)
-    scale = max(one.scale for one in value.ratio)
+    scale = max(operand.scale for operand in value.ratio)
     if scale >= SCALE_MAX:  # The scaled operands could overflow.
         return decimal(f"floor({value.sql})", 0)
-    operands = (_units(one, scale) for one in value.ratio)
+    operands = (_units(operand, scale) for operand in value.ratio)
     return from_units(fill("@0 // @1 - (sign(@0 % @1) * sign(@1) < 0)::int", *operands))
 
 

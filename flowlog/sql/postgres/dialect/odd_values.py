@@ -28,8 +28,8 @@ def check_odd_values(sources: Iterable[Source], text: str) -> None:
     for source in sources:
         for caveat in filter(_is_odd, source.caveats()):
             name = str(caveat.path[0])
-            uses = (one for one in parse(text).find_all(exp.Column) if _name_of(one) == name)
-            if not all(_is_harmless(one, is_number=caveat.looks_like == "number") for one in uses):
+            uses = (use for use in parse(text).find_all(exp.Column) if _name_of(use) == name)
+            if not all(_is_harmless(use, is_number=caveat.looks_like == "number") for use in uses):
                 (pattern, kind), column = _FORMS[caveat.looks_like], f"{quoted(name)}::text"
                 raise PgError(
                     SqlState.TYPE_MISMATCH,
@@ -67,7 +67,7 @@ def _is_only_shown(item: Any) -> bool:
     if item.arg_key != "expressions" or not isinstance(select, exp.Select) or select.parent:
         return False
     names = str(item.index + 1), item.alias.lower()
-    terms = (one.this for one in getattr(select.args.get("order"), "expressions", ()))
+    terms = (ordered.this for ordered in getattr(select.args.get("order"), "expressions", ()))
     return not any(
-        isinstance(x, exp.Literal | exp.Column) and x.name.lower() in names for x in terms
+        isinstance(term, exp.Literal | exp.Column) and term.name.lower() in names for term in terms
     )

@@ -109,7 +109,7 @@ _ESCAPES: Final = {"\\\\": "\\", "\\'": "'", "''": "'", "\\n": "\n", "\\r": "\r"
 
 
 def parse(text: str) -> Any:
-    """Raises `PgError`."""
+    """The syntax tree of a query that has only allowed syntax. Raises `PgError`."""
     try:
         tree = sqlglot.parse_one("".join(_prepared(text)), read="postgres")
     except SqlglotError as error:
@@ -124,7 +124,7 @@ def parse(text: str) -> Any:
 
 
 def name_of(node: Any) -> str:
-    """Of an identifier or a called function, as PostgreSQL folds it."""
+    """The name of an identifier or a called function, as PostgreSQL folds it."""
     if node.args.get("quoted"):
         return str(node.name)
     return re.sub("[A-Z]+", lambda upper: upper[0].lower(), node.name.removeprefix(_PREFIX))
@@ -140,7 +140,7 @@ def _prepared(text: str) -> Iterator[str]:
     It would give functions of several dialects one node, and rewrite their arguments.
     """
     found = list(tokens(text))
-    words = ["", *(one[0].lower() for one in found), "", ""]
+    words = ["", *(match[0].lower() for match in found), "", ""]
     position = skip_count = 0
     for n, token in enumerate(found):
         before, word, after, following = words[n : n + 4]
@@ -200,5 +200,5 @@ def _check(node: Any) -> None:
 
 
 def function_name(node: Any) -> str:
-    """In lower case; "" if the node is no call."""
+    """The called function's name in lower case; "" if the node is no call."""
     return node.name.lower().removeprefix(_PREFIX) if isinstance(node, exp.Anonymous) else ""

@@ -37,7 +37,7 @@ def similar(text: Value, pattern: Value) -> Value:
     parts = _SIMILAR_PART.findall(pattern.text_of_constant("a pattern of SIMILAR TO"))
     if '\\"' in parts:
         raise unsupported('\\" in a pattern of SIMILAR TO')
-    regex = _regex("".join(_SIMILAR.get(one, one) for one in parts))
+    regex = _regex("".join(_SIMILAR.get(part, part) for part in parts))
     return Value(f"regexp_full_match({text.sql}, {regex})", "bool")
 
 
@@ -62,7 +62,7 @@ def replace(text: Value, pattern: Value, replacement: Value, flags: Value | None
     if set(letters) - set("gi") or not groups.issuperset(re.findall(r"(?s)\\(.?)", new)):
         raise unsupported(f"regexp_replace with {new!r} and the flags {letters!r}")
     regex = _regex(source, "i" * ("i" in letters))
-    if "g" in letters and any(one.startswith(("*", "?", "{0")) for one in parts):
+    if "g" in letters and any(part.startswith(("*", "?", "{0")) for part in parts):
         raise unsupported("regexp_replace with the flag g and an optional part", "use + for *")
     options = string("g" * ("g" in letters))
     return text.with_sql(f"regexp_replace({text.sql}, {regex}, {string(new)}, {options})")
@@ -89,7 +89,7 @@ def _regex(source: str, flags: str = "") -> str:
 
 def _regex_part(part: str) -> str:
     if part[0] == "[" and len(part) > 1:
-        return "[" + re.sub(r"(?s)\[:\w+:\]|\\.", lambda one: _member(one[0]), part[1:])
+        return "[" + re.sub(r"(?s)\[:\w+:\]|\\.", lambda match: _member(match[0]), part[1:])
     if part[0] == "\\":
         if part.lower() in _CLASSES:
             return f"[{'^' * part.isupper()}{_CLASSES[part.lower()]}]"

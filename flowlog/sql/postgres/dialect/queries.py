@@ -32,7 +32,7 @@ class Table(NamedTuple):
 
 
 class Translator:
-    """For one statement. The methods raise `PgError`."""
+    """Translates the queries of one statement. The methods raise `PgError`."""
 
     def __init__(
         self, find_table: Callable[[TableName], Table], parameters: Mapping[int, Value | None]
@@ -77,11 +77,11 @@ class Translator:
 
     def _values(self, node: Any, outer: Scope) -> Rows:
         expressions = Expressions(self, Scope(outer))
-        rows = [[expressions.value(one) for one in row.expressions] for row in node.expressions]
+        rows = [[expressions.value(cell) for cell in row.expressions] for row in node.expressions]
         if len(set(map(len, rows))) != 1:
             raise PgError(SqlState.SYNTAX, "the rows of VALUES must have the same length")
         columns = [unify(column, "VALUES") for column in zip(*rows, strict=True)]
-        texts = (f"({', '.join(one.sql for one in row)})" for row in zip(*columns, strict=True))
+        texts = (f"({', '.join(cell.sql for cell in row)})" for row in zip(*columns, strict=True))
         names = ", ".join(f"_c{n}" for n in range(1, len(columns) + 1))
         return Rows(
             f"select * from (values {', '.join(texts)}) {self._alias()}({names})",
@@ -89,7 +89,7 @@ class Translator:
         )
 
     def _set_operation(self, node: Any, scope: Scope) -> Rows:
-        sides = [self.query(one, scope) for one in (node.this, node.expression)]
+        sides = [self.query(operand, scope) for operand in (node.this, node.expression)]
         if len(sides[0].columns) != len(sides[1].columns):
             raise PgError(SqlState.SYNTAX, f"both sides of {node.key.upper()} need as many columns")
         is_distinct = node.args.get("distinct")
@@ -119,27 +119,27 @@ class Translator:
         if source := part("from_"):
             tables, scope.columns = self._joined(source.this, part("joins"), scope)
             clauses = f" from {tables}"
-        scope.windows = {name_of(one.this): one for one in part("windows") or ()}
+        scope.windows = {name_of(window.this): window for window in part("windows") or ()}
         if where := part("where"):
             clauses += f" where {expressions.condition(where.this)}"
-        columns = [one for item in node.expressions for one in _outputs(item, scope, expressions)]
+        columns = [column for item in node.expressions for column in _outputs(item, scope, expressions)]
         if not columns:
             raise unsupported("a query without columns")
         if group := part("group"):
-            keys = [_grouping(one, scope, columns, expressions) for one in group.expressions]
+            keys = [_grouping(term, scope, columns, expressions) for term in group.expressions]
             clauses += f" group by {', '.join(keys)}"
         if having := part("having"):
             clauses += f" having {expressions.condition(having.this)}"
         start = "select"
         if (distinct := part("distinct")) and (on := distinct.args.get("on")):
-            keys = [_sort_key(one, columns, expressions) for one in on.expressions]
+            keys = [_sort_key(term, columns, expressions) for term in on.expressions]
             start += f" distinct on ({', '.join(keys)})"
         elif distinct:
             start += " distinct"
-            for one in columns:
-                sort_key(one.value)
+            for column in columns:
+                sort_key(column.value)
         clauses += _order_by(node, columns, expressions, only_outputs=start == "select distinct")
-        return Rows(f"{start} {_select_list([one.value for one in columns])}{clauses}", columns)
+        return Rows(f"{start} {_select_list([column.value for column in columns])}{clauses}", columns)
 
     def _limits(self, node: Any, outer: Scope) -> str:
         expressions, sql = Expressions(self, Scope(outer)), ""
@@ -208,9 +208,9 @@ class Translator:
 
     def _named_table(self, node: Any, scope: Scope, alias: str) -> tuple[str, list[NamedValue]]:
         schema, name = node.args.get("db"), name_of(node.this)
-        for one in () if schema else scope.outwards():
-            if name in one.ctes:
-                return one.ctes[name].sql, _columns_of(one.ctes[name], alias)
+        for enclosing in () if schema else scope.outwards():
+            if name in enclosing.ctes:
+                return enclosing.ctes[name].sql, _columns_of(enclosing.ctes[name], alias)
         place = (name_of(schema) if schema else None), name
         if place not in self.tables:
             self.tables[place] = self._find_table(place)
@@ -227,8 +227,8 @@ def _has_joins(node: Any) -> bool:
 
 def _select_list(values: Sequence[Value]) -> str:
     return ", ".join(
-        f"{one.sql}{'::varchar' * (one.type == UNKNOWN)} as _c{n}"
-        for n, one in enumerate(values, 1)
+        f"{value.sql}{'::varchar' * (value.type == UNKNOWN)} as _c{n}"
+        for n, value in enumerate(values, 1)
     )
 
 
@@ -243,7 +243,7 @@ def _renamed(columns: list[NamedValue], alias: Any) -> list[NamedValue]:
     names = list(map(name_of, alias.columns))
     if len(names) > len(columns):
         raise PgError(SqlState.BAD_QUERY, f"{shown(alias)} names more columns than there are")
-    renamed = [NamedValue(name, one.value) for name, one in zip(names, columns, strict=False)]
+    renamed = [NamedValue(name, column.value) for name, column in zip(names, columns, strict=False)]
     return renamed + columns[len(names) :]
 
 
@@ -262,7 +262,7 @@ def _using(
         first, second = unify(pair, "USING")
         both = first.with_sql(f"coalesce({first.sql}, {second.sql})")
         merged.append(NamedValue(name, {"RIGHT": second, "FULL": both}.get(join.side, first)))
-    return " and ".join(conditions), merged + [one for one in left + right if one.name not in names]
+    return " and ".join(conditions), merged + [column for column in left + right if column.name not in names]
 
 
 def _outputs(node: Any, scope: Scope, expressions: Expressions) -> list[NamedValue]:
@@ -288,7 +288,7 @@ def _position(node: Any, columns: list[NamedValue]) -> int | None:
         if not node.sql().isdecimal() or not 0 < int(node.name) <= len(columns):
             raise PgError(SqlState.BAD_QUERY, f"{shown(node)} is not the position of a column")
         return int(node.name)
-    found = {one.value.sql: n for n, one in enumerate(columns, 1) if one.name == _bare_name(node)}
+    found = {column.value.sql: n for n, column in enumerate(columns, 1) if column.name == _bare_name(node)}
     if len(found) > 1:
         raise PgError(SqlState.AMBIGUOUS_COLUMN, f"the column name {shown(node)} is ambiguous")
     return next(iter(found.values()), None)
@@ -307,9 +307,9 @@ def _sort_key(node: Any, columns: list[NamedValue], expressions: Expressions | N
 def _grouping(node: Any, scope: Scope, columns: list[NamedValue], expressions: Expressions) -> str:
     """An item of GROUP BY."""
     if isinstance(node, exp.Tuple) and node.expressions:
-        return ", ".join(_grouping(one, scope, columns, expressions) for one in node.expressions)
+        return ", ".join(_grouping(part, scope, columns, expressions) for part in node.expressions)
     if isinstance(node, exp.Rollup) and node.expressions:
-        keys = [_group_key(one, scope, columns, expressions) for one in node.expressions]
+        keys = [_group_key(part, scope, columns, expressions) for part in node.expressions]
         return f"rollup ({', '.join(map(sort_key, keys))})"
     value = _group_key(node, scope, columns, expressions)
     key = _position_or_sql(sort_key(value), columns)
@@ -326,7 +326,7 @@ def _group_key(
 
 
 def _position_or_sql(key: str, columns: list[NamedValue]) -> str:
-    return next((str(n) for n, one in enumerate(columns, 1) if one.value.sql == key), key)
+    return next((str(n) for n, column in enumerate(columns, 1) if column.value.sql == key), key)
 
 
 def _order_by(
@@ -338,7 +338,7 @@ def _order_by(
 ) -> str:
     if not (order := node.args.get("order")):
         return ""
-    keys = [_sort_key(one.this, columns, expressions) for one in order.expressions]
+    keys = [_sort_key(term.this, columns, expressions) for term in order.expressions]
     if only_outputs and not all(map(str.isdecimal, keys)):
         raise PgError(SqlState.BAD_QUERY, "SELECT DISTINCT can only be ordered by its columns")
     return " order by " + ", ".join(map(order_term, keys, order.expressions))

@@ -13,6 +13,8 @@ from .values import Value
 
 
 class NamedValue(NamedTuple):
+    """A column: its name, and its translated expression."""
+
     name: str
     value: Value
 
@@ -49,20 +51,20 @@ class Scope:
         for scope in self.outwards():
             if name in scope.tables:
                 return scope.tables[name]
-        is_column = any(one.name == name for one in self.columns)
+        is_column = any(column.name == name for column in self.columns)
         hint = f"a field of a column is read as {name}->>'field'" if is_column else ""
         raise PgError(SqlState.NO_TABLE, f"FROM has no table {name!r}", hint)
 
 
 def find_column(columns: list[NamedValue], name: str) -> Value | None:
-    found = [one.value for one in columns if one.name == name]
+    found = [column.value for column in columns if column.name == name]
     if len(found) > 1:
         raise PgError(SqlState.AMBIGUOUS_COLUMN, f"the column name {name!r} is ambiguous")
     return found[0] if found else None
 
 
 def missing_column(columns: list[NamedValue], name: str) -> PgError:
-    names = {one.name.lower(): one.name for one in columns}
+    names = {column.name.lower(): column.name for column in columns}
     close = get_close_matches(name.lower(), names, n=1)
     hint = f"did you mean {quoted(names[close[0]])}?" if close else ""
     return PgError(SqlState.NO_COLUMN, f"there is no column {name!r}", hint)

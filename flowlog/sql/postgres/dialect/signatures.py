@@ -41,7 +41,9 @@ _PREFERRED: Final = ("float8", "timestamptz", "text")
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Signature:
-    """`parameters` are types, "any", "array", or "..." for more of any type.
+    """One form of a function or an operator.
+
+    `parameters` are types, "any", "array", or "..." for more of any type.
 
     `build` takes the converted arguments, after an `Aggregate` if the role has one. None refuses.
     """
@@ -59,10 +61,10 @@ def _add(
     names: str, parameters: str, build: Callable[..., Value] | None, role: Role = "scalar"
 ) -> None:
     """`a|b` stands for a signature with each type, which T then repeats."""
-    choices = next((one for one in parameters.split() if "|" in one), "T")
+    choices = next((parameter for parameter in parameters.split() if "|" in parameter), "T")
     for name in names.split(", "):
         for kind in choices.split("|"):
-            kinds = tuple(kind if one in (choices, "T") else one for one in parameters.split())
+            kinds = tuple(kind if parameter in (choices, "T") else parameter for parameter in parameters.split())
             SIGNATURES[name].append(Signature(name, kinds, role, build))
 
 
@@ -75,7 +77,7 @@ def _result(sql: str, result: str, values: Sequence[Value]) -> Value:
 
 def _scalar(names: str, parameters: str, result: str, template: str) -> None:
     def build(*values: Value) -> Value:
-        return _result(fill(template, *(one.sql for one in values)), result, values)
+        return _result(fill(template, *(value.sql for value in values)), result, values)
 
     _add(names, parameters, build)
 
@@ -84,7 +86,7 @@ def _over_rows(
     name: str, parameters: str, result: str, role: Role = "aggregate", function: str = ""
 ) -> None:
     def build(call: Aggregate, *values: Value) -> Value:
-        return _result(call(function or name, ", ".join(one.sql for one in values)), result, values)
+        return _result(call(function or name, ", ".join(value.sql for value in values)), result, values)
 
     _add(name, parameters, build, role)
 
@@ -281,7 +283,7 @@ def _choice(name: str, *values: Value) -> Value:
     same = unify(values, name.upper())
     if name != "coalesce":
         comparable(same, name.upper())
-    return same[0].with_sql(f"{name}({', '.join(one.sql for one in same)})")
+    return same[0].with_sql(f"{name}({', '.join(value.sql for value in same)})")
 
 
 def _null_if(value: Value, other: Value) -> Value:
@@ -315,7 +317,7 @@ _scalar(
     " coalesce(list_reduce([one::varchar for one in @0 if one is not null] || if(list_count(@0) = 0, [''], []),"
     " lambda a, b: a || @1 || b), '') end",
 )
-_add("to_json, row_to_json", "any", lambda one: Value(f"{texts.json_text(one)}::json", "json"))
+_add("to_json, row_to_json", "any", lambda value: Value(f"{texts.json_text(value)}::json", "json"))
 _add("json_build_object", "any ...", texts.build_object)
 _scalar(
     "json_array_length",
@@ -447,18 +449,18 @@ def choose(name: str, values: Sequence[Value]) -> tuple[Signature, list[Value]]:
     """The signature, and the arguments in its types. Raises `PgError`."""
     if name not in SIGNATURES:
         raise unsupported(f"the function {name}")
-    kinds = [one.type for one in values]
+    kinds = [argument.type for argument in values]
     if not name[0].isalpha() and kinds.count(UNKNOWN) == 1 and len(kinds) == 2:
         [other] = set(kinds) - {UNKNOWN}  # An operator first tries the type of the other operand.
-        if any(one.parameters == (other, other) for one in SIGNATURES[name]):
+        if any(signature.parameters == (other, other) for signature in SIGNATURES[name]):
             kinds = [other, other]
     if not name[0].isalpha() and len({*kinds}) == 2:  # A real and another type make a float8.
-        kinds = ["float8" if one == "float4" else one for one in kinds]
-    scores = {one: score for one in SIGNATURES[name] if (score := _score(one, kinds))}
-    best = [one for one, score in scores.items() if score == max(scores.values())]
+        kinds = ["float8" if given == "float4" else given for given in kinds]
+    scores = {signature: score for signature in SIGNATURES[name] if (score := _score(signature, kinds))}
+    best = [signature for signature, score in scores.items() if score == max(scores.values())]
     if len(best) != 1 or best[0].build is None:
         is_numeric = best and {"numeric", "float4", *INTEGERS} & {*kinds}
-        call = f"{name}({', '.join(type_name(one.type) for one in values)})"
+        call = f"{name}({', '.join(type_name(argument.type) for argument in values)})"
         if name == "round" and len(kinds) == 2:
             raise PgError(SqlState.NO_FUNCTION, f"there is no {call}", "cast the number to numeric")
         raise UnsupportedTypesError(

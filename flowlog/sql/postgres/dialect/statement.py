@@ -48,7 +48,10 @@ _DUCKDB_STATES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Translation:
-    """It holds as long as its `tables` and `parameters` have the same types."""
+    """A statement in DuckDB's SQL, with its columns.
+
+    It holds as long as its `tables` and `parameters` have the same types.
+    """
 
     sql: str
     columns: list[NamedValue]
@@ -75,9 +78,9 @@ class TranslatedStatement:
         """An open parameter gets the type that its place asks for, or else text."""
         parameters.bind(values)
         self._read_types(parameters)
-        if unknown := [number for number, one in self._parameters.items() if one is None]:
+        if unknown := [number for number, value in self._parameters.items() if value is None]:
             inferred = self._fitting_translation().inferred_types
-            parameters.set_types({one: BY_NAME[inferred.get(one, "text")] for one in unknown})
+            parameters.set_types({open_number: BY_NAME[inferred.get(open_number, "text")] for open_number in unknown})
             parameters.bind(values)
             self._read_types(parameters)
 
@@ -106,12 +109,12 @@ class TranslatedStatement:
                     continue
                 if is_misfit:
                     check_odd_values(self._query.catalog.sources.values(), self._text)
-                    for topic in (one for one in self._query.catalog.topics if one.is_blank):
+                    for topic in (source for source in self._query.catalog.topics if source.is_blank):
                         error.hint = f"{topic.name} has no values to take columns from"
                 raise
             except RecursionError:
                 raise unsupported("a statement that is nested so deeply") from None
-            sampled = [one for one in self._query.catalog.topics if one.is_sampled]
+            sampled = [source for source in self._query.catalog.topics if source.is_sampled]
             if not (found.reads_outer_name and sampled):
                 check_odd_values(self._query.catalog.sources.values(), self._text)
                 self._columns = found.columns

@@ -66,7 +66,7 @@ def json_text(value: Value) -> str:
     if value.type in ("timestamp", "timestamptz"):
         text = f"replace({value.sql}::varchar, ' ', 'T')"
         return rf"""('"' || regexp_replace({text}, '(:[\d.]+[-+]\d\d)$', '\1:00') || '"')"""
-    if value.type in ("_text", "_bool", *(f"_{one}" for one in INTEGERS)):
+    if value.type in ("_text", "_bool", *(f"_{integer}" for integer in INTEGERS)):
         return f"to_json({value.sql})::varchar"
     raise unsupported(f"JSON of a value of type {type_name(value.type)}")
 
@@ -82,8 +82,8 @@ def without_zeros(sql: str) -> str:
 
 def json_object(members: Sequence[tuple[str, Value]], colon: str = ":", comma: str = ",") -> Value:
     parts = [
-        f"{string(comma * bool(n) + json.dumps(name, ensure_ascii=False) + colon)}, {json_member(one)}"
-        for n, (name, one) in enumerate(members)
+        f"{string(comma * bool(n) + json.dumps(name, ensure_ascii=False) + colon)}, {json_member(value)}"
+        for n, (name, value) in enumerate(members)
     ]
     return Value(f"concat({', '.join([string('{'), *parts, string('}')])})::json", "json")
 
@@ -91,7 +91,7 @@ def json_object(members: Sequence[tuple[str, Value]], colon: str = ":", comma: s
 def build_object(*values: Value) -> Value:
     if len(values) % 2:
         raise PgError(SqlState.BAD_SETTING, "json_build_object() needs a value for each key")
-    names = [one.text_of_constant("a key of json_build_object") for one in values[::2]]
+    names = [key.text_of_constant("a key of json_build_object") for key in values[::2]]
     return json_object(list(zip(names, values[1::2], strict=True)), " : ", ", ")
 
 

@@ -126,7 +126,7 @@ def shifted(operator: str, moment: Value, span: Value) -> Value:
     """Months first, then days, then hours. DuckDB's order varies, which shows where clocks change."""
     if span.constant is None:
         parts = f"to_months({MONTHS}::int)", f"to_days({DAYS}::int)", f"to_microseconds({MICROS})"
-        steps = [fill(one, span.sql) for one in parts]
+        steps = [fill(part, span.sql) for part in parts]
     else:
         sizes = zip(interval_parts(span.constant), ("months", "days", "microseconds"), strict=True)
         steps = [f"'{size} {unit}'::interval" for size, unit in sizes if size]

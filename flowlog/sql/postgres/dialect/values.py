@@ -81,7 +81,7 @@ def fill(template: str, *arguments: str) -> str:
     """
     places = _PLACE.findall(template)
     if any(
-        len(one) > _REPEATED_MAX and places.count(str(n)) > 1 for n, one in enumerate(arguments)
+        len(argument) > _REPEATED_MAX and places.count(str(n)) > 1 for n, argument in enumerate(arguments)
     ):
         return bound(template, *arguments)
     return "(" + _PLACE.sub(lambda place: arguments[int(place[1])], template) + ")"
@@ -89,7 +89,7 @@ def fill(template: str, *arguments: str) -> str:
 
 def bound(template: str, *arguments: str) -> str:
     """As `fill`, but each argument is always computed once."""
-    fields = ", ".join(f"a{n}: {one}" for n, one in enumerate(arguments))
+    fields = ", ".join(f"a{n}: {argument}" for n, argument in enumerate(arguments))
     body = _PLACE.sub(r"_v.a\1", template)
     return f"(list_transform([{{{fields}}}], lambda _v: {body})[1])"
 
