@@ -28,7 +28,10 @@ _ALL_ROWS: Final = RowFilter()
 
 
 class AppTable(Source):
-    """Its methods raise as those of `TableRequests`. `stack` deletes its copies."""
+    """An app's table as a `Source`, fetched from its workers for one statement.
+
+    Its methods raise as those of `TableRequests`. `stack` deletes its copies.
+    """
 
     def __init__(self, requests: TableRequests, stack: ExitStack, watch: Watch) -> None:
         self.name = requests.table
@@ -44,7 +47,7 @@ class AppTable(Source):
             self.is_whole = True
         else:  # Only a partition that has ended at the limit may have more.
             pages = self._sample.entries()
-            counts = Counter(one["partition"] for page in pages for one in page)
+            counts = Counter(entry["partition"] for page in pages for entry in page)
             self.is_whole = limit not in counts.values()
 
     def path_of(self, column: str) -> ColumnPath | None:
@@ -91,13 +94,13 @@ class AppTable(Source):
         if until_ms <= min([kept_ms, *oldest.values()]):
             raise expired_error(self.name, kept_ms)
         asked_ms = max(start_ms, since_ms)
-        is_old = any(one <= kept_ms for one in oldest.values())
+        is_old = any(oldest_ms <= kept_ms for oldest_ms in oldest.values())
         text = incomplete_text(self.name, kept_ms)
         if asked_ms or is_old:
             self._watch.warnings[f"expired {self.name}"] = text
         if asked_ms or (compares_times and is_old):
             # A young table lacks old windows too, but it has none that are about to expire.
-            is_sure = any(0 < asked_ms < one <= kept_ms for one in oldest.values())
+            is_sure = any(0 < asked_ms < oldest_ms <= kept_ms for oldest_ms in oldest.values())
             hint = "compare _window_start itself with a later time; retention= of the window keeps future ones for longer"
             self._watch.gaps.append(Gap(text, hint, is_sure))
 

@@ -42,7 +42,7 @@ _DAY_S: Final = 86_400
 
 
 def avro_reader(schema: Parsed, names: Collection[str]) -> ArrayReader:
-    """For the fields with these names. Raises ValueError unless the schema is a record."""
+    """A reader for the fields with these names. Raises ValueError unless the schema is a record."""
     own = schema.definition(schema.schema)
     if isinstance(own, list) or "fields" not in own:
         raise ValueError("the schema is no record")
@@ -50,20 +50,22 @@ def avro_reader(schema: Parsed, names: Collection[str]) -> ArrayReader:
 
 
 class _Readers:
+    """Builds the `ArrayReader` for each part of one Avro schema."""
+
     def __init__(self, schema: Parsed) -> None:
         self._definition = schema.definition
         self._enclosing: list[str] = []
         self._record_count = 0
 
     def fields(self, record: Any, names: Collection[str] | None) -> list[ArrayReader]:
-        """Those with these names are needed, or all."""
+        """A reader for each field of a record. The fields with these names are needed, or all."""
         self._record_count += 1
         self._enclosing.append(record["name"])
         fields = [
-            self._reader(one["type"], names is None or one["name"] in names).shaped(
-                name=one["name"]
+            self._reader(field["type"], names is None or field["name"] in names).shaped(
+                name=field["name"]
             )
-            for one in record["fields"]
+            for field in record["fields"]
         ]
         self._enclosing.pop()
         return fields
@@ -95,19 +97,19 @@ class _Readers:
         return NOTHING
 
     def _union(self, branches: list[Any], is_needed: bool) -> ArrayReader:
-        """If it is needed, it may have only one type besides null."""
+        """The reader for a union. If it is needed, it may have only one type besides null."""
         is_mixed = is_needed and len(branches) - branches.count("null") > 1
         readers = [
-            NOTHING if is_mixed and one != "null" else self._reader(one, is_needed)
-            for one in branches
+            NOTHING if is_mixed and branch != "null" else self._reader(branch, is_needed)
+            for branch in branches
         ]
 
         def to_array(column: Column) -> Any:
             pairs = zip(readers, column.parts, strict=True)
-            arrays = [one.to_array(part) for one, part in pairs if part]
-            return min(arrays, key=lambda one: one.null_count)
+            arrays = [reader.to_array(part) for reader, part in pairs if part]
+            return min(arrays, key=lambda array: array.null_count)
 
-        shape = Shape.around(Kind.UNION, [one.shape for one in readers])
+        shape = Shape.around(Kind.UNION, [reader.shape for reader in readers])
         return ArrayReader(shape, to_array) if readers else NOTHING
 
 

@@ -18,7 +18,8 @@ _FRACTION: Final = re.compile(r"-?\d+\.\d{1,9}")
 
 @dataclass(frozen=True, slots=True)
 class Caveat:
-    """
+    """Why a column, or a place within it, may not have the expected type.
+
     path: begins with the column.
     problem: continues a sentence about the place.
     kind: what the place is because of the problem, if that is worth saying.
@@ -37,7 +38,7 @@ class Caveat:
 
 
 def unfilled_caveat(path: FieldPath) -> Caveat:
-    """For a result of `unfilled_paths`."""
+    """The caveat for a result of `unfilled_paths`."""
     return Caveat(path, "is null in records that lack it, where the app may see a default")
 
 

@@ -91,7 +91,7 @@ class Converter:
         arrays["_timestamp"] = times_of(raw["timestamp_ms"])
         arrays |= {name: raw[name] for name in raw.schema.names if name.startswith("_")}
         if "_offset" in arrays:
-            arrays["_deleted"] = pa.array([one is None for one in values], pa.bool_())
+            arrays["_deleted"] = pa.array([value is None for value in values], pa.bool_())
         if self._values is None:
             self._dicts += values
         return pa.table(arrays)
@@ -123,14 +123,14 @@ class Converter:
             layout = Layout(self._name, reserved)
             layout.learn(rows := list(map(layout.fields_of, self._dicts)))
             layout.settle()
-            fields = tuple(DataField(one.key, one.type) for one in layout.columns.values())
+            fields = tuple(DataField(found.key, found.type) for found in layout.columns.values())
             declared = restored_from_text(DataType("record", fields=fields), published())
-            if any(one.kind in SCALAR_CLASSES for one in declared.walk()):
+            if any(part.kind in SCALAR_CLASSES for part in declared.walk()):
                 layout = Layout(self._name, reserved, declared)
                 layout.learn(rows)
                 layout.settle()
-            for one in layout.caveats():
-                log.warning("%s", one.text(self._name))
+            for caveat in layout.caveats():
+                log.warning("%s", caveat.text(self._name))
             for at, (name, column) in enumerate(layout.columns.items()):
                 table = table.add_column(at, column.field, layout.array(name, rows))
         return table
@@ -139,7 +139,7 @@ class Converter:
 def _decoded(column: Any, serde: Serde[Any]) -> list[Any]:
     decode, encoded = serde.decode, column.to_pylist()
     if column.null_count:
-        return [None if one is None else decode(one) for one in encoded]
+        return [None if data is None else decode(data) for data in encoded]
     return list(map(decode, encoded))
 
 
@@ -169,7 +169,7 @@ def _published_type(connection: Connection, topic: str | None) -> DataType:
 
 
 def _batch_of(records: Sequence[Any]) -> Any:
-    columns = {name: [getattr(one, name) for one in records] for name in RAW.names}
+    columns = {name: [getattr(record, name) for record in records] for name in RAW.names}
     return pa.record_batch(columns, schema=RAW)
 
 
@@ -227,7 +227,7 @@ def add_rows(converter: Converter, rows: Iterator[Any], *, has_windows: bool) ->
 
 
 def _in_batches(rows: Iterator[Any]) -> Iterator[Sequence[Any]]:
-    """The first is empty."""
+    """The rows in lists. The first is empty."""
     yield []
     while some := list(islice(rows, BATCH_ROWS)):
         yield some

@@ -62,7 +62,7 @@ def fast_columns(
 
 
 def _first(values: Any) -> bytes:
-    return next((one.as_py() for one in values if one.is_valid), b"")
+    return next((value.as_py() for value in values if value.is_valid), b"")
 
 
 def _by_schema(
@@ -72,23 +72,23 @@ def _by_schema(
     rows = pc.indices_nonzero(pa.nulls(len(values)).is_null())
     for _ in range(_SCHEMAS_MAX):
         encoding, reader, start = _reader_of(first := _first(values), formats, columns, known)
-        if known is not None and not {one.name for one in reader.shape.parts} <= set(known):
+        if known is not None and not {part.name for part in reader.shape.parts} <= set(known):
             raise ValueError("the schema has another field")
         is_own = pc.or_kleene(pc.starts_with(values, first[:start]), values.is_null())
         if not is_own.false_count:
             yield rows, _read(values, encoding, reader, start, columns)
             return
         yield rows.filter(is_own), _read(values.filter(is_own), encoding, reader, start, columns)
-        rows, values = (one.filter(pc.invert(is_own)) for one in (rows, values))
+        rows, values = (array.filter(pc.invert(is_own)) for array in (rows, values))
     raise ValueError("the batch has too many schemas")
 
 
 def _reader_of(
     value: bytes, formats: Formats, columns: Sequence[ValueColumn], known: Collection[str] | None
 ) -> tuple[Encoding, ArrayReader, int]:
-    """The last is the number of bytes that name the schema."""
+    """A value's encoding, the reader for its schema, and the number of bytes that name that."""
     name, schema = formats.schema_of(value)
-    keys = {one.key for one in columns}
+    keys = {column.key for column in columns}
     if name == "avro":
         from .avro_columns import avro_reader
 
@@ -107,16 +107,16 @@ def _read(
     values: Any, encoding: Encoding, reader: ArrayReader, start: int, columns: Sequence[ValueColumn]
 ) -> dict[str, Any]:
     buffers = (pa.concat_arrays([values]) if values.offset else values).buffers()
-    validity, offsets, data = (one or b"" for one in buffers)
+    validity, offsets, data = (buffer or b"" for buffer in buffers)
     shape = reader.shape._replace(is_kept=True)
     found = read_columns(encoding, shape, Column(len(values), validity, offsets, data), start)
     if found is None:
         raise ValueError("a value is invalid or unusual")
     records = reader.to_array(found)
     stored = dict(zip(records.type.names, records.flatten(), strict=True))
-    if any(one.has_default and one.key not in stored for one in columns):
+    if any(column.has_default and column.key not in stored for column in columns):
         raise ValueError("the schema lacks a field that has a default")
     return {
-        one.field.name: fitted_array(one.type, stored.get(one.key, pa.nulls(len(values))))
-        for one in columns
+        column.field.name: fitted_array(column.type, stored.get(column.key, pa.nulls(len(values))))
+        for column in columns
     }

@@ -26,7 +26,10 @@ _LEAST: Final = -(2**63)
 
 
 class _Checkpoint(NamedTuple):
-    """`greatest`: the field's maximum up to the record at `offset`, which `fingerprint` identifies."""
+    """A record at which a later scan may start.
+
+    `greatest`: the field's maximum up to the record at `offset`, which `fingerprint` identifies.
+    """
 
     offset: int
     greatest: int
@@ -56,7 +59,7 @@ class IndexedScan:
         self._greatest: dict[int, int] = {}
         self._unchecked: dict[int, _Checkpoint] = {}
         for number, wanted in ranges.items():
-            known = [one for one in index.get(number, ()) if one.offset < wanted.end]
+            known = [checkpoint for checkpoint in index.get(number, ()) if checkpoint.offset < wanted.end]
             skipped = known[: bisect_left(known, low, key=attrgetter("greatest"))]
             if skipped and skipped[-1].offset >= wanted.start:
                 self.ranges[number] = OffsetRange(skipped[-1].offset, wanted.end)

@@ -20,7 +20,7 @@ def without_nanoseconds(value: Any) -> Any:
     if isinstance(value, str):
         return _cut(r"\1\2", value)
     if isinstance(value, dict):
-        return {name: without_nanoseconds(one) for name, one in value.items()}
+        return {name: without_nanoseconds(part) for name, part in value.items()}
     return list(map(without_nanoseconds, value)) if isinstance(value, list) else value
 
 
@@ -31,7 +31,7 @@ def cutting_nanoseconds(described: DataType) -> DataType:
     return replace(
         described,
         items=tuple(map(cutting_nanoseconds, described.items)),
-        fields=tuple(replace(one, type=cutting_nanoseconds(one.type)) for one in described.fields),
+        fields=tuple(replace(field, type=cutting_nanoseconds(field.type)) for field in described.fields),
     )
 
 

@@ -42,7 +42,7 @@ READS_SCHEMAS: Final = ("json", "registry", "any", "framed")
 DELETED: Final = object()
 _BINARY: Final[Mapping[str, Decode]] = {
     "msgpack": msgspec.msgpack.decode,
-    **{one.name: one.decode for one in (serde.int32, serde.int64, serde.float64)},
+    **{number.name: number.decode for number in (serde.int32, serde.int64, serde.float64)},
 }
 _AS_TEXT: Final = ("str", "text", "int", "float")
 _WINDOWS: Final[Mapping[str, Any]] = {"windowed": windowed_serde, "session": session_serde}
@@ -63,7 +63,10 @@ class Reading(NamedTuple):
 
 @lru_cache
 def binary_decoder(published: str) -> Decode | None:
-    """For a published format that is not text and names no schema, so its bytes do not show it."""
+    """The decoder for a published format that is not text and names no schema; else None.
+
+    The bytes of such a format do not show which it is.
+    """
     outer, _, inner = published.partition(":")
     if outer not in _WINDOWS:
         return _BINARY.get(published)
@@ -96,7 +99,7 @@ def _window_reading(split: Decode, declared: PartType) -> Reading:
         times = {name: datetime.fromtimestamp(window[name] / 1000, UTC) for name in bounds}
         return {"key": window["key"], **{name: at.isoformat() for name, at in times.items()}}
 
-    fields = [one for one in declared.type.fields if one.name == "key"]
+    fields = [field for field in declared.type.fields if field.name == "key"]
     fields += (DataField(name, DataType("datetime", has_zone=True)) for name in bounds)
     return Reading(declared.format, decode, replace(declared.type, fields=tuple(fields)))
 
@@ -128,10 +131,10 @@ class Formats:
         form: str = asked
         if asked in ("auto", "any"):
             binary = binary_decoder(declared.format)
-            if binary and 2 * sum(_attempt(binary, one) is None for one in sample) <= len(sample):
+            if binary and 2 * sum(_attempt(binary, data) is None for data in sample) <= len(sample):
                 return Reading(declared.format, binary, declared.type)
             found = self.detect(sample) if sample else declared.format
-            is_plain = not any(one.lstrip().startswith((b"{", b"[", b'"')) for one in sample)
+            is_plain = not any(data.lstrip().startswith((b"{", b"[", b'"')) for data in sample)
             if (
                 declared.format in _AS_TEXT
                 and is_plain
@@ -160,7 +163,10 @@ class Formats:
     def key_reading(
         self, sample: Sequence[bytes], asked: Format, declared: PartType
     ) -> Reading | None:
-        """None if the keys have no other type than text or bytes."""
+        """How a topic's keys are decoded.
+
+        None if the keys have no other type than text or bytes.
+        """
         form, described = declared.format, declared.type
         if asked in ("text", "bytes", "raw") or (asked == "msgpack" != form):
             return None
@@ -181,7 +187,10 @@ class Formats:
         return None if reading.type.kind in ("null", "text") else reading
 
     def key_decoder(self, form: Format) -> Decode:
-        """For keys without a type. With "auto", what is neither text nor of a known schema stays bytes."""
+        """The decoder for keys without a type.
+
+        With "auto", what is neither text nor of a known schema stays bytes.
+        """
         if form == "debezium":
             return self._debezium_keys(UNDECLARED)
         if form in ("any", "raw"):
@@ -202,10 +211,10 @@ class Formats:
         return decoders.get(form, self._structured)
 
     def _with_schemas(self, declared: DataType, sample: Sequence[bytes]) -> DataType:
-        """With what the schemas that the sample names declare."""
+        """The declared type, combined with those of the schemas that the sample names."""
         # In Protobuf, the bytes after the id choose the message.
-        examples = {one[: HEAD_BYTES + 2]: one for one in sample if is_framed(one)}
-        found = {id(one): one for data in examples.values() if (one := _attempt(self._type, data))}
+        examples = {framed[: HEAD_BYTES + 2]: framed for framed in sample if is_framed(framed)}
+        found = {id(described): described for data in examples.values() if (described := _attempt(self._type, data))}
         own = combined(list(map(for_columns, found.values())), are_alternatives=True)[0]
         return combined([declared, own])[0]
 
@@ -323,7 +332,7 @@ def _debezium_converter(declared: PartType) -> Callable[[Any, Any], dict[str, An
     from flowlog.streams.serdes.formats.debezium_columns import Columns
 
     convert, type_of = Columns(**declared.options).convert, cache(describe)
-    types = {one.name: one.type for one in declared.type.fields}
+    types = {field.name: field.type for field in declared.type.fields}
 
     def cell(name: str, value: Any, schema: Any) -> Any:
         if (own := types.get(name, declared.type)).kind in SCALAR_CLASSES:
@@ -336,7 +345,7 @@ def _debezium_converter(declared: PartType) -> Callable[[Any, Any], dict[str, An
         kind: Any = bytes if is_bytes else _DEBEZIUM_TIMES.get(meaning, Any)
         return convert(name, value, type_of(kind), schema)
 
-    return lambda row, schemas: {n: cell(n, one, schemas.get(n, {})) for n, one in row.items()}
+    return lambda row, schemas: {n: cell(n, stored, schemas.get(n, {})) for n, stored in row.items()}
 
 
 def _json_or_text(data: bytes) -> Any:

@@ -30,11 +30,14 @@ _INFERRED_FLOAT: Final = DataType("float", is_inferred=True)
 
 
 def json_reader(columns: Sequence[ValueColumn], known: Collection[str] | None) -> ArrayReader:
-    """If `known` is given, the objects must have no other fields."""
+    """A reader for these columns of JSON objects.
+
+    If `known` is given, the objects must have no other fields.
+    """
     skipped = scalar_reader(Kind.ANY, is_kept=False)
     fields = {key: skipped.shaped(name=key) for key in known or ()}
-    for one in columns:
-        fields[one.key] = _nullable(one.type).shaped(name=one.key, is_required=one.has_default)
+    for column in columns:
+        fields[column.key] = _nullable(column.type).shaped(name=column.key, is_required=column.has_default)
     return record_reader(list(fields.values())).shaped(is_closed=known is not None)
 
 
@@ -52,8 +55,8 @@ def _reader(described: DataType) -> ArrayReader:
             return map_reader(scalar_reader(Kind.TEXT), _nullable(described.items[1]))
         case "record":
             fields = [
-                _nullable(one.type).shaped(name=one.name, is_required=fills_in(described, one))
-                for one in described.fields
+                _nullable(field.type).shaped(name=field.name, is_required=fills_in(described, field))
+                for field in described.fields
             ]
             return record_reader(fields).shaped(is_closed=True)
         case "float" if described.is_inferred:

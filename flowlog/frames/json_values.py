@@ -29,7 +29,7 @@ _encode: Final = msgspec.json.Encoder(decimal_format="number", enc_hook=str).enc
 
 
 def from_json(data: bytes) -> Any:
-    """NaN is read, as Python writes it."""
+    """Decode JSON without rounding a number. NaN is read, as Python writes it."""
     try:
         return _decode(data)
     except msgspec.DecodeError:
@@ -42,7 +42,7 @@ def from_json(data: bytes) -> Any:
 
 @lru_cache(64)
 def object_decoder(names: tuple[str, ...] | None) -> Callable[[bytes], dict[str, Any]]:
-    """For strict JSON objects. It builds only the fields with these names, or all."""
+    """A decoder for strict JSON objects. It builds only the fields with these names, or all."""
     kind: Any = dict
     if names is not None and all(map(str.isidentifier, names)):
         kind = TypedDict("kind", dict.fromkeys(names, Any), total=False)  # type: ignore[misc,no-redef]  # made at run time
@@ -62,7 +62,7 @@ def as_json(value: Any, not_finite: Callable[[str], Any] = str) -> str:
 
 def _finite(value: Any, spell: Callable[[str], Any]) -> Any:
     if isinstance(value, dict):
-        return {name: _finite(one, spell) for name, one in value.items()}
+        return {name: _finite(part, spell) for name, part in value.items()}
     if isinstance(value, list | tuple):
-        return [_finite(one, spell) for one in value]
+        return [_finite(part, spell) for part in value]
     return spell(str(Decimal(value))) if isinstance(value, float) and not isfinite(value) else value

@@ -20,7 +20,10 @@ from .value_arrays import text_array
 
 
 class KeyLayout:
-    """Its methods take a `large_binary` array. Only `fast_array` is thread-safe."""
+    """Finds the type of the column `_key`, and converts keys to it.
+
+    Its methods take a `large_binary` array. Only `fast_array` is thread-safe.
+    """
 
     def __init__(
         self, source: str, declared: Reading | None, *, is_text: bool, is_bytes: bool
@@ -66,7 +69,7 @@ class KeyLayout:
             self._layout.settle()
 
     def typed_array(self, keys: Any) -> Any:
-        """Raises MisfitError."""
+        """The keys in their declared type. Raises MisfitError."""
         return self._layout.array("_key", self._rows(keys))
 
     def _rows(self, keys: Any) -> list[dict[str, Any]]:
@@ -82,7 +85,7 @@ class KeyLayout:
         return rows
 
     def fast_array(self, keys: Any) -> Any:
-        """None if the keys must be decoded one by one."""
+        """The keys, converted as a whole array; None if they must be decoded one by one."""
         if keys.null_count == len(keys):
             return pa.nulls(len(keys), self.field.type)
         with suppress(*MISFITS):
@@ -97,7 +100,7 @@ class KeyLayout:
 
 
 def text_keys(decoded: Sequence[Any]) -> Any:
-    """Raises MisfitError if some are bytes."""
+    """Decoded keys as an array of text. Raises MisfitError if some are bytes."""
     if any(isinstance(key, bytes) for key in decoded):
         raise MisfitError("the keys are not all text")
     return pa.array([None if key is None else as_text(key) for key in decoded], pa.string())

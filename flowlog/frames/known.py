@@ -17,7 +17,10 @@ _ENTRIES_MAX: Final = 200
 
 
 class KnownTopics:
-    """It belongs to one login on one cluster. A key has all that its entry depends on."""
+    """A cache of topics' columns, published types and field indexes, for one login on one cluster.
+
+    A key has all that its entry depends on.
+    """
 
     def __init__(self) -> None:
         self._entries: dict[Hashable, tuple[float, Any]] = {}
@@ -37,5 +40,5 @@ class KnownTopics:
         self._entries.pop(key, None)
 
     def index(self, key: Hashable) -> FieldIndex:
-        """It never grows too old, because each scan checks it."""
+        """The field index for this key. It never grows too old, because each scan checks it."""
         return self.recent(key, dict, kept_s=float("inf"))

@@ -46,7 +46,10 @@ def is_json(field: Any) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class ValueColumn:
-    """key: the field's name in the values. has_default: a value that lacks the field is not null."""
+    """The column for one field of the values.
+
+    key: the field's name in the values. has_default: a value that lacks the field is not null.
+    """
 
     field: Any
     key: str
@@ -72,7 +75,7 @@ class Layout:
         """
         self._keeps_text = keeps_text
         self._source, self._declared, self._columns_max = source, declared, columns_max
-        self._types = {one.name: one.type for one in declared.fields}
+        self._types = {field.name: field.type for field in declared.fields}
         if declared.kind not in ("record", "map", "null"):
             self._types["value"] = declared
         self._defaults = {f.name for f in declared.fields if fills_in(declared, f)}
@@ -126,7 +129,7 @@ class Layout:
                 self._add_field(key)
             values, column = field_values(rows, key), self.columns.get(self._names[key])
             if is_sample:
-                present = [one for one in values if one is not None]
+                present = [cell for cell in values if cell is not None]
                 self._add_values(key, present[:: len(present) // _STUDIED + 1])
                 column = self._column(key)
             if column and not _awaits_evidence(self._finders[key]):
@@ -169,7 +172,7 @@ class Layout:
         for key in self._finders:
             if paths := self._mixed_paths(key):
                 mixed, typed = self._finders[key], []
-                for value in (one for one in field_values(rows, key) if one is not None):
+                for value in (cell for cell in field_values(rows, key) if cell is not None):
                     self._finders[key] = self._new_finder(key)
                     self._add_values(key, [value])
                     leaves = self._finders[key].leaves(self._names[key])
@@ -183,7 +186,7 @@ class Layout:
 
     def _mixed_paths(self, key: str) -> set[FieldPath]:
         caveats = caveats_of(self._finders[key], self._names[key])
-        return {one.path for one in caveats if one.kind in ("text", "json")}
+        return {caveat.path for caveat in caveats if caveat.kind in ("text", "json")}
 
     def _add_field(self, key: str) -> None:
         if len(self._finders) == self._columns_max:
@@ -225,9 +228,9 @@ class Layout:
         names = [
             name
             for name, column in self.columns.items()
-            for one in column.type.walk()
-            if one.kind in ("date", "datetime", "time", "uuid")
-            or not (one.is_inferred or one.kind in ("bool", "int"))
+            for part in column.type.walk()
+            if part.kind in ("date", "datetime", "time", "uuid")
+            or not (part.is_inferred or part.kind in ("bool", "int"))
         ]
         return list(dict.fromkeys(names + ["value"] * (self._declared.form == "array")))
 
@@ -249,11 +252,11 @@ class Layout:
         self.settle()
 
     def caveats(self) -> Iterator[Caveat]:
-        """About all that was learned."""
+        """The caveats about all that was learned."""
         for key, finder in self._finders.items():
             yield from caveats_of(finder, self._names[key])
         for name in sorted(self._names[key] for key in self._cut_keys if self._cuts_times(key)):
-            if any(one.kind == "datetime" for one in self.columns[name].type.walk()):
+            if any(part.kind == "datetime" for part in self.columns[name].type.walk()):
                 yield Caveat((name,), "has nanoseconds, which are cut to microseconds")
         for path in sorted(self._unfilled):
             yield unfilled_caveat(("value", *path) if self._declared.kind == "list" else path)
@@ -264,11 +267,14 @@ class Layout:
 
     def check_fields(self, rows: Sequence[Fields]) -> None:
         """Raises MisfitError if a field has no column."""
-        if new := set(chain.from_iterable(rows)) - {one.key for one in self.columns.values()}:
+        if new := set(chain.from_iterable(rows)) - {column.key for column in self.columns.values()}:
             raise MisfitError(f"there is also a field {min(new)!r}")
 
     def array(self, name: str, rows: Sequence[Fields]) -> Any:
-        """Raises MisfitError if the rows need another type, or earlier ones another conversion."""
+        """One column of these rows.
+
+        Raises MisfitError if the rows need another type, or earlier ones another conversion.
+        """
         self.note_map_keys(name, array := self._array(name, rows))
         return array
 
@@ -300,4 +306,4 @@ def _is_text(finder: TypeFinder) -> bool:
 
 
 def _awaits_evidence(finder: TypeFinder) -> bool:
-    return any(one.awaits_evidence for _, one in finder.leaves())
+    return any(leaf.awaits_evidence for _, leaf in finder.leaves())

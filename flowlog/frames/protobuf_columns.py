@@ -47,14 +47,14 @@ _SCALARS: Final = {
 
 
 def protobuf_reader(descriptor: Any, names: Collection[str]) -> ArrayReader:
-    """For the fields with these names. Raises ValueError for Google's own messages."""
+    """A reader for the fields with these names. Raises ValueError for Google's own messages."""
     if (described := queried_type(descriptor)).kind != "record":
         raise ValueError("the message is no record")
     return _message(described, descriptor, names)
 
 
 def _message(described: DataType, descriptor: Any, names: Collection[str] | None) -> ArrayReader:
-    """The fields with these names are needed, or all."""
+    """The reader for a message. The fields with these names are needed, or all."""
     fields = [
         _field(own.type, field, names is None or field.name in names)
         for own, field in zip(described.fields, descriptor.fields, strict=True)
@@ -67,8 +67,8 @@ def _field(described: DataType, field: Any, is_needed: bool) -> ArrayReader:
         reader = list_reader(_value(described.items[0], field, is_needed))
     elif described.kind == "map":
         key, value = (
-            _field(own, one, is_needed).shaped(is_required=one.has_presence)
-            for own, one in zip(described.items, field.message_type.fields, strict=True)
+            _field(own, entry_field, is_needed).shaped(is_required=entry_field.has_presence)
+            for own, entry_field in zip(described.items, field.message_type.fields, strict=True)
         )
         reader = map_reader(key, value, sorts=True)
     else:
@@ -86,7 +86,7 @@ def _value(described: DataType, field: Any, is_needed: bool) -> ArrayReader:
     if field.type == field.TYPE_GROUP or described.kind in ("json", "reference"):
         return NOTHING
     if described.kind == "datetime":  # It is always kept, because it may be out of range.
-        parts = [_field(DataType("int"), one, True) for one in message.fields]
+        parts = [_field(DataType("int"), part, True) for part in message.fields]
         return record_reader(parts).then(partial(_times, is_needed))
     if described.kind == "record":
         return _message(described, message, None if is_needed else ())
@@ -95,7 +95,7 @@ def _value(described: DataType, field: Any, is_needed: bool) -> ArrayReader:
 
 
 def _symbols(enum: Any, numbers: Any) -> Any:
-    names = {one.number: enum.values_by_number[one.number].name for one in enum.values}
+    names = {symbol.number: enum.values_by_number[symbol.number].name for symbol in enum.values}
     places = pc.index_in(numbers, pa.array(names, pa.int64()))
     if places.null_count > numbers.null_count:
         raise ValueError("a number is not in its enum")

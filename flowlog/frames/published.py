@@ -30,7 +30,10 @@ _OPAQUE: Final = ("", "other", "serde")
 
 @dataclass(slots=True)
 class SourceTypes:
-    """The types are results of `for_columns`. `warnings` say which declarations could not be used."""
+    """The declared types of the keys and values of a topic or a table.
+
+    The types are results of `for_columns`. `warnings` say which declarations could not be used.
+    """
 
     key: PartType = UNDECLARED
     value: PartType = UNDECLARED
@@ -45,7 +48,10 @@ class PublishedTypes:
         self._cluster, self._known = cluster, known
 
     def of_topic(self, topic: str) -> SourceTypes:
-        """Raises ClientError if the cluster does not respond. A log that cannot be read is a warning."""
+        """The types that apps have published for a topic.
+
+        Raises ClientError if the cluster does not respond. A log that cannot be read is a warning.
+        """
         found, declared, unread = SourceTypes(), [], {}
         for name, entries in self._logs.items():
             if isinstance(entries, FlowlogError):
@@ -54,7 +60,7 @@ class PublishedTypes:
             app = (
                 "flowlog produce" if name == LOADED_TYPES_TOPIC else name.removesuffix(TYPES_SUFFIX)
             )
-            for entry in (one for one in entries if one.topic == topic):
+            for entry in (published for published in entries if published.topic == topic):
                 try:
                     if not self._is_recreated(topic, entry.topic_id):
                         declared.append((app, *map(PartType.from_json, (entry.key, entry.value))))
@@ -74,7 +80,7 @@ class PublishedTypes:
                 f" that app's topic whose name ends in {TYPES_SUFFIX}"
             )
         if problems := [
-            str(one) for one in unread.values() if not declared or one.code != NOT_ALLOWED
+            str(outcome) for outcome in unread.values() if not declared or outcome.code != NOT_ALLOWED
         ]:
             found.warnings.append(
                 f"types that an app declares for {topic} may be missing: {'; '.join(problems[:3])}"
@@ -87,7 +93,7 @@ class PublishedTypes:
             name.removesuffix(TYPES_SUFFIX)
             for name, entries in self._logs.items()
             if not isinstance(entries, FlowlogError)
-            and any(one.topic == topic and one.is_table for one in entries)
+            and any(entry.topic == topic and entry.is_table for entry in entries)
         ]
 
     def json_fields(self, topic: str) -> dict[str, DataField]:
@@ -97,7 +103,7 @@ class PublishedTypes:
         differ, and the logs that cannot be read.
         """
         found: dict[str, set[DataField]] = {}
-        logs = [one for one in self._logs.values() if not isinstance(one, FlowlogError)]
+        logs = [entries for entries in self._logs.values() if not isinstance(entries, FlowlogError)]
         for entry in chain.from_iterable(logs):
             if entry.topic == topic and not entry.is_from_source:
                 with suppress(ValueError, FlowlogError):
@@ -106,12 +112,12 @@ class PublishedTypes:
                         fields, items = value.type.fields, value.type.items
                         if value.type.kind == "map" and items[1].kind == "text":
                             fields = (DataField("*", items[1]),)
-                        for one in fields:
-                            found.setdefault(one.stored_name, set()).add(one)
+                        for member in fields:
+                            found.setdefault(member.stored_name, set()).add(member)
         return {  # What the strictest of them takes for an empty cell, all take.
-            name: min(same, key=lambda one: (one.type.is_optional, not one.is_required))
+            name: min(same, key=lambda member: (member.type.is_optional, not member.is_required))
             for name, same in found.items()
-            if len({one.type.kind for one in same}) == 1
+            if len({member.type.kind for member in same}) == 1
         }
 
     def _is_recreated(self, topic: str, topic_id: str) -> bool:
@@ -121,18 +127,18 @@ class PublishedTypes:
     @cached_property
     def _logs(self) -> dict[str, Any]:
         """The entries of each log, or its error."""
-        names = sorted(one for one in self._cluster.topic_names() if one.endswith(TYPES_SUFFIX))
+        names = sorted(topic for topic in self._cluster.topic_names() if topic.endswith(TYPES_SUFFIX))
         if not names:
             return {}
         if self._known is None:
             return self._read_logs(names)
         try:
-            ids = [one.topic_id for one in describe_topics(self._cluster, names).values()]
+            ids = [identity.topic_id for identity in describe_topics(self._cluster, names).values()]
             ends = end_offsets(self._cluster, [Partition(name, 0) for name in names])
         except FlowlogError:
             return self._read_logs(names)
         logs = self._known.recent(key := (*ids, *ends.items()), lambda: self._read_logs(names))
-        if any(isinstance(one, FlowlogError) for one in logs.values()):
+        if any(isinstance(outcome, FlowlogError) for outcome in logs.values()):
             self._known.forget(key)
         return logs
 
@@ -167,9 +173,12 @@ class PublishedTypes:
 def _agreed(
     apps: Sequence[str], parts: Sequence[PartType], column: str | None, caveats: list[Caveat]
 ) -> PartType:
-    """An app that reads plain bytes or text says nothing against another's type."""
+    """One type for what several apps declare about a key or a value.
+
+    An app that reads plain bytes or text says nothing against another's type.
+    """
     for vague in ("bytes", "str"), ("bytes",), ():
-        if said := [
+        if declared := [
             pair
             for pair in zip(apps, parts, strict=True)
             if pair[1].format not in (*_OPAQUE, *vague)
@@ -177,11 +186,11 @@ def _agreed(
             break
     else:
         return UNDECLARED
-    described, paths = combined([for_columns(one.type) for _, one in said])
-    formats = {one.format for _, one in said}
+    described, paths = combined([for_columns(part.type) for _, part in declared])
+    formats = {part.format for _, part in declared}
     if column and len(formats) > 1:
         paths = [()]
-    if len(names := dict.fromkeys(app for app, _ in said)) > 1:
+    if len(names := dict.fromkeys(app for app, _ in declared)) > 1:
         problem = f"is declared in different ways by {' and '.join(names)}"
         caveats += [
             Caveat((column, *path) if column else path or ("value",), problem) for path in paths
@@ -189,9 +198,9 @@ def _agreed(
     if column and len(formats) > 1:
         return UNDECLARED
     if "debezium" in formats:  # Its type is that of the rows, and the others' that of the events.
-        said = [pair for pair in said if pair[1].format == "debezium"]
-        described = combined([for_columns(one.type) for _, one in said])[0]
-    return replace(said[0][1], type=described)
+        declared = [pair for pair in declared if pair[1].format == "debezium"]
+        described = combined([for_columns(part.type) for _, part in declared])[0]
+    return replace(declared[0][1], type=described)
 
 
 def table_types(listed: Mapping[str, Any]) -> SourceTypes:

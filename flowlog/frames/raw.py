@@ -48,7 +48,7 @@ def read_raw(
     Raises:
         FlowlogError: RECORDS_DELETED, RECORDS_DAMAGED, TIMED_OUT, or the cluster's refusal.
     """
-    left = {Partition(topic, number): one for number, one in ranges.items() if one.record_count > 0}
+    left = {Partition(topic, number): offsets for number, offsets in ranges.items() if offsets.record_count > 0}
     if not left:
         return
     read = _by_messages if codec is None or unsupported(cluster.settings) else _directly
@@ -73,7 +73,7 @@ def _without_marks(raw: Any) -> Any:
 
 
 def _left_count(bounds: ReadBounds) -> int:
-    return sum(one.record_count for one in bounds.left.values())
+    return sum(offsets.record_count for offsets in bounds.left.values())
 
 
 def _directly(cluster: Cluster, ranges: Mapping[Partition, OffsetRange], watch: Watch) -> Batches:
@@ -82,7 +82,7 @@ def _directly(cluster: Cluster, ranges: Mapping[Partition, OffsetRange], watch: 
         _Collector(min(ranges).topic),
     )
     with closing(Fetcher(cluster.settings, timeout_s=cluster.timeout_s)) as fetcher:
-        fetcher.assign({(part.topic, part.number): one.start for part, one in ranges.items()})
+        fetcher.assign({(part.topic, part.number): offsets.start for part, offsets in ranges.items()})
         while count := _left_count(bounds):
             started_s = time.monotonic()
             fetched = fetcher.poll_batches(POLL_S, limit_bytes=BATCH_BYTES)
@@ -164,7 +164,7 @@ class _Collector:
 
 def _array(kind: Any, count: int, *buffers: bytes | bytearray | None) -> Any:
     return pa.Array.from_buffers(
-        kind, count, [None if one is None else pa.py_buffer(one) for one in buffers]
+        kind, count, [None if buffer is None else pa.py_buffer(buffer) for buffer in buffers]
     )
 
 
@@ -195,7 +195,7 @@ def batch_of(messages: list[Any]) -> Any:
     """A batch of `RAW`."""
     columns = {name: parts_of(messages, name.removesuffix("_ms")) for name in RAW.names}
     if any(headers := columns["headers"]):
-        columns["headers"] = [one or () for one in headers]
+        columns["headers"] = [of_record or () for of_record in headers]
     else:
         starts = pa.nulls(len(messages) + 1, pa.int32()).fill_null(0)
         columns["headers"] = pa.ListArray.from_arrays(starts, pa.nulls(0, HEADERS.value_type))

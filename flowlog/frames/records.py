@@ -88,7 +88,7 @@ class RecordColumns:
     ) -> None:
         """The raw batches in `sample` show the formats."""
         keys, values = (
-            [one for raw in sample for one in raw[part].drop_null().to_pylist()]
+            [data for raw in sample for data in raw[part].drop_null().to_pylist()]
             for part in ("key", "value")
         )
         self.reading = formats.value_reading(values, options.value, types.value)
@@ -115,11 +115,11 @@ class RecordColumns:
     def schema(self) -> Any:
         """The values' columns, then the record's."""
         return pa.schema(
-            [*(one.field for one in self.layout.columns.values()), self._key.field, *_OWN.items()]
+            [*(column.field for column in self.layout.columns.values()), self._key.field, *_OWN.items()]
         )
 
     def copy(self) -> RecordColumns:
-        """One that learns on its own."""
+        """A copy that learns on its own."""
         other = copy(self)
         other.layout = pickle.loads(pickle.dumps(self.layout))  # Much faster than `deepcopy`.
         other._key = deepcopy(self._key)
@@ -127,12 +127,12 @@ class RecordColumns:
 
     def presume_unmixed(self, sample: Sequence[Any]) -> None:
         """See `Layout.presume_unmixed`."""
-        if any(one.kind for one in self.layout.caveats()):
+        if any(caveat.kind for caveat in self.layout.caveats()):
             plan = self.plan(None, True, "null")
-            self.layout.presume_unmixed([x for raw in sample for x in self._rows(raw, plan, {})])
+            self.layout.presume_unmixed([row for raw in sample for row in self._rows(raw, plan, {})])
 
     def plan(self, names: Sequence[str] | None, finds_new_fields: bool, on_error: OnError) -> Plan:
-        """For a scan of these columns, or all."""
+        """The plan for a scan of these columns, or all."""
         schema = self.schema
         if names is not None:
             schema = pa.schema(
@@ -239,7 +239,7 @@ class RecordColumns:
                 if self.reading.format == "bytes":
                     return {"value": values.cast(pa.binary())}
                 return {"value": text_array(columns[0].type, values.cast(pa.string()))}
-        keys = [one.key for one in known.values()] if plan.finds_new_fields else None
+        keys = [column.key for column in known.values()] if plan.finds_new_fields else None
         return fast_columns(values, self.reading.format, self._formats, columns, keys)
 
     def _slow_values(self, raw: Any, plan: Plan) -> dict[str, Any]:
@@ -251,16 +251,19 @@ class RecordColumns:
             return arrays | {name: self.layout.array(name, rows) for name in plan.values}
 
     def _rows(self, raw: Any, plan: Plan, arrays: dict[str, Any]) -> list[Fields]:
-        """It adds the record's own columns that decoding shows to `arrays`."""
+        """The fields of each value.
+
+        It adds the record's own columns that decoding shows to `arrays`.
+        """
         layout = self.layout
         keys = None if plan.finds_new_fields else tuple(layout.columns[n].key for n in plan.values)
         if self.reading.format in READS_JSON and not layout.has_defaults(keys):
             with suppress(*MISFITS, msgspec.DecodeError, RecursionError):
                 return list(map(object_decoder(keys), raw["value"].fill_null(b"{}").to_pylist()))
         values = self._decoded(raw, "value", self.reading.decode, plan, arrays)
-        deleted = pa.array([one is DELETED for one in values], pa.bool_())
+        deleted = pa.array([value is DELETED for value in values], pa.bool_())
         arrays["_deleted"] = pc.or_(raw["value"].is_null(), deleted)
-        return [{} if one is DELETED else layout.fields_of(one) for one in values]
+        return [{} if value is DELETED else layout.fields_of(value) for value in values]
 
     def _decoded(
         self,

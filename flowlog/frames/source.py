@@ -91,7 +91,7 @@ class Source(ABC):
 
     @abstractmethod
     def caveats(self) -> list[Caveat]:
-        """About the records seen so far."""
+        """The caveats about the records seen so far."""
 
     @abstractmethod
     def interpreted(self) -> list[str]:

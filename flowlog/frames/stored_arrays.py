@@ -36,7 +36,7 @@ class ArrayReader(NamedTuple):
         return ArrayReader(self.shape, lambda column: convert(self.to_array(column)))
 
     def viewed(self, stored: Any, wide: Any) -> ArrayReader:
-        """For bits that are a number of the type `stored`."""
+        """The same reader, for bits that are a number of the type `stored`."""
         return self.then(lambda array: array.view(stored).cast(wide))
 
     def without_nulls(self) -> ArrayReader:
@@ -50,19 +50,19 @@ NOTHING: Final = ArrayReader(Shape(Kind.NOTHING), lambda column: pa.nulls(column
 
 def scalar_reader(kind: Kind, is_kept: bool = True) -> ArrayReader:
     stored, final = _TYPES.get(kind, (pa.int64(), pa.int64()))
-    return ArrayReader(Shape(kind, is_kept=is_kept), lambda one: _array(stored, one).cast(final))
+    return ArrayReader(Shape(kind, is_kept=is_kept), lambda column: _array(stored, column).cast(final))
 
 
 def record_reader(fields: Sequence[ArrayReader], is_kept: bool = True) -> ArrayReader:
-    """Its structs have the fields that are kept."""
+    """The reader for a record. Its structs have the fields that are kept."""
 
     def to_array(column: Column) -> Any:
         pairs = zip(fields, column.parts, strict=True)
-        arrays = {one.shape.name: one.to_array(part) for one, part in pairs if part}
-        kind = pa.struct({name: one.type for name, one in arrays.items()})
+        arrays = {field.shape.name: field.to_array(part) for field, part in pairs if part}
+        kind = pa.struct({name: array.type for name, array in arrays.items()})
         return _array(kind, column, list(arrays.values()))
 
-    reader = ArrayReader(Shape.around(Kind.RECORD, [one.shape for one in fields]), to_array)
+    reader = ArrayReader(Shape.around(Kind.RECORD, [field.shape for field in fields]), to_array)
     return reader.shaped(is_kept=True) if is_kept else reader
 
 
@@ -78,7 +78,7 @@ def map_reader(key: ArrayReader, value: ArrayReader, *, sorts: bool = False) -> 
     def to_map(lists: Any) -> Any:
         places = pa.table({"row": lists.value_parent_indices(), "key": lists.values.field("key")})
         order = pc.sort_indices(places, [("row", "ascending"), ("key", "ascending")])
-        repeats = (pc.equal(one[1:], one[:-1]) for one in places.take(order).columns)
+        repeats = (pc.equal(column[1:], column[:-1]) for column in places.take(order).columns)
         if pc.any(pc.and_(*repeats)).as_py():
             raise ValueError("a map has a key twice")
         entries = lists.values.take(order) if sorts else lists.values

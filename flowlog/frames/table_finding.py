@@ -15,7 +15,7 @@ def find_tables(cluster: Cluster) -> tuple[dict[tuple[str, str], tuple[str, str]
     An app's name stands for its live version. Versions from 2 on are also there as `shop.v2`.
     """
     if stored := cluster.settings.stored_tables:
-        return {(one.app, one.name): (one.app_id, one.address) for one in stored}, {}
+        return {(kept.app, kept.name): (kept.app_id, kept.address) for kept in stored}, {}
     apps = [app for app in read_apps(admin_of(cluster)) if app.workers]
     live = live_names(admin_of(cluster), [app.app for app in apps])
     named = {app.app: app for app in apps if name_and_version(app.app)[1] > 1}
@@ -27,5 +27,5 @@ def find_tables(cluster: Cluster) -> tuple[dict[tuple[str, str], tuple[str, str]
         if worker.report
         for table in worker.report.graph.listed_tables
     }
-    silent = [name for name, app in named.items() if not any(one.report for one in app.workers)]
+    silent = [name for name, app in named.items() if not any(member.report for member in app.workers)]
     return addresses, {name: named[name].workers[0].problem for name in silent}

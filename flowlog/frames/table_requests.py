@@ -33,7 +33,10 @@ class SnapshotLostError(FlowlogError):
 
 
 class TableRequests:
-    """Its methods raise `FlowlogError`: CANNOT_CONNECT, or the worker's error."""
+    """Asks one worker for the rows of one table.
+
+    Its methods raise `FlowlogError`: CANNOT_CONNECT, or the worker's error.
+    """
 
     def __init__(self, cluster: Cluster, address: str, table: str, watch: Watch) -> None:
         self.table = table
@@ -42,7 +45,7 @@ class TableRequests:
         self.expired: Fields = {"start": -1, "end": 0}
         """Of the latest window that may be past its retention, in any answer so far."""
         tables = self._ask("/v1/tables?types=true")["tables"]
-        self.listed: Fields = next((one for one in tables if one["name"] == table), {})
+        self.listed: Fields = next((entry for entry in tables if entry["name"] == table), {})
         """The table's entry in the worker's list."""
 
     def pages(self, filters: list[RowFilter]) -> Iterator[list[Fields]]:
@@ -56,7 +59,7 @@ class TableRequests:
         firsts = self._batches(BatchRequest(read))
         page: list[Fields] = []
         request_count = self._request_count
-        for _, entry in merge(*(self._partition(read, one) for one in firsts), key=itemgetter(0)):
+        for _, entry in merge(*(self._partition(read, first) for first in firsts), key=itemgetter(0)):
             page.append(entry)
             # Each answer has a bounded size, however large the rows are.
             if len(page) == PAGE_ROWS or self._request_count > request_count + _PAGE_REQUESTS:
@@ -85,7 +88,10 @@ class TableRequests:
         return batches
 
     def _scan(self) -> Iterator[list[Fields]]:
-        """For a worker of an earlier release. The rows of a partition may be of several commits."""
+        """Read all pages from a worker of an earlier release.
+
+        The rows of a partition may be of several commits.
+        """
         query = {"limit": str(PAGE_ROWS), "wait": f"{_WAIT_S}s"}
         while True:
             page = self._ask(f"/v1/tables/{quote(self.table, safe='')}?{urlencode(query)}")

@@ -32,7 +32,10 @@ _TYPES: Final = {"_partition": pa.int32(), "_closed": pa.bool_()}
 
 
 class TableSource(Source):
-    """A row for each key, or for each window of a key. Its columns fit all rows."""
+    """Rows of an app's table as a `Source`, kept in a temporary file.
+
+    It has a row for each key, or for each window of a key. Its columns fit all rows.
+    """
 
     def __init__(
         self,
@@ -61,9 +64,9 @@ class TableSource(Source):
         self._file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115  # the stack closes it
         self._pages: list[tuple[int, int]] = []
         for entries in pages:
-            if any("key_base64" in one for one in entries):
+            if any("key_base64" in entry for entry in entries):
                 self._key.plain_type = pa.binary()
-            self.has_value_bytes |= any("value_base64" in one for one in entries)
+            self.has_value_bytes |= any("value_base64" in entry for entry in entries)
             self._pages.append((self._file.tell(), self._file.write(pickle.dumps(entries))))
             watch.read_count += len(entries)
             watch.total_count += len(entries)
@@ -93,7 +96,7 @@ class TableSource(Source):
     @property
     def schema(self) -> Any:
         own = [(name, _TYPES.get(name, TIME)) for name in self._own]
-        values = [one.field for one in self._layout.columns.values()]
+        values = [column.field for column in self._layout.columns.values()]
         return pa.schema([*values, self._key.field, *own])
 
     def has_final_types(self, columns: Collection[str]) -> bool:
@@ -139,7 +142,7 @@ class TableSource(Source):
         for entries in self.entries():
             rows = self._rows(entries)
             yield pa.record_batch(
-                [self._array(one, entries, rows) for one in schema], schema=schema
+                [self._array(field, entries, rows) for field in schema], schema=schema
             )
 
     def _array(self, field: Any, entries: Sequence[Fields], rows: Sequence[Fields]) -> Any:
@@ -148,7 +151,7 @@ class TableSource(Source):
             return self._key.typed_array(keys) if self._key.is_typed else keys.cast(field.type)
         if field.name not in self._own:
             return self._layout.array(field.name, rows)
-        values = [one[self._own[field.name]] for one in entries]
+        values = [entry[self._own[field.name]] for entry in entries]
         if field.type == TIME:
             return pa.array(values, pa.timestamp("ms", "UTC")).cast(TIME)
         return pa.array(values, field.type)
@@ -156,13 +159,13 @@ class TableSource(Source):
     def _rows(self, entries: Sequence[Fields]) -> list[Fields]:
         """A value that is not text, or that the worker cannot decode, is in a column of its own."""
         return [
-            self._layout.fields_of(one["value"])
-            if "value" in one
-            else {"value_bytes": b64decode(one["value_base64"])}
-            for one in entries
+            self._layout.fields_of(entry["value"])
+            if "value" in entry
+            else {"value_bytes": b64decode(entry["value_base64"])}
+            for entry in entries
         ]
 
 
 def _keys(entries: Sequence[Fields]) -> Any:
-    keys = [one["key"] if "key" in one else b64decode(one["key_base64"]) for one in entries]
+    keys = [entry["key"] if "key" in entry else b64decode(entry["key_base64"]) for entry in entries]
     return pa.array(keys, pa.large_binary())

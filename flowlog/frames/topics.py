@@ -66,17 +66,17 @@ def committed_ranges(
     cluster: Cluster, topics: Collection[str], watch: Watch
 ) -> dict[str, dict[int, OffsetRange]]:
     """What can be read now, by topic and partition. Raises as `open_topics`."""
-    wanted = [one for topic in topics for one in offsets.partitions_of(cluster, topic)]
+    wanted = [part for topic in topics for part in offsets.partitions_of(cluster, topic)]
     written = offsets.end_offsets(cluster, wanted)
     ends, starts = (
         offsets.last_stable_offsets(cluster, wanted),
         offsets.start_offsets(cluster, wanted),
     )
-    if held := [str(one) for one in wanted if ends[one] < written[one]]:
+    if held := [str(part) for part in wanted if ends[part] < written[part]]:
         watch.warnings["open"] = f"an open transaction hides the last records of {', '.join(held)}"
     ranges: dict[str, dict[int, OffsetRange]] = {topic: {} for topic in topics}
-    for one in wanted:
-        ranges[one.topic][one.number] = OffsetRange(starts[one], max(starts[one], ends[one]))
+    for part in wanted:
+        ranges[part.topic][part.number] = OffsetRange(starts[part], max(starts[part], ends[part]))
     return ranges
 
 
@@ -107,13 +107,13 @@ class TopicSource(Source):
         """Whether some records have had no say in the columns."""
         self._known, self._has_learned = known, False
         self._as_stored: set[str] = set()
-        self._starts = {number: one.start for number, one in ranges.items()}
+        self._starts = {number: span.start for number, span in ranges.items()}
         self._is_from_end = known is not None and self.is_sampled
         watch.warnings |= {text: text for text in types.warnings}
 
     @property
     def schema(self) -> Any:
-        """It reads a sample when it is first used."""
+        """The topic's columns. It reads a sample when it is first used."""
         return self.columns.schema
 
     @cached_property
@@ -155,12 +155,12 @@ class TopicSource(Source):
     def is_narrowed_by(self, selection: Selection) -> bool:
         """Whether a scan may skip the first records."""
         asked = self.ranges if selection.offsets is None else selection.offsets
-        skips_some = any(one.start > self._starts.get(n, 0) for n, one in asked.items())
+        skips_some = any(span.start > self._starts.get(n, 0) for n, span in asked.items())
         return bool(skips_some or selection.since_ms or selection.field)
 
     def _columns_of(self, sample: list[Any]) -> RecordColumns:
         columns = RecordColumns(self.name, self._formats, self.options, self._types, sample)
-        values = [one for raw in sample for one in raw["value"].drop_null().to_pylist()]
+        values = [value for raw in sample for value in raw["value"].drop_null().to_pylist()]
         self._has_values = bool(values)
         is_unknown = (self.options.value, columns.reading.format) == ("auto", "bytes")
         if is_unknown and values and all(map(is_framed, values)):
@@ -221,11 +221,11 @@ class TopicSource(Source):
             return sample
         while True:
             heads, tails = {}, {}
-            for number, one in self.ranges.items():
-                heads[number] = OffsetRange(one.start, min(one.start + count, one.end))
-                tails[number] = OffsetRange(max(heads[number].end, one.end - count), one.end)
+            for number, span in self.ranges.items():
+                heads[number] = OffsetRange(span.start, min(span.start + count, span.end))
+                tails[number] = OffsetRange(max(heads[number].end, span.end - count), span.end)
             sample = [*self._some(heads), *self._some(tails)]
-            is_whole = all(one.record_count <= 2 * count for one in self.ranges.values())
+            is_whole = all(span.record_count <= 2 * count for span in self.ranges.values())
             if is_whole or any(raw["value"].null_count < len(raw) for raw in sample):
                 return sample
             count *= 16
@@ -235,9 +235,9 @@ class TopicSource(Source):
         parts = [Partition(self.name, number) for number in self.ranges]
         local, tails = offsets.local_start_offsets(self._cluster, parts), {}
         for part in parts:
-            one = self.ranges[part.number]
-            start = max(one.start, local.get(part, 0), one.end - count)
-            tails[part.number] = OffsetRange(min(start, one.end), one.end)
+            span = self.ranges[part.number]
+            start = max(span.start, local.get(part, 0), span.end - count)
+            tails[part.number] = OffsetRange(min(start, span.end), span.end)
         sample = list(self._some(tails))
         return sample if any(raw["value"].null_count < len(raw) for raw in sample) else []
 
@@ -250,10 +250,13 @@ class TopicSource(Source):
                     return
 
     def _learn(self, columns: RecordColumns, read: Callable[[], Iterable[Any]]) -> None:
-        """A new type may not hold the values that fitted the old one: then it reads again."""
+        """Widen the columns to hold what `read` gives.
+
+        A new type may not hold the values that fitted the old one: then it reads again.
+        """
         while True:
-            fitted = {(one.field.name, one.type) for raw in read() for one in columns.learn(raw)}
-            now = {name: one.type for name, one in columns.layout.columns.items()}
+            fitted = {(column.field.name, column.type) for raw in read() for column in columns.learn(raw)}
+            now = {name: column.type for name, column in columns.layout.columns.items()}
             if all(
                 old == now[name] or old.kind == "null" or now[name].kind in ("text", "json")
                 for name, old in fitted
@@ -293,11 +296,14 @@ class TopicSource(Source):
                     yield raw
 
     def _read(self, ranges: Mapping[int, OffsetRange]) -> Batches:
-        self._watch.total_count += sum(one.record_count for one in ranges.values())
+        self._watch.total_count += sum(span.record_count for span in ranges.values())
         return read_raw(self._cluster, self.name, ranges, self._watch)
 
     def _by(self, field: FieldRange, ranges: Mapping[int, OffsetRange]) -> Batches:
-        """It decodes only this field of the other records, so those have no say in other columns."""
+        """The records whose field is in this range.
+
+        It decodes only this field of the other records, so those have no say in other columns.
+        """
         columns = self.columns
         column = columns.layout.columns[field.column]
         key = *self._identity, columns.reading.format, column.key, repr(column.type)
@@ -374,7 +380,7 @@ def within(raw: Any, selection: Selection) -> Any:
 
 
 def in_threads(convert: Callable[[Any], Any], batches: Iterable[Any]) -> Batches:
-    """In order, and only a few batches ahead."""
+    """Convert batches in threads. They come in order, and only a few are read ahead."""
     pending = deque[Future[Any]]()
     pool = ThreadPoolExecutor(_THREADS, "flowlog-frames")
     try:

@@ -88,15 +88,15 @@ def _fitted_parts(described: DataType, stored: Any) -> Any:
     if not (described.fields and pa.types.is_struct(stored.type)):
         raise TypeError(f"a value is no {kind}")
     found = dict(zip(stored.type.names, stored.flatten(), strict=True))
-    names = [one.name for one in described.fields]
+    names = [field.name for field in described.fields]
     if (
-        not {one.name for one in described.fields if fills_in(described, one)}
+        not {field.name for field in described.fields if fills_in(described, field)}
         <= set(found)
         <= set(names)
     ):
         raise ValueError("a record has other fields")
     missing = pa.nulls(len(stored))
-    parts = [fitted_array(one.type, found.get(one.name, missing)) for one in described.fields]
+    parts = [fitted_array(field.type, found.get(field.name, missing)) for field in described.fields]
     return pa.StructArray.from_arrays(parts, names, mask=nulls)
 
 
@@ -155,19 +155,19 @@ def _scalar_array(described: DataType, values: Sequence[Any]) -> Any:
 
 def _nested_array(described: DataType, values: Sequence[Any], classes: set[type]) -> Any:
     if described.kind != "list" and (list in classes or described.omits_defaults):
-        values = [as_object(described, one) for one in values]
+        values = [as_object(described, value) for value in values]
         classes = set(map(type, values)) - {NoneType}
     if not classes <= ({list, tuple} if described.kind == "list" else {dict}):
         raise TypeError(f"a value is no {described.kind}")
     nulls, values = (
-        pa.array([one is None for one in values], pa.bool_()),
-        [one or {} for one in values],
+        pa.array([value is None for value in values], pa.bool_()),
+        [value or {} for value in values],
     )
     if described.kind == "record":
-        names = [one.name for one in described.fields]
+        names = [field.name for field in described.fields]
         if not set(names).issuperset(chain.from_iterable(values)):
             raise ValueError("an object has another field")
-        parts = [value_array(one.type, field_values(values, one.name)) for one in described.fields]
+        parts = [value_array(field.type, field_values(values, field.name)) for field in described.fields]
         return pa.StructArray.from_arrays(parts, names, mask=nulls)
     offsets = pa.array(list(accumulate(map(len, values), initial=0)), pa.int32())
     firsts = value_array(described.items[0], list(chain.from_iterable(values)))
@@ -195,4 +195,4 @@ def field_values(objects: Sequence[dict[str, Any]], name: str) -> list[Any]:
 
 
 def _each(convert: Any, values: Sequence[Any]) -> list[Any]:
-    return [None if one is None else convert(one) for one in values]
+    return [None if value is None else convert(value) for value in values]
