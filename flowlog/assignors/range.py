@@ -19,9 +19,13 @@ def assign(group: GroupSpec) -> Assignment:
             continue
         share, extras = divmod(group.topics[topic_id].partition_count, len(members))
         next_partition = 0
-        for index, member_id in enumerate(sorted(members, key=lambda member: _place(group, member))):
+        for index, member_id in enumerate(
+            sorted(members, key=lambda member: _place(group, member))
+        ):
             end = next_partition + share + (index < extras)
-            assignment[member_id].update((topic_id, partition) for partition in range(next_partition, end))
+            assignment[member_id].update(
+                (topic_id, partition) for partition in range(next_partition, end)
+            )
             next_partition = end
     return assignment
 

@@ -53,7 +53,9 @@ Score: TypeAlias = Callable[[str, Unit], bytes]
 
 def assign(group: GroupSpec) -> Assignment:
     assignment: Assignment = {member_id: set() for member_id in group.members}
-    current = {partition: member_id for member_id, owned in kept(group).items() for partition in owned}
+    current = {
+        partition: member_id for member_id, owned in kept(group).items() for partition in owned
+    }
     for members, units in _pools(group):
         for unit, member_id in _assign_pool(group, members, units, current).items():
             assignment[member_id].update(unit.partitions())
@@ -75,7 +77,7 @@ def _pools(group: GroupSpec) -> Iterator[tuple[tuple[str, ...], list[Unit]]]:
         name = group.topics[topics[0]].name
         for partition in range(max(group.topics[t].partition_count for t in topics)):
             with_partition = tuple(t for t in topics if partition < group.topics[t].partition_count)
-            pools[members].append(Unit(name, partition, here))
+            pools[members].append(Unit(name, partition, with_partition))
     for members in sorted(pools):
         yield members, sorted(pools[members])
 
@@ -149,9 +151,9 @@ def _shed(holders: Holders, room: _Room, sizes: Counter[str], score: Score) -> N
     Take from the member's most over-represented sub-topologies, so those spread evenly too. Within
     one, take the units for which underloaded members hash highest.
     """
-    short = [member for member in room.members_with_room() if room.loads[member] < room.share] or list(
-        room.members_with_room()
-    )
+    short = [
+        member for member in room.members_with_room() if room.loads[member] < room.share
+    ] or list(room.members_with_room())
     for member_id in sorted(room.loads):
         excess = room.excess(member_id)
         if not excess:

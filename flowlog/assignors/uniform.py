@@ -46,7 +46,11 @@ def _same_topics(group: GroupSpec) -> Assignment:
 
 def _free(group: GroupSpec, assignment: Assignment) -> list[Partition]:
     taken = set().union(*assignment.values())
-    everything = ((topic_id, number) for topic_id in sorted(group.topics) for number in group.partitions(topic_id))
+    everything = (
+        (topic_id, number)
+        for topic_id in sorted(group.topics)
+        for number in group.partitions(topic_id)
+    )
     return [partition for partition in everything if partition not in taken]
 
 

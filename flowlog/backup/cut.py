@@ -122,7 +122,11 @@ class CutTaker:
     def states(self) -> dict[int, Answer]:
         """The brokers that answer, with their logs."""
         found = self._ask(self._nodes, with_logs=True).values()
-        raise_worst(outcome for outcome in found if isinstance(outcome, ClientError) and not is_transient(outcome))
+        raise_worst(
+            outcome
+            for outcome in found
+            if isinstance(outcome, ClientError) and not is_transient(outcome)
+        )
         return {answer.node_id: answer for answer in found if isinstance(answer, Answer)}
 
     def announce(self, completed: CompletedBackup) -> list[Answer]:
@@ -147,7 +151,9 @@ class CutTaker:
 
     def _logs(self, answers: Mapping[int, Answer], described: Answer) -> list[LogCut]:
         """Check that each partition was reported by its leader, and by no other broker."""
-        if any(answer.brokers.keys() != answers.keys() for answer in (*answers.values(), described)):
+        if any(
+            answer.brokers.keys() != answers.keys() for answer in (*answers.values(), described)
+        ):
             raise DisturbedError("a broker has joined or left")
         if not described.metadata:
             raise DisturbedError("the metadata is being changed")
@@ -162,7 +168,9 @@ class CutTaker:
             for partition in topic.partitions:
                 state = claims.pop((partition.leader, topic.topic_id, partition.index), None)
                 if state is None or state.leader_epoch != partition.leader_epoch:
-                    raise DisturbedError(f"{topic.name}-{partition.index} is offline or has no leader")
+                    raise DisturbedError(
+                        f"{topic.name}-{partition.index} is offline or has no leader"
+                    )
                 logs.append(LogCut(topic.name, state, partition.leader))
         if claims:
             raise DisturbedError("the brokers disagree on topics or leaders")
@@ -187,7 +195,10 @@ class CutTaker:
             topics=(), backup_question=msgspec.msgpack.encode(question)
         )
         found = self._wire.call_each(dict.fromkeys(targets, request), VERSIONS).items()
-        return {to: outcome if isinstance(outcome, ClientError) else _answer(to, outcome) for to, outcome in found}
+        return {
+            to: outcome if isinstance(outcome, ClientError) else _answer(to, outcome)
+            for to, outcome in found
+        }
 
 
 def _answer(target: Target, response: Any) -> Answer:

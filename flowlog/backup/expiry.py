@@ -51,7 +51,9 @@ class ExpiryCheck:
         """What will be deleted, and the remedy; "" if nothing will."""
         losses = [f"records of {', '.join(sorted(self._topics))}"] if self._topics else []
         kept_ms = self._config.integer("offsets.retention.minutes") * 60_000
-        has_offsets = any(copy.pieces for copy in self._manifest.partitions if copy.topic == OFFSETS_TOPIC)
+        has_offsets = any(
+            copy.pieces for copy in self._manifest.partitions if copy.topic == OFFSETS_TOPIC
+        )
         if has_offsets and self._now_ms - self._manifest.time_ms > kept_ms:
             losses.append("the offsets of groups without members")
         if not losses:

@@ -115,7 +115,9 @@ def _check_room(
     manifest: Manifest, data_dir: Path, tiered: Collection[str], *, has_store: bool
 ) -> None:
     remote = (copy for copy in manifest.partitions if has_store and copy.topic in tiered)
-    size_bytes = manifest.size_bytes - sum(piece.size_bytes for copy in remote for piece in copy.pieces)
+    size_bytes = manifest.size_bytes - sum(
+        piece.size_bytes for copy in remote for piece in copy.pieces
+    )
     if (free_bytes := shutil.disk_usage(data_dir).free) < size_bytes:
         raise ConfigError(
             f"the backup has {size_bytes:,} bytes for the disk, and {data_dir} has room for"
@@ -232,7 +234,9 @@ async def _write_logs(
             log = partition.log
             is_tiered = log.config.remote_storage_enable
             offloader = Offloader(partition, prefix) if prefix and is_tiered else None
-            first_offset = min([copy.start_offset, *(first.start_offset for first in copy.pieces[:1])])
+            first_offset = min(
+                [copy.start_offset, *(first.start_offset for first in copy.pieces[:1])]
+            )
             if first_offset:
                 log.truncate_fully_and_start_at(first_offset)
             log.append_times.late_below = copy.end_offset

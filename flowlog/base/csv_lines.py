@@ -36,7 +36,10 @@ def _csv_cells(texts: Texts, keeps_formulas: bool) -> list[str]:
         texts = [text and without_formula(text) for text in texts]
     if any(character in whole for character in _SPECIAL):
         needs_quotes = _NEEDS_QUOTES.search
-        texts = ['"' + text.replace('"', '""') + '"' if text and needs_quotes(text) else text for text in texts]
+        texts = [
+            '"' + text.replace('"', '""') + '"' if text and needs_quotes(text) else text
+            for text in texts
+        ]
     elif len(present) == len(texts) and texts is given:
         return present
     return ["" if text is None else text or '""' for text in texts]

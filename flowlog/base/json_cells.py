@@ -20,7 +20,9 @@ def cell_texts(values: Iterable[Any]) -> list[str | None]:
     cells = lines.decode().split("\n")[:-1]
     if b'"' not in lines and b"null" not in lines:
         return list(cells)
-    return [None if cell == "null" else _unquoted(cell) if cell[0] == '"' else cell for cell in cells]
+    return [
+        None if cell == "null" else _unquoted(cell) if cell[0] == '"' else cell for cell in cells
+    ]
 
 
 def _unquoted(cell: str) -> str:

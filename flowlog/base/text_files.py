@@ -301,12 +301,18 @@ def _encoding_of(sample: bytes, named: str | None) -> str:
         if sample.startswith("\ufeff".encode(encoding)):
             return encoding
     if named is None:
-        candidates = [candidate for candidate in _WIDE_ENCODINGS if b"\0" in sample and _fits(sample, candidate)]
+        candidates = [
+            candidate
+            for candidate in _WIDE_ENCODINGS
+            if b"\0" in sample and _fits(sample, candidate)
+        ]
     elif (named := check_encoding(named)) in ("utf-16", "utf-32"):
         candidates = [f"{named}-le", f"{named}-be"]
     else:
         return named.removesuffix("-sig")
-    return max(candidates, key=lambda candidate: _ascii_count(_decoded(sample, candidate)), default="utf-8")
+    return max(
+        candidates, key=lambda candidate: _ascii_count(_decoded(sample, candidate)), default="utf-8"
+    )
 
 
 def _fits(sample: bytes, encoding: str) -> bool:

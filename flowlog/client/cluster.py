@@ -182,7 +182,11 @@ class Cluster:
 
     def _coordinators(self, topic: str) -> dict[int, int]:
         known = self.metadata().topics.get(topic)
-        leaders = {index: partition.leader for index, partition in known.partitions.items()} if known else {}
+        leaders = (
+            {index: partition.leader for index, partition in known.partitions.items()}
+            if known
+            else {}
+        )
         if offline := [number for number, leader in leaders.items() if leader < 0]:
             raise _incomplete(f"{topic}-{min(offline)} has no leader")
         return leaders
@@ -231,7 +235,9 @@ def _topic(row: Any) -> Row:
         nodes = {"replicas": list(p.replica_nodes), "isrs": list(p.isr_nodes)}
         return Row(id=p.partition_index, leader=p.leader_id, **nodes, error=_error_of(p))
 
-    partitions = {partition_row.partition_index: partition(partition_row) for partition_row in row.partitions}
+    partitions = {
+        partition_row.partition_index: partition(partition_row) for partition_row in row.partitions
+    }
     return Row(topic=row.name, partitions=dict(sorted(partitions.items())), error=_error_of(row))
 
 

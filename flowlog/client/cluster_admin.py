@@ -114,7 +114,9 @@ class QuorumState(NamedTuple):
     @property
     def time_ms(self) -> int | None:
         """The leader's clock: it gives the present as the time of its own last fetch."""
-        return next((member.fetched_ms for member in self.members if member.node_id == self.leader), None)
+        return next(
+            (member.fetched_ms for member in self.members if member.node_id == self.leader), None
+        )
 
     def problems(self, now_ms: int) -> list[Problem]:
         """Voters that have not fetched recently, or that came back with another folder.
@@ -159,7 +161,9 @@ class ClusterState:
         adding = {(move.topic, move.partition): move.adding for move in self.moves}
         for partition in self.partitions:
             name = f"{partition.topic}-{partition.partition}"
-            holders = set(partition.replicas) - set(adding.get((partition.topic, partition.partition), ()))
+            holders = set(partition.replicas) - set(
+                adding.get((partition.topic, partition.partition), ())
+            )
             if partition.leader is None:
                 detail = f"no leader; replicas on {_numbers(partition.replicas)}"
                 if awaited := self.awaited.get((partition.topic, partition.partition)):
@@ -251,7 +255,9 @@ class ClusterAdmin:
         if (tiers := broker_tiers(self._wire, broker.address, {})) is None:
             return []
         led = {f"{tiered.topic}-{tiered.partition}": tiered for tiered in tiers.partitions}
-        failing = tiers.problems | {name: tiered.problem for name, tiered in led.items() if tiered.problem}
+        failing = tiers.problems | {
+            name: tiered.problem for name, tiered in led.items() if tiered.problem
+        }
         if tiers.store in failing:  # That explains the others.
             failing = {tiers.store: failing[tiers.store]}
         return [
@@ -319,7 +325,11 @@ class ClusterAdmin:
         """
         away = {broker.node_id for broker in brokers if broker.is_away}
         running = {broker.node_id for broker in brokers} - away
-        offline = {(partition.topic, partition.partition): partition for partition in partitions if partition.leader is None}
+        offline = {
+            (partition.topic, partition.partition): partition
+            for partition in partitions
+            if partition.leader is None
+        }
         if not (away and offline):
             return {}
         awaited: dict[TopicPartition, Collection[int]] = {}
@@ -493,7 +503,10 @@ class ClusterAdmin:
 
     def throttle(self, wanted: Mapping[TopicPartition, Replicas], rate: int) -> None:
         """Limit what each broker sends and receives to fill these replicas, in bytes a second."""
-        replicas = {(partition.topic, partition.partition): partition.replicas for partition in self.describe().partitions}
+        replicas = {
+            (partition.topic, partition.partition): partition.replicas
+            for partition in self.describe().partitions
+        }
         listed: dict[tuple[str, str], list[str]] = {}
         for (topic, index), targets in wanted.items():
             sources = sorted({*replicas.get((topic, index), ()), *targets})  # Any may come to lead.

@@ -71,9 +71,13 @@ def _ask_together(cluster: Cluster, groups: Collection[str]) -> dict[str, Commit
     )
     requests = {address: m.OffsetFetchRequest(groups=own) for address, own in rows.items()}
     responses = without_errors(cluster.wire.call_each(requests, (8, 9))).values()
-    answered = (group for response in responses for group in response.groups if not group.error_code)
+    answered = (
+        group for response in responses for group in response.groups if not group.error_code
+    )
     return {group.group_id: _by_partition(entries_in(group)) for group in answered}
 
 
 def _by_partition(entries: Iterable[OffsetEntry]) -> Commits:
-    return {Partition(entry.topic, entry.partition): entry for entry in entries if entry.offset >= 0}
+    return {
+        Partition(entry.topic, entry.partition): entry for entry in entries if entry.offset >= 0
+    }

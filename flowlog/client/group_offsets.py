@@ -161,7 +161,11 @@ def topic_readers(cluster: Cluster, topic: str) -> tuple[TopicReader, ...]:
         if committed.keys() & partitions:
             offsets = {partition: committed.get(partition) for partition in partitions}
             lags = partition_lags(cluster, offsets, {}, now_ms=SystemClock().now_ms())
-            readers.append(TopicReader(group.group_id, group.state, sum(partition_lag.lag for partition_lag in lags)))
+            readers.append(
+                TopicReader(
+                    group.group_id, group.state, sum(partition_lag.lag for partition_lag in lags)
+                )
+            )
     return tuple(readers)
 
 

@@ -53,12 +53,16 @@ def list_share_groups(cluster: Cluster) -> tuple[GroupSummary, ...]:
         requests = dict.fromkeys(cluster.known_addresses(), request)
         found = cluster.wire.call_each(requests, (5, 5), checking("list share groups")).items()
         # A broker that lacks this version is older than share groups.
-        served = {node: outcome for node, outcome in found if getattr(outcome, "code", "") != UNSUPPORTED}
+        served = {
+            node: outcome for node, outcome in found if getattr(outcome, "code", "") != UNSUPPORTED
+        }
         rows = (row for response in without_errors(served).values() for row in response.groups)
         return [GroupSummary(r.group_id, r.group_state.lower(), r.group_type.lower()) for r in rows]
 
     groups = cluster.ask_coordinators("__consumer_offsets", ask)
-    return tuple(sorted((group for group in groups if group.type == SHARE), key=lambda group: group.group_id))
+    return tuple(
+        sorted((group for group in groups if group.type == SHARE), key=lambda group: group.group_id)
+    )
 
 
 def describe_share_group(cluster: Cluster, group_id: str) -> GroupDetail | None:
@@ -98,7 +102,9 @@ def share_lag_rows(
     offsets = share_offsets(cluster, group.group_id)
     starts = {partition: progress.start_offset for partition, progress in offsets.items()}
     owners = {
-        partition: ",".join(member.member_id for member in group.members if partition in member.partitions)
+        partition: ",".join(
+            member.member_id for member in group.members if partition in member.partitions
+        )
         for partition in offsets
     }
     lags = [

@@ -15,10 +15,16 @@ def transactional_ids(cluster: Cluster, ranges: Mapping[Partition, OffsetRange])
 
     It has "" for a producer that has none, or that the cluster has forgotten.
     """
-    producers = {producer_id for part, held in ranges.items() for producer_id in _producers(cluster, part, held)}
+    producers = {
+        producer_id
+        for part, held in ranges.items()
+        for producer_id in _producers(cluster, part, held)
+    }
     wanted = tuple(producer_id for producer_id in producers if producer_id is not None)
     listed = TransactionAdmin(cluster).list_transactions(Filters((), wanted)) if wanted else ()
-    ids: dict[int | None, str] = {listing.producer_id: listing.transactional_id for listing in listed}
+    ids: dict[int | None, str] = {
+        listing.producer_id: listing.transactional_id for listing in listed
+    }
     return {ids.get(producer_id, "") for producer_id in producers}
 
 

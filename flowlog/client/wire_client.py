@@ -207,7 +207,9 @@ class WireClient:
         """Send each target its request, all at once. Returns their responses or `ClientError`s."""
         with self._router() as brokers:
             attempt = partial(self._attempt, brokers, versions=versions, check=check)
-            return self._finish(brokers, {to: attempt(to, request) for to, request in requests.items()})
+            return self._finish(
+                brokers, {to: attempt(to, request) for to, request in requests.items()}
+            )
 
     def coordinators(self, kind: int, keys: Collection[str]) -> dict[str, Any]:
         """The `Address` of each coordinator as of now, or the `ClientError` that says why there is none."""
@@ -277,7 +279,9 @@ class WireClient:
     def _finish(self, brokers: Brokers, attempts: Mapping[K, Attempt]) -> dict[K, Any]:
         """Once a request has found its broker, its link keeps the time limit."""
         polls = {key: attempt.poll for key, attempt in attempts.items()}
-        return self._poll_all(brokers, polls, lambda: all(sent.pending for sent in attempts.values()))
+        return self._poll_all(
+            brokers, polls, lambda: all(sent.pending for sent in attempts.values())
+        )
 
     def _poll_all(
         self,
@@ -319,7 +323,9 @@ class WireClient:
                 raise error
         reasons = [failure.reasons for failure in failures if isinstance(failure, UnreachableError)]
         if is_final and len(reasons) == len(failures) > 0 and (is_late or not self.has_connected):
-            raise UnreachableError({address: by_address[address] for by_address in reasons for address in by_address})
+            raise UnreachableError(
+                {address: by_address[address] for by_address in reasons for address in by_address}
+            )
         if is_late and failures and failures[0].code == CANNOT_CONNECT:
             raise failures[0]
         if is_late:

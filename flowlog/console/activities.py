@@ -103,12 +103,16 @@ class Activities:
         app = group.summary.group_id
         with self._locks[app]:
             now_s = time.monotonic()
-            kept = [reading for reading in self._readings.get(app, ()) if now_s - reading[0] < SPAN_S]
+            kept = [
+                reading for reading in self._readings.get(app, ()) if now_s - reading[0] < SPAN_S
+            ]
             if kept and now_s - kept[-1][0] < SHARED_S:
                 return kept[-1][1]
             members = admin_of(self._cluster).members(app)
             commits = (group.commits or {}).values() if members else ()
-            positions = [p for commit in commits if (p := decode_position(commit.metadata, commit.offset))]
+            positions = [
+                p for commit in commits if (p := decode_position(commit.metadata, commit.offset))
+            ]
             before = kept[0][1] if kept else None
             access = self._cluster.settings.http
             others = other_addresses(admin_of(self._cluster), app, members, positions)
@@ -128,7 +132,9 @@ class Activities:
 
 def _without_steps(app: str, groups: Mapping[str, GroupSample]) -> GroupSample:
     """An app with only connectors has no group of its own. Its lag is that of its sinks."""
-    own = [group for name, group in groups.items() if name.startswith(f"{name_and_version(app)[0]}.")]
+    own = [
+        group for name, group in groups.items() if name.startswith(f"{name_and_version(app)[0]}.")
+    ]
     sinks = [group for group in own if group.summary.group_id.endswith("-sink")]
     is_known = all(sink.lag().lag is not None for sink in sinks)
     lags = {part: lag for sink in sinks for part, lag in sink.lags.items() if is_known}

@@ -216,7 +216,11 @@ class _Parameters:
     def __init__(self, function: Callable[..., Any], own_count: int = 1) -> None:
         types = get_type_hints(function, include_extras=True)
         fields: list[Any] = [
-            (parameter.name, types[parameter.name], *(() if parameter.default is parameter.empty else (parameter.default,)))
+            (
+                parameter.name,
+                types[parameter.name],
+                *(() if parameter.default is parameter.empty else (parameter.default,)),
+            )
             for parameter in list(inspect.signature(function).parameters.values())[own_count:]
         ]
         self._lists = {

@@ -43,10 +43,17 @@ class Lag(NamedTuple):
     def of(cls, unread: Collection[Unread]) -> Lag:
         """The records of all these partitions, and the longest wait that is known."""
         count = sum(backlog.count for backlog in unread)
-        waits = [backlog.waited_s for backlog in unread if backlog.count and backlog.waited_s is not None]
-        is_bound = any(backlog.count and (backlog.is_lower_bound or backlog.waited_s is None) for backlog in unread)
+        waits = [
+            backlog.waited_s for backlog in unread if backlog.count and backlog.waited_s is not None
+        ]
+        is_bound = any(
+            backlog.count and (backlog.is_lower_bound or backlog.waited_s is None)
+            for backlog in unread
+        )
         waited_s = max(waits, default=None if count else 0.0)
-        return cls(count, waited_s, bool(waits) and is_bound, sum(backlog.deleted for backlog in unread))
+        return cls(
+            count, waited_s, bool(waits) and is_bound, sum(backlog.deleted for backlog in unread)
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +76,8 @@ class GroupSample:
     @property
     def is_app(self) -> bool:
         return any(
-            (commit.metadata or "").startswith(APP_COMMIT) for commit in (self.commits or {}).values()
+            (commit.metadata or "").startswith(APP_COMMIT)
+            for commit in (self.commits or {}).values()
         )
 
     @property
@@ -278,7 +286,9 @@ def _measure_rates(sample: Sample, before: Sample) -> None:
     by_topic = grouped((advance.partition.topic, advance) for advance in written)
     topics = dict.fromkeys(part.topic for part in sample.ends if part in before.ends)
     sample.rates = {topic: rate(by_topic.get(topic, ())) for topic in topics}
-    sample.bound_topics = {advance.partition.topic for advance in written if not tallies[advance].is_exact}
+    sample.bound_topics = {
+        advance.partition.topic for advance in written if not tallies[advance].is_exact
+    }
     groups = dict(sample.groups)
     for name, own in read.items():
         is_bound = not all(tallies[advance].is_exact for advance in own)

@@ -61,7 +61,9 @@ class Scan:
         Raises:
             ClientError: as `BoundedReader.poll`.
         """
-        page = Page(left={part: offsets for part, offsets in ranges.items() if offsets.record_count > 0})
+        page = Page(
+            left={part: offsets for part, offsets in ranges.items() if offsets.record_count > 0}
+        )
         found: dict[Partition, list[Document]] = {part: [] for part in page.left}
         started_s, size = time.monotonic(), self.limit
         while wanted := [p for p in page.left if len(found[p]) < self.limit]:
@@ -122,4 +124,6 @@ class Scan:
                     has_room = self.backwards or len(documents) <= self.limit
                     if has_room and self.matches(record):
                         documents.append(self.show(record))
-        return {p: list(reversed(matches) if self.backwards else matches) for p, matches in kept.items()}
+        return {
+            p: list(reversed(matches) if self.backwards else matches) for p, matches in kept.items()
+        }

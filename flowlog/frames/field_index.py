@@ -59,7 +59,9 @@ class IndexedScan:
         self._greatest: dict[int, int] = {}
         self._unchecked: dict[int, _Checkpoint] = {}
         for number, wanted in ranges.items():
-            known = [checkpoint for checkpoint in index.get(number, ()) if checkpoint.offset < wanted.end]
+            known = [
+                checkpoint for checkpoint in index.get(number, ()) if checkpoint.offset < wanted.end
+            ]
             skipped = known[: bisect_left(known, low, key=attrgetter("greatest"))]
             if skipped and skipped[-1].offset >= wanted.start:
                 self.ranges[number] = OffsetRange(skipped[-1].offset, wanted.end)

@@ -31,7 +31,9 @@ def cutting_nanoseconds(described: DataType) -> DataType:
     return replace(
         described,
         items=tuple(map(cutting_nanoseconds, described.items)),
-        fields=tuple(replace(field, type=cutting_nanoseconds(field.type)) for field in described.fields),
+        fields=tuple(
+            replace(field, type=cutting_nanoseconds(field.type)) for field in described.fields
+        ),
     )
 
 

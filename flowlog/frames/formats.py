@@ -214,7 +214,11 @@ class Formats:
         """The declared type, combined with those of the schemas that the sample names."""
         # In Protobuf, the bytes after the id choose the message.
         examples = {framed[: HEAD_BYTES + 2]: framed for framed in sample if is_framed(framed)}
-        found = {id(described): described for data in examples.values() if (described := _attempt(self._type, data))}
+        found = {
+            id(described): described
+            for data in examples.values()
+            if (described := _attempt(self._type, data))
+        }
         own = combined(list(map(for_columns, found.values())), are_alternatives=True)[0]
         return combined([declared, own])[0]
 
@@ -345,7 +349,9 @@ def _debezium_converter(declared: PartType) -> Callable[[Any, Any], dict[str, An
         kind: Any = bytes if is_bytes else _DEBEZIUM_TIMES.get(meaning, Any)
         return convert(name, value, type_of(kind), schema)
 
-    return lambda row, schemas: {n: cell(n, stored, schemas.get(n, {})) for n, stored in row.items()}
+    return lambda row, schemas: {
+        n: cell(n, stored, schemas.get(n, {})) for n, stored in row.items()
+    }
 
 
 def _json_or_text(data: bytes) -> Any:

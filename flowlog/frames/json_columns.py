@@ -37,7 +37,9 @@ def json_reader(columns: Sequence[ValueColumn], known: Collection[str] | None) -
     skipped = scalar_reader(Kind.ANY, is_kept=False)
     fields = {key: skipped.shaped(name=key) for key in known or ()}
     for column in columns:
-        fields[column.key] = _nullable(column.type).shaped(name=column.key, is_required=column.has_default)
+        fields[column.key] = _nullable(column.type).shaped(
+            name=column.key, is_required=column.has_default
+        )
     return record_reader(list(fields.values())).shaped(is_closed=known is not None)
 
 
@@ -55,7 +57,9 @@ def _reader(described: DataType) -> ArrayReader:
             return map_reader(scalar_reader(Kind.TEXT), _nullable(described.items[1]))
         case "record":
             fields = [
-                _nullable(field.type).shaped(name=field.name, is_required=fills_in(described, field))
+                _nullable(field.type).shaped(
+                    name=field.name, is_required=fills_in(described, field)
+                )
                 for field in described.fields
             ]
             return record_reader(fields).shaped(is_closed=True)

@@ -80,7 +80,9 @@ class PublishedTypes:
                 f" that app's topic whose name ends in {TYPES_SUFFIX}"
             )
         if problems := [
-            str(outcome) for outcome in unread.values() if not declared or outcome.code != NOT_ALLOWED
+            str(outcome)
+            for outcome in unread.values()
+            if not declared or outcome.code != NOT_ALLOWED
         ]:
             found.warnings.append(
                 f"types that an app declares for {topic} may be missing: {'; '.join(problems[:3])}"
@@ -127,7 +129,9 @@ class PublishedTypes:
     @cached_property
     def _logs(self) -> dict[str, Any]:
         """The entries of each log, or its error."""
-        names = sorted(topic for topic in self._cluster.topic_names() if topic.endswith(TYPES_SUFFIX))
+        names = sorted(
+            topic for topic in self._cluster.topic_names() if topic.endswith(TYPES_SUFFIX)
+        )
         if not names:
             return {}
         if self._known is None:

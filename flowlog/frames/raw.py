@@ -48,7 +48,11 @@ def read_raw(
     Raises:
         FlowlogError: RECORDS_DELETED, RECORDS_DAMAGED, TIMED_OUT, or the cluster's refusal.
     """
-    left = {Partition(topic, number): offsets for number, offsets in ranges.items() if offsets.record_count > 0}
+    left = {
+        Partition(topic, number): offsets
+        for number, offsets in ranges.items()
+        if offsets.record_count > 0
+    }
     if not left:
         return
     read = _by_messages if codec is None or unsupported(cluster.settings) else _directly
@@ -82,7 +86,9 @@ def _directly(cluster: Cluster, ranges: Mapping[Partition, OffsetRange], watch: 
         _Collector(min(ranges).topic),
     )
     with closing(Fetcher(cluster.settings, timeout_s=cluster.timeout_s)) as fetcher:
-        fetcher.assign({(part.topic, part.number): offsets.start for part, offsets in ranges.items()})
+        fetcher.assign(
+            {(part.topic, part.number): offsets.start for part, offsets in ranges.items()}
+        )
         while count := _left_count(bounds):
             started_s = time.monotonic()
             fetched = fetcher.poll_batches(POLL_S, limit_bytes=BATCH_BYTES)

@@ -115,7 +115,11 @@ class RecordColumns:
     def schema(self) -> Any:
         """The values' columns, then the record's."""
         return pa.schema(
-            [*(column.field for column in self.layout.columns.values()), self._key.field, *_OWN.items()]
+            [
+                *(column.field for column in self.layout.columns.values()),
+                self._key.field,
+                *_OWN.items(),
+            ]
         )
 
     def copy(self) -> RecordColumns:
@@ -129,7 +133,9 @@ class RecordColumns:
         """See `Layout.presume_unmixed`."""
         if any(caveat.kind for caveat in self.layout.caveats()):
             plan = self.plan(None, True, "null")
-            self.layout.presume_unmixed([row for raw in sample for row in self._rows(raw, plan, {})])
+            self.layout.presume_unmixed(
+                [row for raw in sample for row in self._rows(raw, plan, {})]
+            )
 
     def plan(self, names: Sequence[str] | None, finds_new_fields: bool, on_error: OnError) -> Plan:
         """The plan for a scan of these columns, or all."""

@@ -50,7 +50,9 @@ NOTHING: Final = ArrayReader(Shape(Kind.NOTHING), lambda column: pa.nulls(column
 
 def scalar_reader(kind: Kind, is_kept: bool = True) -> ArrayReader:
     stored, final = _TYPES.get(kind, (pa.int64(), pa.int64()))
-    return ArrayReader(Shape(kind, is_kept=is_kept), lambda column: _array(stored, column).cast(final))
+    return ArrayReader(
+        Shape(kind, is_kept=is_kept), lambda column: _array(stored, column).cast(final)
+    )
 
 
 def record_reader(fields: Sequence[ArrayReader], is_kept: bool = True) -> ArrayReader:

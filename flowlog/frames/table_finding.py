@@ -27,5 +27,7 @@ def find_tables(cluster: Cluster) -> tuple[dict[tuple[str, str], tuple[str, str]
         if worker.report
         for table in worker.report.graph.listed_tables
     }
-    silent = [name for name, app in named.items() if not any(member.report for member in app.workers)]
+    silent = [
+        name for name, app in named.items() if not any(member.report for member in app.workers)
+    ]
     return addresses, {name: named[name].workers[0].problem for name in silent}

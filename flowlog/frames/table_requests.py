@@ -59,7 +59,9 @@ class TableRequests:
         firsts = self._batches(BatchRequest(read))
         page: list[Fields] = []
         request_count = self._request_count
-        for _, entry in merge(*(self._partition(read, first) for first in firsts), key=itemgetter(0)):
+        for _, entry in merge(
+            *(self._partition(read, first) for first in firsts), key=itemgetter(0)
+        ):
             page.append(entry)
             # Each answer has a bounded size, however large the rows are.
             if len(page) == PAGE_ROWS or self._request_count > request_count + _PAGE_REQUESTS:

@@ -255,7 +255,9 @@ class TopicSource(Source):
         A new type may not hold the values that fitted the old one: then it reads again.
         """
         while True:
-            fitted = {(column.field.name, column.type) for raw in read() for column in columns.learn(raw)}
+            fitted = {
+                (column.field.name, column.type) for raw in read() for column in columns.learn(raw)
+            }
             now = {name: column.type for name, column in columns.layout.columns.items()}
             if all(
                 old == now[name] or old.kind == "null" or now[name].kind in ("text", "json")

@@ -167,7 +167,9 @@ def _nested_array(described: DataType, values: Sequence[Any], classes: set[type]
         names = [field.name for field in described.fields]
         if not set(names).issuperset(chain.from_iterable(values)):
             raise ValueError("an object has another field")
-        parts = [value_array(field.type, field_values(values, field.name)) for field in described.fields]
+        parts = [
+            value_array(field.type, field_values(values, field.name)) for field in described.fields
+        ]
         return pa.StructArray.from_arrays(parts, names, mask=nulls)
     offsets = pa.array(list(accumulate(map(len, values), initial=0)), pa.int32())
     firsts = value_array(described.items[0], list(chain.from_iterable(values)))

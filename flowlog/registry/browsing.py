@@ -24,7 +24,9 @@ class StoredSubjects:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._latest = store.read(lambda state: {version.subject: version for version in state.all_versions()})
+        self._latest = store.read(
+            lambda state: {version.subject: version for version in state.all_versions()}
+        )
 
     def subjects(self) -> list[str]:
         return sorted(self._latest)
@@ -34,7 +36,9 @@ class StoredSubjects:
         return visible_subjects(actor, self._store, subjects)
 
     def versions(self, subject: str) -> list[int]:
-        return [version.version for version in self._store.read(lambda state: state.existing(subject))]
+        return [
+            version.version for version in self._store.read(lambda state: state.existing(subject))
+        ]
 
     def version(self, subject: str, number: int) -> Version:
         if number == LATEST and subject in self._latest:

@@ -100,7 +100,9 @@ class _AnnotationReader:
         if origin is Annotated:
             return reduce(_with_note, arguments[1:], self.read(arguments[0]))
         if origin in (typing.Union, types.UnionType):
-            return union_of(self.read(argument) for argument in arguments if argument is not msgspec.UnsetType)
+            return union_of(
+                self.read(argument) for argument in arguments if argument is not msgspec.UnsetType
+            )
         if origin is Literal:
             return _choice([argument for argument in arguments if argument is not None]).optional(
                 None in arguments
@@ -160,7 +162,11 @@ class _AnnotationReader:
     def _spelling(self, kind: Kind) -> str:
         if kind != "bytes":
             return "iso8601" if kind == "duration" else ""
-        configs = [enclosing.model_config for enclosing in self._enclosing if hasattr(enclosing, "model_config")]
+        configs = [
+            enclosing.model_config
+            for enclosing in self._enclosing
+            if hasattr(enclosing, "model_config")
+        ]
         return str(configs[-1].get("ser_json_bytes", "utf8")) if configs else "utf8"
 
     def _field(self, cls: Any, owner: Any, field: ClassField) -> DataField:
@@ -199,12 +205,16 @@ class _AnnotationReader:
                 return None
             is_set = isinstance(field.default, abc.Set)
             return json.dumps(
-                sorted(plain, key=lambda element: (len(str(element)), str(element))) if is_set else plain
+                sorted(plain, key=lambda element: (len(str(element)), str(element)))
+                if is_set
+                else plain
             )
         made = self.read(field.factory) if isinstance(field.factory, type) else ANY_JSON
         if made.kind != "record" or made.form != "object":
             return {"list": "[]", "set": "[]", "map": "{}"}.get(made.kind)
-        fixed = {inner.stored_name: json.loads(inner.default) for inner in made.fields if inner.default}
+        fixed = {
+            inner.stored_name: json.loads(inner.default) for inner in made.fields if inner.default
+        }
         return json.dumps(fixed) if len(fixed) == len(made.fields) and not made.tag else None
 
     def _dump(self, value: Any) -> Any:

@@ -94,7 +94,9 @@ def _decimal_type(described: DataType, use: ArrowUse) -> Any:
 
 def record_of_arrow(fields: Iterable[Any]) -> DataType:
     """The type of the rows of a schema, or of a struct."""
-    return DataType("record", fields=tuple(DataField(field.name, _of_field(field)) for field in fields))
+    return DataType(
+        "record", fields=tuple(DataField(field.name, _of_field(field)) for field in fields)
+    )
 
 
 def type_of_arrow(held: Any) -> DataType:

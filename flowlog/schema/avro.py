@@ -137,8 +137,13 @@ class _SchemaWriter:
         schemas = [self._member(member, path) for member in members]
         if described.is_optional and described.kind != "null":
             schemas.insert(0, "null")
-        schemas = [branch for part in schemas for branch in (part if isinstance(part, list) else [part])]
-        names = [branch if isinstance(branch, str) else branch.get("name", branch["type"]) for branch in schemas]
+        schemas = [
+            branch for part in schemas for branch in (part if isinstance(part, list) else [part])
+        ]
+        names = [
+            branch if isinstance(branch, str) else branch.get("name", branch["type"])
+            for branch in schemas
+        ]
         if len(set(names)) < len(names):
             raise _refused(path, "two types of its union are the same in Avro")
         return schemas if len(schemas) > 1 else schemas[0]

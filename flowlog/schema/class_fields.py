@@ -31,13 +31,17 @@ def class_fields(annotation: Any) -> list[ClassField] | None:
         return [_pydantic_field(name, info) for name, info in declared.items()]
     if issubclass(cls, msgspec.Struct):
         return [
-            ClassField(field.name, field.type, field.default, field.default_factory, field.encode_name)
+            ClassField(
+                field.name, field.type, field.default, field.default_factory, field.encode_name
+            )
             for field in msgspec.structs.fields(annotation)
         ]
     if dataclasses.is_dataclass(cls):
         hints = _hints(cls)
         return [
-            ClassField(field.name, hints[field.name], _given(field.default), _given(field.default_factory))
+            ClassField(
+                field.name, hints[field.name], _given(field.default), _given(field.default_factory)
+            )
             for field in dataclasses.fields(cls)
         ]
     if hasattr(cls, "__required_keys__"):
@@ -48,10 +52,14 @@ def class_fields(annotation: Any) -> list[ClassField] | None:
     if hasattr(cls, "_field_defaults") and (hints := _hints(cls)):
         defaults = cls._field_defaults
         return [
-            ClassField(name, field_hint, defaults.get(name, NO_DEFAULT)) for name, field_hint in hints.items()
+            ClassField(name, field_hint, defaults.get(name, NO_DEFAULT))
+            for name, field_hint in hints.items()
         ]
     if hasattr(cls, "__attrs_attrs__") and (hints := _hints(cls)):
-        return [_attrs_field(attribute, hints.get(attribute.name, Any)) for attribute in cls.__attrs_attrs__]
+        return [
+            _attrs_field(attribute, hints.get(attribute.name, Any))
+            for attribute in cls.__attrs_attrs__
+        ]
     return None
 
 
@@ -97,7 +105,11 @@ def filled_in(hint: Any, variables: dict[Any, Any]) -> Any:
     if isinstance(hint, TypeVar):
         return variables.get(hint, hint.__bound__ or Any)
     parameters = () if isinstance(hint, type) else getattr(hint, "__parameters__", ())
-    return hint[tuple(filled_in(parameter, variables) for parameter in parameters)] if parameters else hint
+    return (
+        hint[tuple(filled_in(parameter, variables) for parameter in parameters)]
+        if parameters
+        else hint
+    )
 
 
 def _hints(cls: Any) -> dict[str, Any]:

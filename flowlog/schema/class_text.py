@@ -33,7 +33,10 @@ def literal(text: str) -> str:
 def words_of(name: str) -> list[str]:
     """The parts of a name that an identifier can have, in lower case."""
     name = unicodedata.normalize("NFKC", unicodedata.normalize("NFKC", name).lower())
-    kept = (character if f"a{character}".isidentifier() and character.isprintable() else " " for character in name)
+    kept = (
+        character if f"a{character}".isidentifier() and character.isprintable() else " "
+        for character in name
+    )
     return "".join(kept).replace("_", " ").split()
 
 
@@ -45,7 +48,11 @@ def free_name(name: str, taken: Container[str], gap: str = "_") -> str:
 
 def field_names(names: Sequence[str], *, keeps_case: bool) -> dict[str, str]:
     """A different attribute for each name. Those that need no change keep theirs."""
-    found = {given: given for given in names if _is_attribute(given) and (keeps_case or given == given.lower())}
+    found = {
+        given: given
+        for given in names
+        if _is_attribute(given) and (keeps_case or given == given.lower())
+    }
     taken = set(found)
     for name in (given for given in names if given not in found):
         own = "_".join(words_of(name)) or "column"
@@ -97,7 +104,10 @@ class ClassWriter:
             if alias != name or _MODULES[name] != "builtins":
                 shown = name if alias == name else f"{name} as {alias}"
                 by_module.setdefault(_MODULES[name], []).append(shown)
-        lines = {module: f"from {module} import {', '.join(by_module[module])}" for module in sorted(by_module)}
+        lines = {
+            module: f"from {module} import {', '.join(by_module[module])}"
+            for module in sorted(by_module)
+        }
         others = [lines.pop("msgspec")] if "msgspec" in lines else []
         return [list(lines.values()), others]
 

@@ -96,7 +96,9 @@ def with_times_in_text(described: DataType) -> DataType:
     return replace(
         described,
         items=(*described.items[:-1], *map(with_times_in_text, described.items[-1:])),
-        fields=tuple(replace(field, type=with_times_in_text(field.type)) for field in described.fields),
+        fields=tuple(
+            replace(field, type=with_times_in_text(field.type)) for field in described.fields
+        ),
     )
 
 
@@ -127,7 +129,11 @@ def combined(
     Args:
         are_alternatives: each type describes other values, as in a union, and not the same ones.
     """
-    types = list(dict.fromkeys(described for described in types if are_alternatives or described.kind != "null"))
+    types = list(
+        dict.fromkeys(
+            described for described in types if are_alternatives or described.kind != "null"
+        )
+    )
     if len(types) < 2:
         return next(iter(types), NULL), []
     kinds = {described.kind for described in types}
@@ -151,11 +157,20 @@ def combined(
     for field in (field for described in types for field in described.fields):
         by_name.setdefault(field.name, []).append(field)
     for name, same in by_name.items():
-        own, inner = combined([namesake.type for namesake in same], are_alternatives=are_alternatives)
+        own, inner = combined(
+            [namesake.type for namesake in same], are_alternatives=are_alternatives
+        )
         is_in_all = len(same) == len(types) or not are_alternatives
         fields.append(replace(_with_common_default(same, is_in_all), type=own))
         paths += [(name, *path) for path in inner]
-    detailed = max(types, key=lambda described: (described.scale or 0, described.precision or 0, described.is_unsigned))
+    detailed = max(
+        types,
+        key=lambda described: (
+            described.scale or 0,
+            described.precision or 0,
+            described.is_unsigned,
+        ),
+    )
     omits = any(described.omits_defaults for described in types)
     return replace(detailed, items=tuple(items), fields=tuple(fields), omits_defaults=omits), paths
 

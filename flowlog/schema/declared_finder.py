@@ -130,7 +130,9 @@ class _NestedFinder(TypeFinder):
         if (found := super().data_type()).kind != "record":
             return found
         declared = {field.name: field for field in self._declared.fields}
-        fields = tuple(replace(declared.get(field.name, field), type=field.type) for field in found.fields)
+        fields = tuple(
+            replace(declared.get(field.name, field), type=field.type) for field in found.fields
+        )
         return replace(self._declared, fields=fields)
 
 

@@ -82,7 +82,9 @@ def _of_schema(schema: dict[str, Any], resolver: Any, within: Expansion) -> Data
         return union_of(map(inner, members))
     if parts := schema.get("allOf"):
         return inner(parts[0]) if len(parts) == 1 and not names else ANY_JSON
-    if any(isinstance(member, dict) and member.keys() & {"properties", "$ref"} for member in members):
+    if any(
+        isinstance(member, dict) and member.keys() & {"properties", "$ref"} for member in members
+    ):
         return ANY_JSON  # `properties` does not list all fields.
     values = [schema["const"]] if "const" in schema else schema.get("enum", [])
     symbols = tuple(value for value in values if value is not None)

@@ -153,7 +153,9 @@ def _from_plain(described: DataType, field: Any, value: Any) -> Any:
         return [_from_plain(described.items[0], field, element) for element in value]
     if described.kind == "map":
         item = field.message_type.fields_by_name["value"]
-        return {key: _from_plain(described.items[1], item, element) for key, element in value.items()}
+        return {
+            key: _from_plain(described.items[1], item, element) for key, element in value.items()
+        }
     if described.symbols:
         return int(value) if str(value).removeprefix("-").isdecimal() else value
     if field.message_type is None:

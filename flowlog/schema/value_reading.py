@@ -161,7 +161,9 @@ def _has_tag(field: DataField, record: dict[str, Any], load: Callable[[str], Any
 
 
 def has_unknown_defaults(described: DataType) -> bool:
-    return any(field.default == UNKNOWN_DEFAULT for part in described.walk() for field in part.fields)
+    return any(
+        field.default == UNKNOWN_DEFAULT for part in described.walk() for field in part.fields
+    )
 
 
 def unfilled_paths(described: DataType, value: Any) -> Iterator[tuple[str, ...]]:
@@ -178,7 +180,9 @@ def unfilled_paths(described: DataType, value: Any) -> Iterator[tuple[str, ...]]
         ):
             yield (field.name,)
         elif field.type.fields or field.type.items:
-            yield from ((field.name, *path) for path in unfilled_paths(field.type, value.get(field.name)))
+            yield from (
+                (field.name, *path) for path in unfilled_paths(field.type, value.get(field.name))
+            )
 
 
 def _is_pair(entry: Any) -> bool:

@@ -111,7 +111,9 @@ def is_signed_by(pem: str, authority_pem: str) -> bool:
 
     Raises ValueError if a text has none.
     """
-    signed, signer = (x509.load_pem_x509_certificate(text.encode()) for text in (pem, authority_pem))
+    signed, signer = (
+        x509.load_pem_x509_certificate(text.encode()) for text in (pem, authority_pem)
+    )
     try:
         signed.verify_directly_issued_by(signer)
     except (InvalidSignature, ValueError, TypeError):

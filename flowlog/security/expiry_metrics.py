@@ -20,7 +20,9 @@ def expiry_values() -> dict[str, dict[tuple[str, ...], float]]:
 
     Of certificates with the same labels, the first to expire counts.
     """
-    latest_first = sorted(certificates_in_use(), key=lambda certificate: certificate.end, reverse=True)
+    latest_first = sorted(
+        certificates_in_use(), key=lambda certificate: certificate.end, reverse=True
+    )
     found = {(certificate.store, certificate.subject): certificate for certificate in latest_first}
     return {
         EXPIRY: {labels: certificate.end.timestamp() for labels, certificate in found.items()},

@@ -106,7 +106,9 @@ def whole_row_warnings(tree: Node, needs: Needs) -> list[str]:
         selects: list[Node] = []
         if word != "DISTINCT" and not (word == "UNION" and node["setop_all"]):
             selects = node.get("children") or [node["left"], node["right"]]
-        elif any(modifier.get("distinct_on_targets") == [] for modifier in node.get("modifiers", ())):
+        elif any(
+            modifier.get("distinct_on_targets") == [] for modifier in node.get("modifiers", ())
+        ):
             selects = [node]
         columns = [column for select in selects for column in select.get("select_list", ())]
         if any(selected["class"] == "STAR" and not selected["expr"] for selected in columns):

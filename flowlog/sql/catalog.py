@@ -180,7 +180,9 @@ class Catalog:
         if name in topics or len(topics) == 1:
             return self._open_topic(name if name in topics else topics[0], text)
         tables = [] if topics else self._tables(name, None)
-        tables = [candidate for candidate in tables if name_and_version(candidate[0])[1] == 1] or tables
+        tables = [
+            candidate for candidate in tables if name_and_version(candidate[0])[1] == 1
+        ] or tables
         if len(tables) == 1:
             return self._open_table((MAIN, name), tables[0])
         if meanings := [*map(as_typed, topics), *(as_typed(*candidate) for candidate in tables)]:
@@ -251,7 +253,9 @@ class Catalog:
             name = f"{app}.{name}"
         elif (refusal := self._cluster.missing(name, ())).code == NOT_ALLOWED:
             return refusal
-        known = {topic: as_typed(topic) for topic in self.topic_names if not topic.endswith("-changelog")}
+        known = {
+            topic: as_typed(topic) for topic in self.topic_names if not topic.endswith("-changelog")
+        }
         for place in self._workers:
             known |= dict.fromkeys((place[1], ".".join(place)), as_typed(*place))
         hints = [f"did you mean {known[close]}?" for close in get_close_matches(name, known, n=1)]

@@ -127,7 +127,9 @@ def _intervals(condition: Node, kind: Node) -> list[Interval] | None:
         case "CONSTANT_COMPARISON":
             return _compared(condition["comparison_type"], condition["constant"], kind)
         case "IN_FILTER":
-            return _either(_compared("COMPARE_EQUAL", constant, kind) for constant in condition["values"])
+            return _either(
+                _compared("COMPARE_EQUAL", constant, kind) for constant in condition["values"]
+            )
         case "CONJUNCTION_OR":
             return _either(_intervals(child, kind) for child in condition["child_filters"])
         case "CONJUNCTION_AND":

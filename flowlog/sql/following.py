@@ -108,4 +108,6 @@ def _after(
                 f"{topic}-{number} no longer reaches offset {end}: it was truncated or made anew",
                 code="RECORDS_DELETED",
             )
-    return {n: OffsetRange(ends.get(n, offsets.start), offsets.end) for n, offsets in ranges.items()}
+    return {
+        n: OffsetRange(ends.get(n, offsets.start), offsets.end) for n, offsets in ranges.items()
+    }

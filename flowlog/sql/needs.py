@@ -105,7 +105,8 @@ def _compares_times(operator: Node) -> bool:
         conditions += operator["expressions"]
     elif operator["type"] in ("LOGICAL_AGGREGATE_AND_GROUP_BY", "LOGICAL_WINDOW"):
         conditions += (
-            expression.get("filter") or expression.get("filter_expr") for expression in operator["expressions"]
+            expression.get("filter") or expression.get("filter_expr")
+            for expression in operator["expressions"]
         )
     return any(str(node.get("id")).startswith(("TIMESTAMP", "DATE")) for node in nodes(conditions))
 
@@ -157,7 +158,9 @@ def selection_of(scans: Sequence[Scan], partitions: Collection[int]) -> Selectio
         if spans := [span for scan in readers for span in scan.spans("_offset")]:
             low, high = _hull(spans)
             offsets[number] = OffsetRange(low, high + 1)
-    first_us, last_us = _hull([span for scan in scans for span in scan.spans("_timestamp")] or [_ALL])
+    first_us, last_us = _hull(
+        [span for scan in scans for span in scan.spans("_timestamp")] or [_ALL]
+    )
     return Selection(
         offsets,
         since_ms=None if first_us == _ALL[0] else -(-first_us // 1000),

@@ -85,7 +85,9 @@ class Views:
         read = pa.schema(map(schema.field, names))
         self._connection.register(stream, _Stream(read, partial(self._start, scan)))
         columns = [
-            _column(column) if column.name in names else f"error('{UNREAD}')::{kind} {quoted(column.name)}"
+            _column(column)
+            if column.name in names
+            else f"error('{UNREAD}')::{kind} {quoted(column.name)}"
             for column, kind in zip(schema, types, strict=True)
         ]
         self._connection.execute(

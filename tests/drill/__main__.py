@@ -40,7 +40,10 @@ def main():
         " The cluster begins on a release if upgrade is among them, else on the working tree",
     )
     parser.add_argument(
-        "--release", choices=[THIRD, FOURTH, FIFTH, LAST], default=LAST, help="where the upgrade starts"
+        "--release",
+        choices=[THIRD, FOURTH, FIFTH, LAST],
+        default=LAST,
+        help="where the upgrade starts",
     )
     parser.add_argument("--keep", action="store_true", help="keep the logs of a drill that passes")
     arguments = parser.parse_args()

@@ -499,7 +499,9 @@ class Brokers:
         """
         lookup.due_s = now_s + ASK_ANOTHER_S * max(1, len(lookup.asked))
         self._passed_over_s.update(dict.fromkeys(lookup.asked, now_s))
-        if addresses := [candidate for candidate in self._candidates() if candidate not in lookup.asked]:
+        if addresses := [
+            candidate for candidate in self._candidates() if candidate not in lookup.asked
+        ]:
             address, request = min(addresses, key=self._rank), lookup.make_request()
             link = self.link(address, _LOOKUPS)
             lookup.asked[address] = link.send(lookup.api_key, lookup.versions, request)

@@ -191,7 +191,11 @@ class Fetcher:
     def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
         """The high watermarks as of each partition's last fetch, for those that had one."""
         cursors = map(self._cursors.get, parts)
-        return {cursor.part: cursor.high_watermark for cursor in cursors if cursor and cursor.high_watermark >= 0}
+        return {
+            cursor.part: cursor.high_watermark
+            for cursor in cursors
+            if cursor and cursor.high_watermark >= 0
+        }
 
     def confirmed_s(self, part: TopicPart, seen_end: int) -> float:
         """A monotonic time at which the leader had no records beyond `seen_end`, or -inf."""
@@ -233,7 +237,9 @@ class Fetcher:
             has_news = fetched.records or fetched.ends or fetched.jumps or fetched.errors
             if has_news or is_woken or now_s >= deadline_s:
                 return fetched
-            has_error = any(cursor.error and not cursor.is_paused for cursor in self._cursors.values())
+            has_error = any(
+                cursor.error and not cursor.is_paused for cursor in self._cursors.values()
+            )
             is_due = may_have_more or fetching.jumps or fetching.errors or has_error
             wait_s = 0.0 if is_due else min(next_s, deadline_s) - now_s
 

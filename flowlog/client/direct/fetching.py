@@ -340,7 +340,10 @@ class Fetching:
 
     def _take_rows(self, cursors: Iterable[Cursor], pending: Pending, now_s: float) -> None:
         has_ids = pending.version >= _FIRST_TOPIC_ID_VERSION
-        by_key = {(asked.topic_id if has_ids else asked.part[0], asked.part[1]): asked for asked in cursors}
+        by_key = {
+            (asked.topic_id if has_ids else asked.part[0], asked.part[1]): asked
+            for asked in cursors
+        }
         rows = [
             (by_key.get((topic.topic_id if has_ids else topic.topic, row.partition_index)), row)
             for topic in pending.response.responses
@@ -384,7 +387,10 @@ class Fetching:
         data, offset = row.records or b"", cursor.fetch_offset
         if 2 * len(data) < total_bytes:
             data = bytes(data)  # A view would keep the whole response in memory.
-        aborted = [(transaction.producer_id, transaction.first_offset) for transaction in row.aborted_transactions or ()]
+        aborted = [
+            (transaction.producer_id, transaction.first_offset)
+            for transaction in row.aborted_transactions or ()
+        ]
         found = read_committed(data, offset, aborted)
         is_stable_known = row.last_stable_offset >= 0
         has_moved = found.next_offset > offset

@@ -379,7 +379,11 @@ class Producer:
             if error is not None and error.code == UNSUPPORTED:
                 raise error
             topics = () if error else response.responses
-            rows = {(topic.name, row.index): row for topic in topics for row in topic.partition_responses}
+            rows = {
+                (topic.name, row.index): row
+                for topic in topics
+                for row in topic.partition_responses
+            }
             for queue, batch in flight.batches:
                 if batch.attempt is flight:
                     batch.attempt = None

@@ -174,7 +174,9 @@ class FallbackClient(WireClient):
         with self._replacing:
             now_s = time.monotonic()
             kept = [
-                replaced for replaced in self._replaced if now_s - replaced[0] < 2 * self.settings.timeout_s + 5
+                replaced
+                for replaced in self._replaced
+                if now_s - replaced[0] < 2 * self.settings.timeout_s + 5
             ]
             if self._admin is not None and not (kept and now_s - kept[-1][0] < _RECONNECT_PAUSE_S):
                 self._replaced = [*kept, (now_s, self._admin)]
@@ -213,7 +215,9 @@ class FallbackClient(WireClient):
                 response = metadata_response(found[0])
                 if self._given.pin is not None:
                     self.pin.check(response.cluster_id, self.settings.bootstrap)
-                self.pin.brokers = tuple(Address(broker.host, broker.port) for broker in response.brokers)
+                self.pin.brokers = tuple(
+                    Address(broker.host, broker.port) for broker in response.brokers
+                )
                 return response
             admin.poll(0.05 if done else 0)
             waited_s = time.monotonic() - started_s

@@ -145,7 +145,10 @@ class Translator:
         )
         named = {-1: kind.latest(), -2: kind.earliest()}
         asked = self.partitions(request, "timestamp")
-        specs = {partition: named.get(partition.offset) or kind.for_timestamp(partition.offset) for partition in asked}
+        specs = {
+            partition: named.get(partition.offset) or kind.for_timestamp(partition.offset)
+            for partition in asked
+        }
         lost = {"error_code": ErrorCode.request_timed_out}
         return self.by_partition(
             self.admin.list_offsets(specs, isolation_level=level, **self.limit),
@@ -158,7 +161,9 @@ class Translator:
         [resource] = request.resources
         kind = {2: "topic", 4: "broker", 32: "group"}[resource.resource_type]
         return [
-            self.kafka.admin.ConfigResource(kind, resource.resource_name, incremental_configs=changes)
+            self.kafka.admin.ConfigResource(
+                kind, resource.resource_name, incremental_configs=changes
+            )
         ]
 
     def _describe_configs(self, request: Any) -> Row:
@@ -171,7 +176,11 @@ class Translator:
     def _incremental_alter_configs(self, request: Any) -> None:
         entry, operation = self.kafka.admin.ConfigEntry, self.kafka.admin.AlterConfigOpType
         changes = [
-            entry(setting.name, setting.value, incremental_operation=operation(setting.config_operation))
+            entry(
+                setting.name,
+                setting.value,
+                incremental_operation=operation(setting.config_operation),
+            )
             for setting in request.resources[0].configs
         ]
         options = {"validate_only": request.validate_only, **self.limit}
@@ -219,7 +228,9 @@ class Translator:
         """By a consumer: the AdminClient crashes on NOT_COORDINATOR (confluentinc/librdkafka#5040)."""
         consumer, kind = self.consumer_of(request.group_id), self.kafka.TopicPartition
         wanted = [
-            kind(topic.name, number) for topic in request.topics for number in topic.partition_indexes
+            kind(topic.name, number)
+            for topic in request.topics
+            for number in topic.partition_indexes
         ]
         ask = partial(consumer.committed, wanted, timeout=self.limit["request_timeout"])
         future = in_background(ask, "flowlog-offsets")
@@ -231,7 +242,10 @@ class Translator:
 
 def metadata_response(found: Any) -> Row:
     """A Metadata response, made from confluent-kafka's ClusterMetadata."""
-    brokers = [Row(node_id=broker.id, host=broker.host, port=broker.port) for broker in found.brokers.values()]
+    brokers = [
+        Row(node_id=broker.id, host=broker.host, port=broker.port)
+        for broker in found.brokers.values()
+    ]
     topics = [
         Row(
             name=name,
@@ -253,14 +267,20 @@ def _partition(number: int, leader: int, replicas: list[int], in_sync: list[int]
 
 
 def _group(found: Any) -> Row:
-    state, kind = (value.name.replace("_", " ") if value else "" for value in (found.state, found.type))
+    state, kind = (
+        value.name.replace("_", " ") if value else "" for value in (found.state, found.type)
+    )
     return Row(**vars(found), protocol_type="", group_state=state, group_type=kind)
 
 
 def _offsets(entries: list[Any]) -> Row:
     def row(entry: Any) -> Row:
         code = ErrorCode(max(-1, entry.error.code()) if entry.error else 0)
-        fields = {"committed_offset": entry.offset, "committed_leader_epoch": -1, "error_code": code}
+        fields = {
+            "committed_offset": entry.offset,
+            "committed_leader_epoch": -1,
+            "error_code": code,
+        }
         return Row(partition_index=entry.partition, metadata=entry.metadata, **fields)
 
     return Row(topics=topic_rows(Row, ((entry.topic, row(entry)) for entry in entries)))

@@ -92,7 +92,8 @@ def show_app(context: Context, name: Name) -> dict[str, Any]:
     graph = _with_connectors(activity)
     workers = tuple(  # Each report repeats the graph and its errors.
         structs.replace(
-            worker, report=worker.report and structs.replace(worker.report, graph=Graph(), errors=())
+            worker,
+            report=worker.report and structs.replace(worker.report, graph=Graph(), errors=()),
         )
         for worker in activity.workers
     )

@@ -30,7 +30,9 @@ def list_brokers(context: Context) -> dict[str, Any]:
         "brokers": _broker_rows(sample),
         "partition_count": len(state.partitions),
         "offline": sum(partition.leader is None for partition in state.partitions),
-        "under_replicated": sum(len(partition.in_sync) < len(partition.replicas) for partition in state.partitions),
+        "under_replicated": sum(
+            len(partition.in_sync) < len(partition.replicas) for partition in state.partitions
+        ),
         "moving": len(state.moves) if state.quorum else None,
         "has_quorum": sample.has_quorum,
         "quorum": state.quorum and _quorum(state.quorum, sample.cluster_ms),
@@ -130,7 +132,8 @@ def list_replicas(
         (
             partition
             for partition in state.partitions
-            if folded in partition.topic.casefold() and (broker is None or broker in partition.replicas)
+            if folded in partition.topic.casefold()
+            and (broker is None or broker in partition.replicas)
         ),
         key=lambda partition: (
             partition.leader is not None,
@@ -139,7 +142,10 @@ def list_replicas(
         ),
     )
     shown, page = paged(matching, offset, limit)
-    rows = [{**partition._asdict(), "is_moving": (partition.topic, partition.partition) in moves} for partition in shown]
+    rows = [
+        {**partition._asdict(), "is_moving": (partition.topic, partition.partition) in moves}
+        for partition in shown
+    ]
     return {"partitions": rows, **page}
 
 

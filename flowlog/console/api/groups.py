@@ -137,7 +137,11 @@ def reset(
     if plan is not None:
         current = {move.partition: move.current for move in moves}
         moves = tuple(
-            OffsetMove(Partition(planned.topic, planned.partition), planned.current_offset, planned.new_offset)
+            OffsetMove(
+                Partition(planned.topic, planned.partition),
+                planned.current_offset,
+                planned.new_offset,
+            )
             for planned in plan
         )
         if {move.partition: move.current for move in moves} != current:

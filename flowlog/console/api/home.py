@@ -47,14 +47,18 @@ def home(context: Context) -> dict[str, Any]:
     activities = read_all(context, asked)
     findings = [*_of_cluster(sample.problems), *_of_groups(sample, apps)]
     findings += [found for activity in activities for found in _of_workers(activity, sample.at_ms)]
-    findings += _of_stale_tables(context, [app.summary.group_id for app in asked if not app.inactive])
+    findings += _of_stale_tables(
+        context, [app.summary.group_id for app in asked if not app.inactive]
+    )
     if late_s := context.sampler.late_s():
         detail = f"No answer for {late_s:.0f} s. What you see is from before."
         findings.append(Finding("error", "The cluster is slow to respond", detail, "brokers"))
     findings.sort(key=lambda finding: finding.severity != "error")
     active = (sampled for sampled in sample.groups.values() if not sampled.inactive)
     behind = [sampled for sampled in active if sampled.lag().lag or sampled.lag().deleted_unread]
-    behind.sort(key=lambda sampled: (sampled.lag().lag_seconds or 0.0, sampled.lag().lag or 0), reverse=True)
+    behind.sort(
+        key=lambda sampled: (sampled.lag().lag_seconds or 0.0, sampled.lag().lag or 0), reverse=True
+    )
     busy = [topic for topic, rate in sample.rates.items() if rate and not is_internal(topic)]
     busy.sort(key=lambda topic: -sample.rates[topic])
     return {
@@ -109,17 +113,23 @@ def _of_cluster(problems: Sequence[Problem]) -> Iterator[Finding]:
         elif problem.problem == "no-controller":
             yield Finding("error", "The cluster has no controller", problem.detail, "brokers")
         elif problem.problem == "unreadable":
-            yield Finding("error", f"The {problem.subject} cannot be read", problem.detail, "brokers")
+            yield Finding(
+                "error", f"The {problem.subject} cannot be read", problem.detail, "brokers"
+            )
         elif problem.problem == "unreachable":
             text = f"{problem.subject.capitalize()} cannot be reached"
             yield Finding("error", text, problem.detail, "brokers")
         elif problem.problem == "remote-storage":
-            yield Finding("error", f"Remote storage fails for {problem.subject}", problem.detail, "brokers")
+            yield Finding(
+                "error", f"Remote storage fails for {problem.subject}", problem.detail, "brokers"
+            )
         elif problem.problem in ("set-aside", "remote-set-aside"):
             text = f"Records of {problem.subject} are set aside"
             yield Finding("error", text, problem.detail, "brokers")
         elif problem.problem == "broker-away":
-            yield Finding("error", f"{problem.subject.capitalize()} is down", problem.detail, "brokers")
+            yield Finding(
+                "error", f"{problem.subject.capitalize()} is down", problem.detail, "brokers"
+            )
         else:
             text = f"{problem.subject.capitalize()} is missing from the quorum"
             yield Finding("warning", text, problem.detail, "brokers")
@@ -186,7 +196,10 @@ def _of_workers(activity: AppActivity, now_ms: int) -> Iterator[Finding]:
             detail = f"A call does not return. The log of {worker.address} has its line."
             yield Finding("error", f"A worker of {app} is stuck", detail, "apps", app)
     losses = {
-        kind: reporter.address for reporter in activity.workers if reporter.report for kind in reporter.report.losses
+        kind: reporter.address
+        for reporter in activity.workers
+        if reporter.report
+        for kind in reporter.report.losses
     }
     for kind, address in losses.items():
         detail = f"Since its start, the worker at {address} has noticed that"

@@ -109,7 +109,10 @@ def _graph_of(context: Context, app: str) -> Graph:
 def _letters_of(context: Context, app: str, graph: Graph) -> AppLetters:
     """Only a running worker can name a dead-letter topic other than `<app>-dlq`."""
     known = context.catalog.recent().topics
-    named = {dlq_topic(app), *(graph_topic.name for graph_topic in graph.topics if graph_topic.role == "dead_letters")}
+    named = {
+        dlq_topic(app),
+        *(graph_topic.name for graph_topic in graph.topics if graph_topic.role == "dead_letters"),
+    }
     grant = grant_dlq_command(app, named)
     for topic in sorted({*named, replay_topic(app)}):  # A hidden topic would look like no letters.
         context.actor.require(NeededRight(Operation.READ, Resource.TOPIC, topic, command=grant))
@@ -137,7 +140,9 @@ def _chosen(context: Context, app: str, ids: tuple[str, ...]) -> tuple[AppLetter
 def _command(context: Context, verb: str, store: AppLetters, letters: list[Letter]) -> str:
     topics = [] if store.topics == [dlq_topic(store.app)] else store.topics
     options = [word for topic in topics for word in ("--topic", topic)]
-    return context.command(f"dlq {verb}", store.app, *(letter.id for letter in letters), options=options)
+    return context.command(
+        f"dlq {verb}", store.app, *(letter.id for letter in letters), options=options
+    )
 
 
 def _plan_row(letter: Letter) -> dict[str, str]:
@@ -152,5 +157,7 @@ def _outcome(letters: list[Letter]) -> str:
     """As in "2 dead letters replayed; 1 dead letter waiting for a worker."."""
     words = {"waiting": "waiting for a worker", "refused": "refused by a worker"}
     states = sorted({letter.state for letter in letters})
-    counts = (_count([counted for counted in letters if counted.state == state]) for state in states)
+    counts = (
+        _count([counted for counted in letters if counted.state == state]) for state in states
+    )
     return "; ".join(f"{n} {words.get(s, s)}" for n, s in zip(counts, states, strict=True)) + "."

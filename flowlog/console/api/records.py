@@ -237,7 +237,9 @@ def _scan(
 
 
 def _cursor(ranges: Ranges) -> str:
-    return ",".join(f"{part.number}:{offsets.start}-{offsets.end}" for part, offsets in ranges.items())
+    return ",".join(
+        f"{part.number}:{offsets.start}-{offsets.end}" for part, offsets in ranges.items()
+    )
 
 
 def _parse_cursor(topic: str, text: str) -> Ranges:

@@ -151,7 +151,9 @@ def _ask(context: Context, app: str, path: str) -> bytes:
 
 def _ask_aggregate(context: Context, app: str, table: str, rest: str) -> bytes:
     address, graph = _worker_of(context, app), _activity_of(context, app).graph
-    found = next((listed for listed in graph.tables if listed.name == table and listed.events), None)
+    found = next(
+        (listed for listed in graph.tables if listed.name == table and listed.events), None
+    )
     if found is None:
         raise FlowlogError(f"there is no aggregate {table!r}", code="NOT_FOUND")
     if found.secrets:

@@ -133,7 +133,9 @@ def show_topic(context: Context, name: Name) -> dict[str, Any]:
         }
         for partition in detail.partitions
     ]
-    leaders = {partition.number: partition.leader for partition in detail.partitions if partition.range}
+    leaders = {
+        partition.number: partition.leader for partition in detail.partitions if partition.range
+    }
     tiers = topic_tiers(context.cluster.wire, name, leaders) if size_bytes else {}
     groups = sample and [
         {"name": group_id, "state": group.summary.state, "is_app": group.is_app}
@@ -234,7 +236,9 @@ def create(
 
 
 def delete(context: Context, name: Name) -> Change:
-    ranges = [partition.range for partition in admin.describe_deletable(context.cluster, name).partitions]
+    ranges = [
+        partition.range for partition in admin.describe_deletable(context.cluster, name).partitions
+    ]
     count = sum(offsets.record_count for offsets in ranges if offsets)
     records = f"up to {plural(count, 'record')}" if all(ranges) else "its records"
 

@@ -26,7 +26,11 @@ def list_transactions(
     matching.sort(key=lambda listing: (listing.state != "Ongoing", listing.transactional_id))
     shown, page = paged(matching, offset, limit)
     rows = [_row(admin, listing) for listing in shown]
-    return {"transactions": rows, "open": sum(listing.state == "Ongoing" for listing in listed), **page}
+    return {
+        "transactions": rows,
+        "open": sum(listing.state == "Ongoing" for listing in listed),
+        **page,
+    }
 
 
 def _row(admin: TransactionAdmin, listing: Listing) -> dict[str, Any]:

@@ -63,7 +63,9 @@ def problems(state: State, schema: Schema, earlier: Sequence[Version], level: st
     new, found = parsed(state, schema), []
     for previous in () if level == "NONE" else reversed(earlier):
         if previous.type != schema.type:
-            found.append(f"version {previous.version} is of type {previous.type}, not {schema.type}")
+            found.append(
+                f"version {previous.version} is of type {previous.type}, not {schema.type}"
+            )
             continue
         try:
             old = parsed(state, previous.schema)

@@ -80,10 +80,16 @@ def _check_subject(subject: str) -> None:
 def _with_pinned_references(state: State, schema: Schema) -> Schema:
     """The schema, with the latest version's number in each reference to version -1."""
     try:
-        versions = [state.version(reference.subject, reference.version).version for reference in schema.references]
+        versions = [
+            state.version(reference.subject, reference.version).version
+            for reference in schema.references
+        ]
     except RefusedError as error:
         raise InvalidSchemaError(f"a reference leads nowhere: {error}") from None
-    pinned = (replace(reference, version=at) for reference, at in zip(schema.references, versions, strict=True))
+    pinned = (
+        replace(reference, version=at)
+        for reference, at in zip(schema.references, versions, strict=True)
+    )
     return replace(schema, references=tuple(pinned))
 
 

@@ -51,7 +51,9 @@ def may_see_schema(actor: Actor, store: Store, schema_id: int) -> bool:
     if actor is UNRESTRICTED:
         return True
     owners = store.read(
-        lambda s: {version.subject for version in s.all_versions(deleted=True) if version.id == schema_id}
+        lambda s: {
+            version.subject for version in s.all_versions(deleted=True) if version.id == schema_id
+        }
     )
     return not owners or bool(visible_subjects(actor, store, owners))
 

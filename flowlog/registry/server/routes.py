@@ -91,7 +91,9 @@ class _Call:
         """`look` also gets the versions that are asked for, of the subjects that the caller may see."""
         shown = visible_subjects(self.caller.actor, self.store)
         return self.store.read(
-            lambda state: look(state, [version for version in self.visible(state) if version.subject in shown])
+            lambda state: look(
+                state, [version for version in self.visible(state) if version.subject in shown]
+            )
         )
 
     def flag(self, name: str) -> bool:
@@ -123,7 +125,11 @@ class _Call:
         only, prefix = self.flag("deletedOnly"), self.query.get("subjectPrefix", "")
         found = state.all_versions(deleted=only or self.flag("deleted"))
         prefix = prefix.removeprefix(":*:")  # any context
-        return [version for version in found if version.subject.startswith(prefix) and version.deleted >= only]
+        return [
+            version
+            for version in found
+            if version.subject.startswith(prefix) and version.deleted >= only
+        ]
 
     def shown(self, state: State, schema: Schema) -> dict[str, Any]:
         if schema.type == "PROTOBUF" and self.query.get("format") == "serialized":
@@ -152,7 +158,9 @@ class _Call:
         def look(state: State, versions: list[Version]) -> Any:
             state.schema(schema_id := _number(number))
             found = (version for version in versions if version.id == schema_id)
-            return self.page([{"subject": version.subject, "version": version.version} for version in found])
+            return self.page(
+                [{"subject": version.subject, "version": version.version} for version in found]
+            )
 
         return self.listing(look)
 
@@ -196,7 +204,9 @@ class _Call:
     def referenced_by(self, subject: str, version: str) -> Any:
         number = _version(version)
         users = self.store.read(lambda s: s.referring_to(s.version(subject, number, deleted=True)))
-        shown = visible_subjects(self.caller.actor, self.store, {referrer.subject for referrer in users})
+        shown = visible_subjects(
+            self.caller.actor, self.store, {referrer.subject for referrer in users}
+        )
         return self.page(sorted({referrer.id for referrer in users if referrer.subject in shown}))
 
     def look_up(self, subject: str) -> Any:

@@ -171,7 +171,9 @@ class State:
         place = target.subject, target.version
         found = self.all_versions(deleted=deleted)
         return [
-            stored for stored in found if any((r.subject, r.version) == place for r in stored.references)
+            stored
+            for stored in found
+            if any((r.subject, r.version) == place for r in stored.references)
         ]
 
     def level(self, scope: Scope) -> str:

@@ -27,8 +27,12 @@ from flowlog.schema.model import SCALAR_CLASSES, DataType
 
 from .avro_unions import BRANCH_KEY, Tags, UnionBranches
 
-LOGICAL_CLASSES: Final = {name: SCALAR_CLASSES[described.kind] for name, described in LOGICAL_TYPES.items()}
-_CLASSES: Final = {name: SCALAR_CLASSES.get(described.kind) for name, described in PRIMITIVE_TYPES.items()}
+LOGICAL_CLASSES: Final = {
+    name: SCALAR_CLASSES[described.kind] for name, described in LOGICAL_TYPES.items()
+}
+_CLASSES: Final = {
+    name: SCALAR_CLASSES.get(described.kind) for name, described in PRIMITIVE_TYPES.items()
+}
 _CONTAINERS: Final = {"array": list, "map": dict, "record": dict, "error": dict}
 
 
@@ -113,7 +117,9 @@ class Parsed:
             yield from (f["name"] for f in written.get("fields", ()) if f["name"] not in known)
 
     def _branches(self, schema: Any) -> list[Any]:
-        return [self.definition(branch) for branch in (schema if isinstance(schema, list) else [schema])]
+        return [
+            self.definition(branch) for branch in (schema if isinstance(schema, list) else [schema])
+        ]
 
     @cached_property
     def _types(self) -> list[Any]:
@@ -173,7 +179,9 @@ class Parsed:
                 if f["name"] in datum or "default" in f
             }
         if kind is dict and "values" in own:
-            return {name: self._completed(own["values"], element) for name, element in datum.items()}
+            return {
+                name: self._completed(own["values"], element) for name, element in datum.items()
+            }
         if kind is list and "items" in own:
             return [self._completed(own["items"], element) for element in datum]
         if kind is str and own["type"] in ("bytes", "fixed"):

@@ -28,7 +28,9 @@ class UnionBranches:
     def __init__(self, schema: Any, named: dict[str, Any], tags: Tags) -> None:
         self._named = named
         self._tags = tags
-        parts = [field["type"] for definition in named.values() for field in definition.get("fields", ())]
+        parts = [
+            field["type"] for definition in named.values() for field in definition.get("fields", ())
+        ]
         self.are_unclear = any(map(self._is_unclear, [schema, *parts]))
         """Whether the schema has such a union. If not, the methods are not needed."""
 
@@ -61,7 +63,9 @@ class UnionBranches:
         branches = self._branches(schema, type(datum))
         if not (branches and isinstance(datum, dict | list)):
             return datum
-        own = max(branches, key=lambda branch: (_name(branch) == name, _short(name) in _names(branch)))
+        own = max(
+            branches, key=lambda branch: (_name(branch) == name, _short(name) in _names(branch))
+        )
         datum = self._parts(self.marked, own, datum)
         is_clear = self._candidates(schema, datum) == [own]
         return datum if is_clear else {BRANCH_KEY: _name(own), **datum}
@@ -86,7 +90,11 @@ class UnionBranches:
         if len(found) <= 1:
             return found if isinstance(datum, dict | list | tuple) else []
         found = [branch for branch in found if self._fits(branch, datum)]
-        whole = [branch for branch in found if "fields" not in branch or len(branch["fields"]) == len(datum)]
+        whole = [
+            branch
+            for branch in found
+            if "fields" not in branch or len(branch["fields"]) == len(datum)
+        ]
         return whole or found
 
     def _fits(self, branch: Any, datum: Any) -> bool:

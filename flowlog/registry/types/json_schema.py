@@ -40,7 +40,9 @@ class Parsed:
         }
         # This registry has no `retrieve`. jsonschema's default one would open URLs.
         known = referencing.Registry().with_resources(
-            (uri, resource) for name, resource in imports.items() for uri in (name, urljoin(base, name))
+            (uri, resource)
+            for name, resource in imports.items()
+            for uri in (name, urljoin(base, name))
         )
         self._root = Part(self._own, known.resolver_with_root(root))
         _check_references(root, self._root.resolver)

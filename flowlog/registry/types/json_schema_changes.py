@@ -113,10 +113,14 @@ class _Comparison:
             yield from self.compare(reader.target(), writer, path)
             yield from self.compare(reader.without("$ref"), writer, path)
         elif branches := written.get("anyOf") or written.get("oneOf"):
-            found_in = [p for branch in branches for p in self.compare(reader, writer.of(branch), path)]
+            found_in = [
+                p for branch in branches for p in self.compare(reader, writer.of(branch), path)
+            ]
             if found_in and list(self._keywords(reader, writer, path)):
                 yield from found_in
-        elif all(self.compare(reader, writer.of(branch), path) for branch in written.get("allOf", ())):
+        elif all(
+            self.compare(reader, writer.of(branch), path) for branch in written.get("allOf", ())
+        ):
             yield from self._keywords(reader, writer, path)
 
     def _keywords(self, reader: Part, writer: Part, path: str) -> Iterator[str]:
@@ -133,7 +137,9 @@ class _Comparison:
         if "array" in types:
             yield from self._array(reader, writer, path)
         for group in _UNJUDGED:
-            own, other = ({k: schema[k] for k in group if k in schema} for schema in (read, written))
+            own, other = (
+                {k: schema[k] for k in group if k in schema} for schema in (read, written)
+            )
             if own and not self._is_same(reader.of(own), writer.of(other), set()):
                 yield f"{path} has a new or changed {group[0]}, which cannot be judged"
 

@@ -135,5 +135,6 @@ class ClientAdmission:
 
     def _is_shared_token(self, secret: PersonalSecret) -> bool:
         return not secret.user and any(
-            hmac.compare_digest(secret.text.encode(), token.encode()) for token in self._access.tokens()
+            hmac.compare_digest(secret.text.encode(), token.encode())
+            for token in self._access.tokens()
         )

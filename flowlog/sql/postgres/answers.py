@@ -52,7 +52,9 @@ def answer(
 ) -> Iterator[ChildReply]:
     """Run one statement, and yield its replies. Raises as `Query.run`."""
     if request.samples_all:
-        by_topic = {name: replace(options, samples_all=True) for name, options in decoding.by_topic.items()}
+        by_topic = {
+            name: replace(options, samples_all=True) for name, options in decoding.by_topic.items()
+        }
         decoding = Decoding(replace(decoding.common, samples_all=True), by_topic, decoding.registry)
     try:
         yield from _replies(open_session(decoding), request)

@@ -200,7 +200,9 @@ class SessionCommands:
     def _find(self, name: str | None) -> int:
         if not self._savepoints:
             raise PgError(SqlState.NO_TRANSACTION, "savepoints need a transaction")
-        found = [number for number, savepoint in enumerate(self._savepoints) if savepoint.name == name]
+        found = [
+            number for number, savepoint in enumerate(self._savepoints) if savepoint.name == name
+        ]
         if not found:
             raise PgError(SqlState.NO_SAVEPOINT, f"there is no savepoint {name!r}")
         return found[-1]

@@ -320,7 +320,9 @@ class PgConversation:
     def _park(self) -> None:
         running, self._running = self._running, None
         if running is not None:
-            sizes = [portal.result.parked_bytes for portal in self._portals.values() if portal.result]
+            sizes = [
+                portal.result.parked_bytes for portal in self._portals.values() if portal.result
+            ]
             has_room = sum(map(bool, sizes)) < PARKED_MAX
             running.park(PARKED_MAX_BYTES - sum(sizes) if has_room else 0)
 

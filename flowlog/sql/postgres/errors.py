@@ -87,5 +87,7 @@ def as_pg_error(error: FlowlogError) -> PgError:
     state = _BY_CODE.get(error.code, SqlState.SYSTEM)
     if isinstance(error, QueryStoppedError):
         state = SqlState.CANCELLED
-    state = next((named for start, named in _BY_MESSAGE.items() if str(error).startswith(start)), state)
+    state = next(
+        (named for start, named in _BY_MESSAGE.items() if str(error).startswith(start)), state
+    )
     return PgError(state, str(error), error.hint)

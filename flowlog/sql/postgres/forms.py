@@ -82,9 +82,7 @@ def read_binary_numeric(data: bytes) -> str:
     digits = struct.unpack(f"!{count}H", data[8:])
     if sign not in (0, _NEGATIVE) or max(digits, default=0) > 9999:
         raise ValueError
-    text = (
-        f"{'-' if sign else ''}0{''.join(f'{n:04}' for n in digits)}e{4 * (weight + 1 - count)}"
-    )
+    text = f"{'-' if sign else ''}0{''.join(f'{n:04}' for n in digits)}e{4 * (weight + 1 - count)}"
     whole, _, fraction = read_numeric(text).partition(".")
     return f"{whole}.{fraction.rstrip('0').ljust(scale, '0')}".rstrip(".")
 
@@ -181,9 +179,15 @@ def read_binary_interval(data: bytes) -> str:
 
 def array_text(elements: Sequence[bytes | None]) -> bytes:
     def shown(element: bytes) -> bytes:
-        return b'"%s"' % re.sub(rb'["\\]', rb"\\\g<0>", element) if _NEEDS_QUOTES.search(element) else element
+        return (
+            b'"%s"' % re.sub(rb'["\\]', rb"\\\g<0>", element)
+            if _NEEDS_QUOTES.search(element)
+            else element
+        )
 
-    return b"{%s}" % b",".join(b"NULL" if element is None else shown(element) for element in elements)
+    return b"{%s}" % b",".join(
+        b"NULL" if element is None else shown(element) for element in elements
+    )
 
 
 def array_binary(elements: Sequence[bytes | None], oid: int) -> bytes:

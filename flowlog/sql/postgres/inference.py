@@ -79,7 +79,9 @@ def _plan(connection: Any, text: str, numbers: Collection[int], cast: str = "") 
 
 def _parameter_types(plan: list[Node]) -> dict[str, PgType]:
     return {
-        node["identifier"]: _pg_type(node["return_type"]) for node in plan if "parameter_data" in node
+        node["identifier"]: _pg_type(node["return_type"])
+        for node in plan
+        if "parameter_data" in node
     }
 
 

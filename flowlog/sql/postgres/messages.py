@@ -102,7 +102,8 @@ def parameter_description(oids: Sequence[int]) -> bytes:
 
 def row_description(columns: Sequence[PgColumn], formats: Sequence[int] = ()) -> bytes:
     fields = (
-        _text(column.name) + struct.pack("!6xihih", column.oid, column.size_bytes, column.modifier, is_binary)
+        _text(column.name)
+        + struct.pack("!6xihih", column.oid, column.size_bytes, column.modifier, is_binary)
         for column, is_binary in zip(columns, are_binary(formats, len(columns)), strict=True)
     )
     return _message(b"T", uint16(len(columns)), *fields)

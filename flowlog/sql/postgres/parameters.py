@@ -62,7 +62,9 @@ class BoundParameters:
     @property
     def variables(self) -> dict[int, str | None]:
         """The expression for each parameter, or None if it is not bound yet."""
-        return {number: _variable(number) if number in self._bound else None for number in self._numbers}
+        return {
+            number: _variable(number) if number in self._bound else None for number in self._numbers
+        }
 
     def set_types(self, types: Mapping[int, PgType]) -> None:
         self._types |= types
@@ -127,7 +129,9 @@ def _read(kind: PgType, data: bytes | None, is_binary: bool) -> Any:
 
 def _decimal_type(texts: Sequence[str | None]) -> str:
     """A type that holds all these numbers exactly."""
-    parts = [NUMERIC.read_text(text).lstrip("-0").partition(".") for text in texts if text is not None]
+    parts = [
+        NUMERIC.read_text(text).lstrip("-0").partition(".") for text in texts if text is not None
+    ]
     scale = max((len(fraction) for _, _, fraction in parts), default=0)
     digits = scale + max((len(whole) for whole, _, _ in parts), default=0)
     if digits > _DIGITS_MAX:

@@ -71,7 +71,9 @@ def translate(text: str, *, is_postgres: bool = False) -> SystemQuery | None:
                 node.replace(replacement)
         return SystemQuery(_sql(tree), _columns_condition(tree), reads_tables)
     except (SqlglotError, RecursionError) as error:
-        if not any(word in SCHEMAS or (word in TABLES and word.startswith("pg_")) for word in words):
+        if not any(
+            word in SCHEMAS or (word in TABLES and word.startswith("pg_")) for word in words
+        ):
             return None
         reason = str(error).partition("\n")[0]
         raise PgError(
@@ -163,7 +165,9 @@ def _simplify_if_empty(select: Any) -> None:
     aggregates = any(call.parent_select is select for call in select.find_all(exp.AggFunc))
     if aggregates and not select.args.get("group"):
         return
-    if any(_is_empty(source.this) for source in [first, *(join for join in joins if not join.side)]):
+    if any(
+        _is_empty(source.this) for source in [first, *(join for join in joins if not join.side)]
+    ):
         names = [output.output_name or "?column?" for output in select.expressions]
         select.args.clear()
         select.set("expressions", [exp.alias_(exp.null(), name, quoted=True) for name in names])
@@ -246,7 +250,9 @@ def _naming_columns(table: Any, select: Any, conditions: list[Any]) -> set[tuple
     own_join = table.parent if isinstance(table.parent, exp.Join) else None
     known = set()
     # On the outer side of a join, a missing row would turn into a row of nulls.
-    if not (own_join and own_join.side) and not any(joined.side in ("RIGHT", "FULL") for joined in joins):
+    if not (own_join and own_join.side) and not any(
+        joined.side in ("RIGHT", "FULL") for joined in joins
+    ):
         names = ["attrelid"] if table.name.endswith("attribute") else ["table_schema", "table_name"]
         known = {(alias, name) for alias in (table.alias, "") for name in names}
     for join in joins:
@@ -254,9 +260,15 @@ def _naming_columns(table: Any, select: Any, conditions: list[Any]) -> set[tuple
             conditions = conditions + _conjuncts(join.args["on"])
     for condition in conditions:
         sides = {
-            side.name: side.table for side in condition.iter_expressions() if isinstance(side, exp.Column)
+            side.name: side.table
+            for side in condition.iter_expressions()
+            if isinstance(side, exp.Column)
         }
-        if isinstance(condition, exp.EQ) and sides.get("attrelid") == table.alias and sides.get("oid"):
+        if (
+            isinstance(condition, exp.EQ)
+            and sides.get("attrelid") == table.alias
+            and sides.get("oid")
+        ):
             known.add((sides["oid"], "relname"))
     return known
 

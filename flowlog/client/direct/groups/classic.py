@@ -125,7 +125,9 @@ class ClassicMember(Member):
     # The leader
 
     def _assign(self, members: Sequence[Any]) -> list[Any]:
-        wanted = {member.member_id: _decode(_SUBSCRIPTION, member.metadata).topics for member in members}
+        wanted = {
+            member.member_id: _decode(_SUBSCRIPTION, member.metadata).topics for member in members
+        }
         names = {name for topics in wanted.values() for name in topics}
         found = self.brokers.wait_for_topics(names, self._session_timeout_s / 2)
         self._counts = {name: len(topic.leaders) for name, topic in found.items()}
@@ -159,7 +161,9 @@ def assign_ranges(
     ids = {name: UUID(int=number) for number, name in enumerate(counts)}
     group = GroupSpec(
         {
-            member: MemberSpec(member, frozenset(ids[n] for n in names), instance_id=instance_ids[member])
+            member: MemberSpec(
+                member, frozenset(ids[n] for n in names), instance_id=instance_ids[member]
+            )
             for member, names in topics.items()
         },
         {ids[name]: TopicSpec(name, count) for name, count in counts.items()},

@@ -329,7 +329,11 @@ class Expressions:
 
     def _cast(self, node: Any) -> Value:
         kind, value = _type_of(node.to), self.value(node.this)
-        sizes = [parameter.name for parameter in node.to.expressions if isinstance(parameter, exp.DataTypeParam)]
+        sizes = [
+            parameter.name
+            for parameter in node.to.expressions
+            if isinstance(parameter, exp.DataTypeParam)
+        ]
         if not sizes:
             return convert(value, kind)
         if all(map(str.isdecimal, sizes)):
@@ -386,7 +390,9 @@ class Expressions:
             raise PgError(SqlState.SYNTAX, "count needs an argument, or *")
         if name == "count" and [type(operand) for operand in operands] == [exp.Star]:
             operands = []
-        values = [self.value(operand) for operand in [*operands, *(term.this for term in ordered or ())]]
+        values = [
+            self.value(operand) for operand in [*operands, *(term.this for term in ordered or ())]
+        ]
         signature, arguments = choose(name, values)
         assert signature.build is not None
         if is_distinct:  # Sums of intervals and JSON are made of other values than their arguments.

@@ -122,7 +122,9 @@ class Translator:
         scope.windows = {name_of(window.this): window for window in part("windows") or ()}
         if where := part("where"):
             clauses += f" where {expressions.condition(where.this)}"
-        columns = [column for item in node.expressions for column in _outputs(item, scope, expressions)]
+        columns = [
+            column for item in node.expressions for column in _outputs(item, scope, expressions)
+        ]
         if not columns:
             raise unsupported("a query without columns")
         if group := part("group"):
@@ -139,7 +141,9 @@ class Translator:
             for column in columns:
                 sort_key(column.value)
         clauses += _order_by(node, columns, expressions, only_outputs=start == "select distinct")
-        return Rows(f"{start} {_select_list([column.value for column in columns])}{clauses}", columns)
+        return Rows(
+            f"{start} {_select_list([column.value for column in columns])}{clauses}", columns
+        )
 
     def _limits(self, node: Any, outer: Scope) -> str:
         expressions, sql = Expressions(self, Scope(outer)), ""
@@ -262,7 +266,9 @@ def _using(
         first, second = unify(pair, "USING")
         both = first.with_sql(f"coalesce({first.sql}, {second.sql})")
         merged.append(NamedValue(name, {"RIGHT": second, "FULL": both}.get(join.side, first)))
-    return " and ".join(conditions), merged + [column for column in left + right if column.name not in names]
+    return " and ".join(conditions), merged + [
+        column for column in left + right if column.name not in names
+    ]
 
 
 def _outputs(node: Any, scope: Scope, expressions: Expressions) -> list[NamedValue]:
@@ -288,7 +294,11 @@ def _position(node: Any, columns: list[NamedValue]) -> int | None:
         if not node.sql().isdecimal() or not 0 < int(node.name) <= len(columns):
             raise PgError(SqlState.BAD_QUERY, f"{shown(node)} is not the position of a column")
         return int(node.name)
-    found = {column.value.sql: n for n, column in enumerate(columns, 1) if column.name == _bare_name(node)}
+    found = {
+        column.value.sql: n
+        for n, column in enumerate(columns, 1)
+        if column.name == _bare_name(node)
+    }
     if len(found) > 1:
         raise PgError(SqlState.AMBIGUOUS_COLUMN, f"the column name {shown(node)} is ambiguous")
     return next(iter(found.values()), None)

@@ -64,7 +64,10 @@ def _add(
     choices = next((parameter for parameter in parameters.split() if "|" in parameter), "T")
     for name in names.split(", "):
         for kind in choices.split("|"):
-            kinds = tuple(kind if parameter in (choices, "T") else parameter for parameter in parameters.split())
+            kinds = tuple(
+                kind if parameter in (choices, "T") else parameter
+                for parameter in parameters.split()
+            )
             SIGNATURES[name].append(Signature(name, kinds, role, build))
 
 
@@ -86,7 +89,9 @@ def _over_rows(
     name: str, parameters: str, result: str, role: Role = "aggregate", function: str = ""
 ) -> None:
     def build(call: Aggregate, *values: Value) -> Value:
-        return _result(call(function or name, ", ".join(value.sql for value in values)), result, values)
+        return _result(
+            call(function or name, ", ".join(value.sql for value in values)), result, values
+        )
 
     _add(name, parameters, build, role)
 
@@ -456,7 +461,9 @@ def choose(name: str, values: Sequence[Value]) -> tuple[Signature, list[Value]]:
             kinds = [other, other]
     if not name[0].isalpha() and len({*kinds}) == 2:  # A real and another type make a float8.
         kinds = ["float8" if given == "float4" else given for given in kinds]
-    scores = {signature: score for signature in SIGNATURES[name] if (score := _score(signature, kinds))}
+    scores = {
+        signature: score for signature in SIGNATURES[name] if (score := _score(signature, kinds))
+    }
     best = [signature for signature, score in scores.items() if score == max(scores.values())]
     if len(best) != 1 or best[0].build is None:
         is_numeric = best and {"numeric", "float4", *INTEGERS} & {*kinds}

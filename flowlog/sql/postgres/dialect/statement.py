@@ -80,7 +80,9 @@ class TranslatedStatement:
         self._read_types(parameters)
         if unknown := [number for number, value in self._parameters.items() if value is None]:
             inferred = self._fitting_translation().inferred_types
-            parameters.set_types({open_number: BY_NAME[inferred.get(open_number, "text")] for open_number in unknown})
+            parameters.set_types(
+                {open_number: BY_NAME[inferred.get(open_number, "text")] for open_number in unknown}
+            )
             parameters.bind(values)
             self._read_types(parameters)
 
@@ -109,7 +111,9 @@ class TranslatedStatement:
                     continue
                 if is_misfit:
                     check_odd_values(self._query.catalog.sources.values(), self._text)
-                    for topic in (source for source in self._query.catalog.topics if source.is_blank):
+                    for topic in (
+                        source for source in self._query.catalog.topics if source.is_blank
+                    ):
                         error.hint = f"{topic.name} has no values to take columns from"
                 raise
             except RecursionError:

@@ -81,7 +81,8 @@ def fill(template: str, *arguments: str) -> str:
     """
     places = _PLACE.findall(template)
     if any(
-        len(argument) > _REPEATED_MAX and places.count(str(n)) > 1 for n, argument in enumerate(arguments)
+        len(argument) > _REPEATED_MAX and places.count(str(n)) > 1
+        for n, argument in enumerate(arguments)
     ):
         return bound(template, *arguments)
     return "(" + _PLACE.sub(lambda place: arguments[int(place[1])], template) + ")"
