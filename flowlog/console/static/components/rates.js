@@ -20,5 +20,6 @@ export function RateNote({ of }) {
 
 /** What a chart of rates counts. */
 export function chartNote({ written_is_bound: written, read_is_bound: read = [] }) {
-  return [...written, ...read].some(Boolean) ? "records; at times offsets, with transaction markers" : "records";
+  const mayCountMarkers = [...written, ...read].some(Boolean);
+  return mayCountMarkers ? "Records a second. Some points may also count transaction markers." : "Records a second.";
 }

@@ -83,7 +83,7 @@ function Overview({ home }) {
       ["Partitions", format.count(home.partition_count)],
       ["Groups", format.count(home.group_count)],
     ]} />
-    <${Card} title="Throughput" note="${chartNote(home.history)}; without internal topics">
+    <${Card} title="Throughput" note="${chartNote(home.history)} Internal topics are left out.">
       <${Chart} times=${times} show=${format.rate}
         series=${[
           { label: "Written", values: written },
