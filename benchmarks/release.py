@@ -1,4 +1,4 @@
-"""Measure the figures of the README and of docs/benchmarks.md, and write their tables.
+"""Measure the figures of docs/benchmarks.md, and write its tables and the README's chart.
 
     python -m benchmarks.release --kafka-script PATH
 
@@ -8,6 +8,7 @@ It replaces each table below a comment such as
 
 with the tables that `python -m benchmarks.broker ...` prints. `rows` and `columns` are optional: patterns
 for the start of a row's line, and for whole headings. If a table has a title, its lines count as "Title: line".
+Figures are rounded to two digits, because the rounds of a benchmark differ by more than that.
 The line below `<!-- measured on -->` names the machine and the commit. Each command runs once for a
 commit, so a run goes on where it was stopped.
 """
@@ -29,9 +30,13 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import report
+from benchmarks.chart import rates_chart
+from benchmarks.figures import with_two_digits
 
 ROOT: Final = Path(__file__).parents[1]
-PAGES: Final = "README.md", "docs/benchmarks.md"
+PAGE_PATH: Final = ROOT / "docs/benchmarks.md"
+CHART_PATH: Final = ROOT / "docs/images/speed.svg"
+_LABEL_COLUMNS: Final = "", "job", "partitions"
 _MEASURED: Final = re.compile(r"^(<!-- measured: (.+) -->\n\n?)(?:\|.*\n)*", re.MULTILINE)
 _MACHINE: Final = re.compile(r"^(<!-- measured on -->\n).*", re.MULTILINE)
 _TABLE: Final = re.compile(r"^(?:### (.+)\n\n)?(\|.*)\n\|---.*\n((?:\|.*\n)+)", re.MULTILINE)
@@ -50,11 +55,25 @@ def rewritten(page: str, output_of: Callable[[str], str], machine: str) -> str:
         for title, some in groupby(chosen, itemgetter(0)):
             if has_titles:
                 rows.append({"": f"**{title}**"})
-            rows += (row for _, row in some)
+            rows += (_rounded(row) for _, row in some)
         head = list(dict.fromkeys(name for row in rows for name in row))
         return f"{found[1]}{report.markdown(head, [[x.get(n, '') for n in head] for x in rows])}\n"
 
     return _MACHINE.sub(lambda found: found[1] + machine, _MEASURED.sub(table, page))
+
+
+def chart_of(page: str) -> str:
+    """The chart of the page's table of stream rates."""
+    _, _, from_table = page.partition("; rows: Rates -->\n\n")
+    table, _, _ = from_table.partition("\n\n")
+    return rates_chart([row for _, row in _rows(table + "\n")])
+
+
+def _rounded(row: dict[str, str]) -> dict[str, str]:
+    return {
+        heading: cell if heading in _LABEL_COLUMNS else with_two_digits(cell)
+        for heading, cell in row.items()
+    }
 
 
 def _rows(output: str, rows: str = "", columns: str = ".*") -> Iterator[tuple[str, dict[str, str]]]:
@@ -103,8 +122,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     (folder := ROOT / "build" / "measured" / commit).mkdir(parents=True, exist_ok=True)
     output_of = partial(_output_of, folder=folder, kafka_script=options.kafka_script)
     machine = f"Measured with commit {commit} on {report.machine()}."
-    for path in (ROOT / name for name in PAGES):
-        path.write_text(rewritten(path.read_text(), output_of, machine))
+    page = rewritten(PAGE_PATH.read_text(), output_of, machine)
+    PAGE_PATH.write_text(page)
+    CHART_PATH.write_text(chart_of(page))
     return 0
 
 

@@ -129,7 +129,7 @@ class AgedCluster:
         for one in self._logs:
             if isinstance(one, CoordinatorLog):
                 sizes = f"{number(one.log.size_bytes / 1e6)} ({number(one.peak_bytes / 1e6)})"
-                found[f"a coordinator loads of {one.log.topic}, MB (most so far)"] = sizes
+                found[f"loaded from {one.log.topic}, MB (peak)"] = sizes
         with BrokerProcess(self._data, QUIET) as broker:
             changelogs = [one for one in self._logs if isinstance(one, Changelog)]
             return found | self._restore(broker, sorted(changelogs, key=lambda one: one.node.name))
@@ -150,9 +150,9 @@ class AgedCluster:
             if list(item.store.scan(b"", None)) != list(one.store.scan(b"", None)):
                 raise WrongAnswersError(f"the restore of {one.log.name} gave other rows")
             read_bytes = one.bytes_from(job.start_offsets.get(item.changelog, 0))
-            name = f"it reads of {one.node.name}, with {one.live_bytes / 1e6:.2f} MB of rows"
+            name = f"read to restore {one.node.name} ({one.live_bytes / 1e6:.2f} MB of rows)"
             sizes = f"{number(read_bytes / 1e6)} ({number(one.peak_bytes / 1e6)})"
-            found[f"{name}, MB (most so far)"] = sizes
+            found[f"{name}, MB (peak)"] = sizes
         return found
 
 

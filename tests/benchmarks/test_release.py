@@ -1,6 +1,7 @@
 import pytest
 
-from benchmarks.release import rewritten
+from benchmarks.figures import with_two_digits
+from benchmarks.release import CHART_PATH, PAGE_PATH, chart_of, rewritten
 
 OUTPUT = """progress
 |  | ours | theirs | CPU |
@@ -49,3 +50,30 @@ def test_rows_of_several_tables_are_told_apart_by_their_titles(rows, wanted):
 def test_a_comment_that_selects_nothing_is_an_error():
     with pytest.raises(ValueError, match="no row"):
         rewritten(PAGE, lambda _: "no table", "")
+
+
+@pytest.mark.parametrize(
+    ("measured", "published"),
+    [
+        ("24.32", "24"),
+        ("1.01", "1.0"),
+        ("0.0483 s", "0.048 s"),
+        ("399 MB", "400 MB"),
+        ("1.27 k MB", "1,300 MB"),
+        ("998 k rec/s", "1.0 M rec/s"),
+        ("40.5 k†", "41 k†"),
+        ("3.82 µs, 87.8 MB", "3.8 µs, 88 MB"),
+    ],
+)
+def test_a_published_figure_has_two_digits(measured, published):
+    assert with_two_digits(measured) == published
+
+
+def test_the_numbers_that_name_a_row_are_not_rounded():
+    comment, head = "<!-- measured: broker -->\n", "|  | partitions | MB |\n|---|---|---|\n"
+    page = rewritten(comment, lambda _: head + "| 1024 B | 128 | 128 |\n", "")
+    assert page == comment + head + "| 1024 B | 128 | 130 |\n"
+
+
+def test_the_chart_shows_the_published_rates():
+    assert CHART_PATH.read_text() == chart_of(PAGE_PATH.read_text())
