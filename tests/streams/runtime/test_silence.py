@@ -1,5 +1,6 @@
 """Silence is about producers. Useless records, an absent broker and a slow step do not change it."""
 
+import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor
 
@@ -92,6 +93,7 @@ def test_a_slow_call_before_a_topic_that_the_app_reads_is_no_silence(start):
 
     @app.stream(app.topic("in", value=int), to=scored)
     async def score(number: int) -> fl.Rec[str, int]:
+        await asyncio.sleep(0)
         return fl.rec(1, key="ad"[number])  # Each partition keeps its records.
 
     scored.by(str, name="keyed").count(name="seen", window=fl.tumbling("1s"), emit="close").to(
@@ -103,6 +105,7 @@ def test_a_slow_call_before_a_topic_that_the_app_reads_is_no_silence(start):
     for second in live.seconds(40):
         live.send(FIRST, second, 0)
         live.send(SECOND, second, 1)
+    assert not calls_s
     assert results(live.run)[:35] == [2] * 35
 
 

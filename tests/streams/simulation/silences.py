@@ -5,6 +5,7 @@ keeps its delay, or is held up by the broker or by the app's own step. And while
 keep coming, all windows must close and the state must shrink.
 """
 
+import asyncio
 import json
 import random
 from contextlib import closing, contextmanager
@@ -69,6 +70,7 @@ class LiveApp:
 
         @self.app.stream(stream, to=own)
         async def call(event: Event) -> Event:
+            await asyncio.sleep(0)
             return event
 
         return own
