@@ -277,7 +277,7 @@ class Intake:
                 progress.awaits_producers = failover is not None and failover.awaits_producers(
                     now_s
                 )
-                if failover is not None and progress.wait_s:
+                if failover is not None and progress.wait_s and not progress.is_silent:
                     progress.producers.writable_s = failover.writable_s
 
     def _follow_leader(
