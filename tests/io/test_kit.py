@@ -19,11 +19,15 @@ pytestmark = pytest.mark.thorough
 class SqliteSink:
     path: Path
     fences: bool = True
+    opening_s: float = 0
+    """How long each opening but the first takes."""
     info = fl.io.SinkInfo(kind="sqlite", description="a file")
 
     @contextmanager
     def open(self, run):
         self.is_table = run.is_table
+        if self.path.exists():
+            time.sleep(self.opening_s)  # the slowness under test
         with closing(self.connect()) as self.db:
             yield self
 
@@ -79,10 +83,28 @@ def test_a_correct_sink_of_a_table_passes(tmp_path):
     assert {fault.split()[0] for fault in report.faults} == {"worker", "zombie", "broker"}
 
 
-def test_a_sink_that_lets_a_zombie_write_is_caught(tmp_path):
-    sink = SqliteSink(tmp_path / "db", fences=False)
+@pytest.mark.parametrize("opening_s", [0, 9])
+def test_a_sink_that_lets_a_zombie_write_is_caught(tmp_path, opening_s):
+    sink = SqliteSink(tmp_path / "db", fences=False, opening_s=opening_s)
     with pytest.raises(AssertionError, match=r"not exactly once: \d+ repeated.*\nseed=7;"):
         fl.testing.check_sink(sink, read=sink.read, records=300, kills=2, seed=7)
+
+
+class LockingSink(SqliteSink):
+    @contextmanager
+    def open(self, run):
+        with closing(sqlite3.connect(f"{self.path}.lock")) as lock:
+            lock.execute("begin exclusive")
+            with super().open(run) as writer:
+                yield writer
+
+
+@pytest.mark.slow
+def test_the_check_says_so_if_no_successor_could_overtake_a_zombie(tmp_path):
+    sink = LockingSink(tmp_path / "db", fences=False)
+    with pytest.warns(UserWarning, match="could not show that a paused worker"):
+        report = fl.testing.check_sink(sink, read=sink.read, records=300, kills=2, timeout="30s")
+    assert len(report.not_shown) == 1
 
 
 def test_a_correct_source_passes(tmp_path):

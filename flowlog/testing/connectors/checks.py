@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import time
+import warnings
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -48,11 +49,16 @@ class Numbered(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ConnectorReport:
-    """A check that has passed. `repeated`: how many records came more than once."""
+    """A check that has passed.
+
+    repeated: how many records came more than once.
+    not_shown: what the check has tried to show, but could not. Each is also a warning.
+    """
 
     seed: int
     faults: Sequence[str]
     repeated: int
+    not_shown: Sequence[str] = ()
 
 
 def check_source(
@@ -215,7 +221,7 @@ class _Run:
             passing = rng.randrange(len(numbers)) if self._is_counted else 0
             rig.freeze(moment, passing, rng.random(), partial(begin, numbers))
             self._faults.append(f"{fault} {moment} a write")
-            rig.inflict(fault)
+            rig.inflict(fault, moment)
             rig.wait(rig.feeding.done, "the feed")
         begin(portions[-1])
         rig.wait(rig.feeding.done, "the feed")
@@ -245,4 +251,6 @@ class _Run:
             if numbers
         ]:
             raise AssertionError(f"not {guarantee.replace('_', ' ')}: {'; '.join(problems)}")
-        return ConnectorReport(self._seed, self._faults, len(repeated))
+        for claim in rig.not_shown:
+            warnings.warn(f"the check could not show {claim}", stacklevel=3)
+        return ConnectorReport(self._seed, self._faults, len(repeated), tuple(rig.not_shown))

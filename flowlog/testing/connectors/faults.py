@@ -22,7 +22,10 @@ Fault = Literal["worker", "zombie", "broker", "target"]
 
 SESSION_S: Final = 1.0
 OVERTAKE_S: Final = 6.0
-"""How long a zombie waits for its successor's write. It may hold a lock that the successor needs."""
+"""How long a zombie that is frozen within or after a write waits for its successor's write.
+
+It may hold a lock that the successor needs, or have left nothing to write.
+"""
 _AWAY_S: Final = 0.3
 _POLL_S: Final = 0.01
 _BROKER: Final = {"group.initial.rebalance.delay.ms": "0", "group.min.session.timeout.ms": "100"}
@@ -71,6 +74,8 @@ class Rig:
     ) -> None:
         """Start the broker. `stack` ends all processes."""
         self.timeout_s = timeout_s
+        self.not_shown: list[str] = []
+        """See `ConnectorReport`."""
         self.feeding: Future[object] = Future()
         """Its error ends every wait."""
         self._stack, self._target, self._on_http = stack, target, on_http
@@ -109,7 +114,7 @@ class Rig:
         self.wait(lambda: worker.heard[FROZEN] > count, "the records that were fed")
         worker.wait_until_stopped()
 
-    def inflict(self, fault: Fault) -> None:
+    def inflict(self, fault: Fault, moment: Moment) -> None:
         """While the worker is frozen."""
         frozen = self.worker
         if fault == "worker":
@@ -117,7 +122,7 @@ class Rig:
             self.start_worker()
         elif fault == "zombie":
             self.start_worker()
-            _happens(lambda: self.worker.heard[WROTE], SESSION_S + OVERTAKE_S)
+            self._wait_for_successor(frozen, moment)
             frozen.resume()
             self.stop(frozen)  # It first ends the write that it has begun.
         else:
@@ -129,6 +134,19 @@ class Rig:
             frozen.resume()
             time.sleep(_AWAY_S)
             server.start()
+
+    def _wait_for_successor(self, frozen: WorkerProcess, moment: Moment) -> None:
+        """Only a zombie that writes after its successor shows whether the connector fences it."""
+        if moment != "before" or not frozen.last_partition:
+            _happens(lambda: self.worker.heard[WROTE], SESSION_S + OVERTAKE_S)
+        elif not _happens(
+            lambda: self.check() or self.worker.heard[f"{WROTE} {frozen.last_partition}"],
+            self.timeout_s,
+        ):
+            self.not_shown.append(
+                "that a paused worker cannot write after its successor, which wrote nothing in"
+                f" {self.timeout_s:g} s. Unless the sink holds a lock while it is open, raise timeout="
+            )
 
     def wait(self, condition: Callable[[], object], what: str) -> None:
         """Raises AssertionError after the timeout, or if the worker ends."""

@@ -23,6 +23,8 @@ Moment = Literal["before", "during", "after"]
 MOMENTS: Final[tuple[Moment, ...]] = "before", "during", "after"
 FROZEN: Final = "frozen"
 WROTE: Final = "wrote"
+WRITES: Final = "writes"
+"""A sink says this before a write, and `WROTE` once more after it, each with the partition."""
 
 
 class Trap:
@@ -116,6 +118,8 @@ class _TrappedWriter:
         return self.writer.stored_offsets()
 
     def write(self, batch: io.SinkBatch) -> None:
+        TRAP.tell(f"{WRITES} {batch.partition}")
         end = TRAP.begin(len(batch.rows))
         self.writer.write(batch)
+        TRAP.tell(f"{WROTE} {batch.partition}")
         end()

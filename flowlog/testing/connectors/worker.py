@@ -23,7 +23,7 @@ from flowlog.config.sections import HttpSettings
 from flowlog.running.shipping import unpack_with_properties
 from flowlog.streams.runtime.worker import Worker
 
-from .traps import FROZEN, TRAP, Moment
+from .traps import FROZEN, TRAP, WRITES, Moment
 
 _CHILD: Final = "from flowlog.testing.connectors.worker import work; work()"
 _ARMED: Final = "armed"
@@ -38,6 +38,8 @@ class WorkerProcess:
     def __init__(self, app_file: Path, bootstrap: str, state_dir: Path, *, http: bool) -> None:
         self.heard = Counter[str]()
         self.address = ""
+        self.last_partition = ""
+        """That of the last write that its sink has begun."""
         self.lines: deque[str] = deque(maxlen=_LINES_KEPT)
         command = python_command("-c", _CHILD, app_file, bootstrap, state_dir, "1" * http)
         self._process = ChildProcess(command, output=self._hear, errors=self.lines.append)
@@ -82,6 +84,8 @@ class WorkerProcess:
     def _hear(self, word: str) -> None:
         if ":" in word:
             self.address = word
+        elif word.startswith(WRITES):
+            self.last_partition = word.split()[1]
         self.heard[word] += 1
 
 
