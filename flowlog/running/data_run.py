@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 from flowlog.streams.control.commands.recompute.code_record import CodeRecord, RecordFile
 from flowlog.streams.control.commands.recompute.recompute import Decision, Recompute
 from flowlog.streams.control.commands.recompute.recompute_plan import kept_records
+from flowlog.streams.control.logs.connector_log import note_recompute
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.runnable import RunnableApp
@@ -122,6 +123,7 @@ class DataRun:
         """The sinks' targets have all results."""
         if self.record.replacing:
             self.record_file.update(replacing={})
+        note_recompute(self._admin, self._topology.app, is_done=True)
         self._folder.unfinished_run.unlink(missing_ok=True)
 
     def close(self) -> None:

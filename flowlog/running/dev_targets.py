@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from math import inf
 from pathlib import Path
@@ -12,15 +12,17 @@ from typing import TYPE_CHECKING, Final
 
 from flowlog.base.background import in_background
 from flowlog.errors import FlowlogError
+from flowlog.streams.connectors.clearing import ClearableSink
 from flowlog.streams.connectors.protocols import ConnectorError
 from flowlog.streams.control.commands.recompute.code_record import CodeRecord, RecordFile
-from flowlog.streams.control.commands.recompute.recompute_plan import sinks_of, writes_one_file
+from flowlog.streams.control.commands.recompute.recompute_plan import sinks_of
+from flowlog.streams.control.logs.connector_log import note_recompute
 from flowlog.streams.ports import Admin
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runnable import RunnableApp
-from flowlog.streams.topology.graph.connectors import DeclaredSink
 from flowlog.streams.topology.graph.names import name_and_version
 
+from .data_folder import DataFolder
 from .drafts import Drafts
 from .earlier_rows import EarlierRows
 
@@ -35,7 +37,7 @@ REMEMBER_S: Final = 10.0
 
 
 class DevTargets:
-    """It asks at once if it has to, and never keeps the worker from starting."""
+    """Keeps half-computed results from one worker's targets and queries. Making one may ask the user."""
 
     def __init__(
         self, app: RunnableApp, admin: Admin, record_dir: Path, ask: Callable[[str], bool]
@@ -43,10 +45,19 @@ class DevTargets:
         self._app, self._admin, self._ask = app, admin, ask
         self._record_file = RecordFile(record_dir, name_and_version(app.topology().app)[0])
         self.earlier = EarlierRows(admin, app.topology(), record_dir)
+        self._unfinished = DataFolder.named(record_dir.parent).unfinished_run
+        self._sinks = [
+            sink for sink in sinks_of(app.topology()) if isinstance(sink.sink, ClearableSink)
+        ]
+        """All of these get drafts, because one draft may lock the database of another sink."""
         try:
-            self._warnings = self.earlier.plan_dev(self._agrees)
+            self._warning = self.earlier.plan_dev(self._agrees)
         except FlowlogError as error:  # The worker waits for the target, or says what is wrong.
-            self._warnings = [f"cannot tell whether the sinks' targets already have rows: {error}"]
+            self._warning = f"cannot tell whether the sinks' targets already have rows: {error}"
+
+    def note_incomplete_tables(self) -> None:
+        """Call it before a recompute deletes the state."""
+        self._unfinished.touch()
 
     def _agrees(self, risks: Sequence[str]) -> bool:
         lines = ["The sinks' targets have the rows of an earlier run. Replacing them would:"]
@@ -56,18 +67,18 @@ class DevTargets:
     @contextmanager
     def beside(self, worker: Worker) -> Iterator[None]:
         """Run the worker within this."""
-        for warning in self._warnings:
-            log.warning("%s", warning)
+        if self._warning:
+            log.warning("%s", self._warning)
         ended = threading.Event()
-        for orders in worker.connectors.orders.values():
-            orders.counts_rows = True
+        self.earlier.instruct(worker.connectors)
         record = self._record_file.read() or CodeRecord()
-        if names := {*record.replacing, *(one.name for one in self.earlier.sinks)}:
-            # A table may refer to the rows of another sink's table.
-            worker.connectors.hold_sinks(None if self.earlier.sinks else names)
-            sinks = sinks_of(self._app.topology())
-            files = [one for one in sinks if one.name in names and writes_one_file(one)]
-            in_background(lambda: self._replace(worker, files, ended), "flowlog-earlier-rows")
+        replaced_ids = self.earlier.replaced_ids(record)
+        if replaced_ids:
+            worker.connectors.hold_sinks([sink.name for sink in self._sinks])
+        if replaced_ids or record.kept or self._unfinished.exists():
+            if self._unfinished.exists():
+                worker.has_all_rows.clear()
+            in_background(lambda: self._finish(worker, replaced_ids, ended), "flowlog-recompute")
         remembering = in_background(lambda: self._remember(ended), "flowlog-remember")
         try:
             yield
@@ -76,63 +87,78 @@ class DevTargets:
             with suppress(TimeoutError):  # The broker may be gone.
                 remembering.exception(timeout=2)
 
-    def _replace(
-        self, worker: Worker, files: Sequence[DeclaredSink], ended: threading.Event
+    def _finish(
+        self, worker: Worker, replaced_ids: Mapping[str, Collection[str]], ended: threading.Event
     ) -> None:
-        """`files`: the sinks whose rows stay until their drafts are complete."""
+        """Show the new results to queries, and in the targets, once they are complete."""
         try:
-            self._wait_for_steps(worker, ended)
-            if files and not ended.is_set():
-                self._replace_files(worker, files, ended)
-                files = ()
-            for target in () if ended.is_set() else self.earlier.replace():
-                log.info("replacing the rows of an earlier run in %s", target)
-        except Exception as error:
-            if files:
-                hint = error.hint if isinstance(error, FlowlogError) else ""
-                message = f"cannot replace the earlier results: {error}"
-                worker.connectors.fail(ConnectorError(message, hint=hint or "start the app again"))
+            self._wait_for_steps(worker, ended, closes_windows=False)
+            if ended.is_set():
                 return
-            if not ended.is_set():
-                log.warning("the rows of an earlier run stay, and are written again: %s", error)
-        if not ended.is_set():
+            self._unfinished.unlink(missing_ok=True)
+            worker.has_all_rows.set()
+            if replaced_ids and not self._replace_rows(worker, replaced_ids, ended):
+                return
+            self._record_file.update(replacing={})
+            note_recompute(self._admin, self._app.topology().app, is_done=True)
             worker.connectors.release_sinks()
+        except Exception as error:
+            hint = error.hint if isinstance(error, FlowlogError) else ""
+            message = f"cannot replace the earlier results: {error}"
+            worker.connectors.fail(ConnectorError(message, hint=hint or "start the app again"))
 
-    def _wait_for_steps(self, worker: Worker, ended: threading.Event) -> None:
-        """The sinks are held meanwhile, so it waits for no endless loop and no long silence."""
+    def _wait_for_steps(
+        self, worker: Worker, ended: threading.Event, *, closes_windows: bool
+    ) -> None:
+        """Sinks and queries wait meanwhile, so this does not wait for an endless loop."""
         from flowlog.streams.connection.catching_up import CatchUp
         from flowlog.streams.connection.kafka import KafkaConnection
 
-        if not _wait_until(worker.is_ready, ended):
+        def runs_all_steps() -> bool:
+            return worker.is_ready() and not (self._record_file.read() or CodeRecord()).kept
+
+        if not _wait_until(runs_all_steps, ended):
             return
-        is_short = (self._app.topology().time_rules.wait_ms or 0) <= 1000 * TIMING.wait_s
         with closing(KafkaConnection(self._app, self._admin.settings)) as connection:
             queries = worker.queries or connection.queries
             wait = CatchUp(
-                connection, queries, inf, sinks=False, closes_windows=is_short, follows_loops=False
+                connection,
+                queries,
+                inf,
+                sinks=False,
+                closes_windows=closes_windows,
+                follows_loops=False,
             )
             wait.cancelled = ended
             wait.run()
 
-    def _replace_files(
-        self, worker: Worker, files: Sequence[DeclaredSink], ended: threading.Event
-    ) -> None:
-        connectors, names = worker.connectors, {one.name for one in files}
-        ids = {*(self._record_file.read() or CodeRecord()).sink_ids, *self.earlier.ids}
+    def _replace_rows(
+        self, worker: Worker, replaced_ids: Mapping[str, Collection[str]], ended: threading.Event
+    ) -> bool:
+        """Have the sinks write to drafts, as in a run, and publish those. False if the worker has ended."""
+        connectors = worker.connectors
+        names = {sink.name for sink in self._sinks}
 
         def have_all_rows() -> bool:
             are_open = names <= connectors.open_sinks
             return are_open and all(connectors.orders[name].is_done for name in names)
 
-        with closing(Drafts(self._admin, files, is_whole=False)) as drafts:
-            connectors.release_sinks(drafts.begin(dict.fromkeys(names, ids)), names)
+        is_silence_short = (self._app.topology().time_rules.wait_ms or 0) <= 1000 * TIMING.wait_s
+        if is_silence_short:
+            self._wait_for_steps(worker, ended, closes_windows=True)
+        if ended.is_set():
+            return False
+        with closing(Drafts(self._admin, self._sinks, is_whole=False)) as drafts:
+            connectors.release_sinks(drafts.begin(replaced_ids), names)
             _wait_until(have_all_rows, ended)
             connectors.hold_sinks(names)
-            if _wait_until(lambda: names.isdisjoint(connectors.open_sinks), ended):
-                drafts.publish()
-                self._record_file.update(replacing={})
-                for one in (one for one in files if one in self.earlier.sinks):
-                    log.info("replacing the rows of an earlier run in %s", one.info.description)
+            if not _wait_until(lambda: names.isdisjoint(connectors.open_sinks), ended):
+                return False
+            drafts.publish()
+        for sink in self.earlier.sinks:
+            log.info("replacing the rows of an earlier run in %s", sink.info.description)
+        self.earlier.note_replaced()
+        return True
 
     def _remember(self, ended: threading.Event) -> None:
         """Also while the worker runs, because it may be killed."""

@@ -1,4 +1,4 @@
-"""The drafts in which a run's sinks write, so that a run that fails or is killed leaves the last results."""
+"""The drafts through which `flowlog run` and `flowlog dev` replace rows. A failure leaves the last results."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class _DraftSink:
 
 
 class Drafts:
-    """Those of one pass. `close` discards what is not published."""
+    """The drafts of one worker's sinks. `close` discards what is not published."""
 
     def __init__(self, admin: Admin, sinks: Sequence[DeclaredSink], *, is_whole: bool) -> None:
         self._admin, self._sinks, self._is_whole = admin, sinks, is_whole

@@ -1,21 +1,21 @@
-"""Finds and replaces the rows that `flowlog dev` or `flowlog run` has written with data that is gone.
+"""Decides whether to replace the rows that `flowlog dev` or `flowlog run` has written with data that is gone.
 
-New data reads the sources again, so a sink that appends would write those rows twice. They are deleted only
-once the steps have processed the input, so code that fails leaves them. The sinks wait until then.
+`drafts` then replaces them. Rows that stay meet the guard of every worker, `control/checks/doubled_rows.py`.
+A run does not wait for that: it says before it reads any input why it cannot replace them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec import structs
 
 from flowlog.base.text_values import listed
 from flowlog.streams.connectors.clearing import ClearableSink, TargetFacts
 from flowlog.streams.connectors.protocols import ListedSource
-from flowlog.streams.control.commands.recompute.code_record import RecordFile
+from flowlog.streams.control.commands.recompute.code_record import CodeRecord, RecordFile
 from flowlog.streams.control.commands.recompute.recompute_plan import added_rows, sinks_of
 from flowlog.streams.control.creating import ids_of
 from flowlog.streams.control.resources.connector_runs import (
@@ -33,6 +33,9 @@ from flowlog.streams.topology.topology import Topology
 from .data_run import Consent
 from .whole_input import WHOLE_INPUT, whole_input_run
 from .writer_records import WriterRecord, WriterRecords, blank_record
+
+if TYPE_CHECKING:
+    from flowlog.streams.runtime.connectors.runner import Connectors
 
 _NEW_TARGET: Final = (
     "write to a new table or folder. If a run with --data has written the rows, and its folder"
@@ -119,8 +122,8 @@ class EarlierRows:
             return f"has rows that no earlier run of this kind has written{why}"
         return ""
 
-    def plan_dev(self, agrees: Callable[[Sequence[str]], bool]) -> list[str]:
-        """Return a warning for each target that will get rows again. Raises ConnectorError.
+    def plan_dev(self, agrees: Callable[[Sequence[str]], bool]) -> str:
+        """Return a warning if earlier rows stay, or else "". Raises ConnectorError.
 
         `agrees`: gets what replacing the rows would do, if that is more than taking back old results.
         """
@@ -137,25 +140,21 @@ class EarlierRows:
         if not risks or agrees(risks):
             self.ids, self.sinks, risks = ids, sinks, []
         self._note_plan()
-        why = f", because replacing them would {'; '.join(risks)}" if risks else ""
-        return [
-            f"{one.info.description} already has rows, and gets those of the same input again{why}."
-            " To have each once, write to a new table or folder"
-            for one in self._unwritten
-            if self._facts(one, {*self.ids, *self._own_ids}).may_repeat_rows
-        ]
+        if not risks:
+            return ""
+        return f"the rows of an earlier run stay, because replacing them would {'; '.join(risks)}"
 
-    def replace(self) -> list[str]:
-        """Delete the rows while the sinks wait. Return the descriptions of their targets."""
-        cleared = []
-        for one in self.sinks:
-            assert isinstance(one.sink, ClearableSink), one.name
-            if self._facts(one, self.ids).has_own_offsets:  # A recompute may have come first.
-                with outside_errors(one):
-                    one.sink.clear_target(whole_input_run(one), self.ids, may_drop=False)
-                cleared.append(one.info.description)
-        self.note_replaced()
-        return cleared
+    def replaced_ids(self, record: CodeRecord) -> dict[str, Collection[str]]:
+        """For the sinks whose rows the next drafts replace, also after a recompute; see `Drafts.begin`."""
+        found: dict[str, Collection[str]] = {sink.name: self.ids for sink in self.sinks}
+        return found | dict.fromkeys(record.replacing, frozenset({*record.sink_ids, *self.ids}))
+
+    def instruct(self, connectors: Connectors) -> None:
+        """Tell a worker's sinks, before it starts, which rows are their own, and to count them."""
+        for sink in self._all_sinks:
+            orders = connectors.orders[sink.name]
+            orders.counts_rows = True
+            orders.known_ids = self._whole_ids if self._is_whole else self._own_ids
 
     def note_replaced(self) -> None:
         """The targets of `sinks` have only the rows of this data now."""

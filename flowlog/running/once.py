@@ -23,6 +23,7 @@ from flowlog.config.sections import WorkerSettings, worker_settings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.connectors.clearing import DraftLostError
 from flowlog.streams.connectors.protocols import ConnectorError
+from flowlog.streams.control.commands.recompute.code_record import CodeRecord
 from flowlog.streams.control.resources.letters import open_letters
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.ports import Admin
@@ -159,7 +160,9 @@ class Run:
                 following, decision = data.prepare(earlier.ids)
                 if decision.action == "recompute":
                     self._counts.start_over(decision.rereads or ())
-            worker, replaced = self._new_worker(admin, own, following), self._replaced_ids(earlier)
+            worker = self._new_worker(admin, own, following)
+            earlier.instruct(worker.connectors)
+            replaced = earlier.replaced_ids(data.record if data else CodeRecord())
             losses = noted_losses()
             try:
                 with closing(Drafts(admin, self._sinks, is_whole=self._is_whole)) as drafts:
@@ -193,14 +196,6 @@ class Run:
         if following is not None:
             following.follow(worker)
         return worker
-
-    def _replaced_ids(self, earlier: EarlierRows) -> dict[str, Collection[str]]:
-        """For the sinks whose rows this pass replaces; see `Drafts.begin`."""
-        found: dict[str, Collection[str]] = {one.name: earlier.ids for one in earlier.sinks}
-        if self._data is not None:
-            record = self._data.record
-            found |= dict.fromkeys(record.replacing, frozenset({*record.sink_ids, *earlier.ids}))
-        return found
 
     def _summary(self, worker: Worker, replaced: Collection[str]) -> RunSummary:
         targets = {one.info.description: None for one in self._sinks if one.name in replaced}

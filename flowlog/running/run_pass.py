@@ -49,7 +49,7 @@ class RunPass:
         worker, ended = self._worker, threading.Event()
         watch = RunWatch(worker, (stop, ended))
         for orders in worker.connectors.orders.values():
-            orders.is_once = orders.counts_rows = True
+            orders.is_once = True
         worker.connectors.hold_sinks()
 
         def accompany() -> bool | None:

@@ -13,7 +13,7 @@ SQLITE_DIGITS: Final = 15
 """SQLite's numbers keep so many digits."""
 SQLITE_SCALE: Final = 4
 """A decimal that may have more digits is still a number if it has at most so many places, as amounts
-of money do. The sink then refuses the rare value that is too long. Any other decimal is text."""
+of money do. The sink then stores the rare longer value as text. Any other decimal is text."""
 _COLUMN_TYPES: Final[dict[Kind, tuple[str, str, str]]] = {
     "bool": ("BOOLEAN", "BOOLEAN", "BOOLEAN"),
     "int": ("BIGINT", "INTEGER", "BIGINT"),

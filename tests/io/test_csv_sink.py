@@ -259,11 +259,10 @@ def test_other_columns_are_refused_unless_the_file_has_no_rows_or_they_are_repla
     assert lines(path) == ["key,level,tags"]
 
 
-def test_the_facts_tell_of_other_sinks_and_clearing_deletes_the_file(path):
+def test_the_facts_tell_of_other_sinks_until_their_rows_are_replaced(path):
     sink = fl.io.csv(path)
     assert sink.describe_target(STREAM, OWN) == TargetFacts(is_local=True)
     assert {one.status for one in sink.diagnose(STREAM)} == {"ok"}
-    sink.clear_target(STREAM, OWN, may_drop=True)
     assert not path.parent.exists()
     write(sink.open(run_of(sink_id="app/sink/0")), ("a", 1))
     earlier = TargetFacts(is_local=True, has_other_rows=True, may_repeat_rows=True)
@@ -272,8 +271,9 @@ def test_the_facts_tell_of_other_sinks_and_clearing_deletes_the_file(path):
     assert sink.describe_target(STREAM, OWN) == replace(earlier, is_shared=True)
     with sink.open(STREAM) as writer:
         assert not writer.may_start_over()
-    sink.clear_target(STREAM, OWN, may_drop=False)
-    assert (sink.describe_target(STREAM, OWN), path.exists()) == (TargetFacts(is_local=True), False)
+    with drafted(path, STREAM, OWN) as draft:
+        draft.publish()
+    assert (sink.describe_target(STREAM, OWN), lines(path)[1:]) == (TargetFacts(is_local=True), [])
 
 
 @both

@@ -23,7 +23,6 @@ from flowlog.errors import FlowlogError
 from flowlog.running.dev_targets import DevTargets
 from flowlog.running.following import Following
 from flowlog.running.read_files import ReadFiles
-from flowlog.streams.control.commands.recompute.code_record import RecordFile
 from flowlog.streams.control.commands.recompute.recompute import (
     Decision,
     Recompute,
@@ -35,6 +34,7 @@ from flowlog.streams.control.commands.recompute.recompute_plan import (
     repeated_calls,
     sinks_of,
 )
+from flowlog.streams.control.logs.connector_log import ConnectorLog
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.names import name_and_version
 from flowlog.streams.topology.identity.view_names import ViewNames
@@ -114,6 +114,8 @@ def _bring_up_to_date(
     link.request("stop")
     decision = question.decide_again(decision)
     question.confirm_replacing(decision)
+    if decision.action == "recompute":
+        targets.note_incomplete_tables()
     recompute.apply(decision)
     files.remember(as_current=True)
     if trial is None:
@@ -243,8 +245,8 @@ def _watch(link: DevLink, app: Any, admin: Admin, total: int, reread: dict[str, 
                 time.sleep(POLL_S / 4)
         with app.connect(admin.settings.bootstrap, settings=admin.settings.properties) as client:
             client.caught_up(timeout="7d", sinks=has_quick_sinks)
-        file = RecordFile(link.record_dir, name_and_version(topology.app)[0])
-        while (record := file.read()) and record.replacing:
+        events = ConnectorLog(admin, topology.app)
+        while events.read().is_recomputing:
             time.sleep(POLL_S / 4)
 
     waiting, report_s = in_background(wait_for_worker, "flowlog-recompute"), time.monotonic()

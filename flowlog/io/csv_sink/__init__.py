@@ -119,11 +119,6 @@ class _FileSink:
             added_count=int(found.is_touched),
         )
 
-    def clear_target(self, run: SinkRun, own_ids: Collection[str], *, may_drop: bool) -> None:
-        file = self._file()
-        with translated(file.path):
-            file.delete()
-
     @contextmanager
     def draft(
         self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]

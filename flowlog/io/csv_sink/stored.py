@@ -8,7 +8,10 @@
     .NAME.flowlog/state         5. the new version alone
 
 Step 4 decides: the coming version counts once the staged file has moved, or all its bytes are appended.
-Whoever finds only some of them cuts them off. The folder's files are a stored format.
+Whoever finds only some of them cuts them off.
+
+A file that is mounted, or whose owner or group a new file could not have, is overwritten in step 4. The
+state says so first, and whoever finds that copies the staged file again. The folder's files are a stored format.
 """
 
 from __future__ import annotations
@@ -34,11 +37,12 @@ from flowlog.base.object_store.errors import FILE_HINTS
 from flowlog.base.object_store.folder import check_writable, sync_folder, try_lock
 from flowlog.streams.connectors.protocols import ConnectorError
 
+from .access import copy_access, limit_folder
 from .lines import Shape
 
 log: Final = logging.getLogger("flowlog.io")
 
-WRITE_ANEW: Final = "move or delete the file, and the sink writes it anew"
+WRITE_ANEW: Final = "empty, move or delete the file, and the sink writes it anew"
 LOCK_WAIT_S: Final = 30.0
 _LOCK_POLL_S: Final = 0.01
 _CHUNK_BYTES: Final = 1 << 20
@@ -68,6 +72,7 @@ class _State(_Format, frozen=True):
     current: Version | None = None
     coming: Version | None = None
     is_appending: bool = False
+    is_overwriting: bool = False
 
 
 class Found(NamedTuple):
@@ -114,11 +119,17 @@ class StoredFile:
     def look(self) -> Found:
         """Change nothing."""
         with self.locked() if self.folder.is_dir() else nullcontext():
-            return self._find(*self._decide(self._read_state()))
+            state = self._read_state()
+            if self._is_overwriting(state):
+                return Found(state.coming, False, None)
+            return self._find(*self._decide(state))
 
     def settle(self) -> Found:
         """End a change that was cut short, and forget a file that is gone."""
+        limit_folder(self.folder, self.path)
         state = self._read_state()
+        if state.coming is not None and self._is_overwriting(state):
+            return self._overwrite(state.coming)
         version, torn_bytes = self._decide(state)
         found = self._find(version, torn_bytes)
         if version is not None and torn_bytes and not found.is_touched:
@@ -153,18 +164,47 @@ class StoredFile:
             version = replace(version, keys_file=f"keys-{uuid.uuid4().hex}")
             index = msgspec.msgpack.encode((keys, list(map(len, ordered))))
             _write(self.folder / version.keys_file, [index])
+            copy_access(self.path, self.folder / version.keys_file)
         start = version.shape.header + b"".join(ordered)
         version = self._stage(version, [start], _chunks(added))
-        with suppress(FileNotFoundError):
-            self._staged.chmod(stat.S_IMODE(self.path.stat().st_mode))
+        has_same_access = copy_access(self.path, self._staged)
         self._announce(found, version, is_appending=False)
-        self._staged.replace(self.path)
+        if self._move_staged(has_same_access=has_same_access):
+            return self._note(version)
+        self.path.open("r+b").close()  # If it cannot be written, the current version stays.
+        self._write_state(_State(_FORMAT, found.version, version, is_overwriting=True))
+        return self._overwrite(version)
+
+    def _move_staged(self, *, has_same_access: bool) -> bool:
+        """Put the staged file in the file's place; False if the file has to be overwritten instead."""
+        if not has_same_access:
+            if os.access(self.path, os.W_OK, effective_ids=True):
+                return False
+            log.warning("%s gets another owner or group, as this user may not write it", self.path)
+        try:
+            self._staged.replace(self.path)
+        except OSError as error:
+            if error.errno in (errno.EBUSY, errno.EXDEV):  # The file is mounted.
+                return False
+            raise
         sync_folder(self.path.parent)
+        return True
+
+    def _overwrite(self, version: Version) -> Found:
+        """The file is cut only afterwards, so that no reader finds it empty."""
+        with self.path.open("r+b") as file, self._staged.open("rb") as staged:
+            file.writelines(_chunks(staged))
+            file.truncate()
+            _sync(file)
         return self._note(version)
+
+    def _is_overwriting(self, state: _State) -> bool:
+        return state.is_overwriting and self._staged.exists() and self.path.exists()
 
     def append(self, found: Found, version: Version, added: IO[bytes]) -> Found:
         """`version`: with the size and the CRC from before."""
         version = self._stage(version, _chunks(added))
+        copy_access(self.path, self._staged)
         self._announce(found, version, is_appending=True)
         try:
             with self.path.open("ab") as file, self._staged.open("rb") as staged:
@@ -178,16 +218,6 @@ class StoredFile:
     def move_offsets(self, found: Found, version: Version) -> Found:
         self._write_state(_State(_FORMAT, version))
         return found._replace(version=version)
-
-    def delete(self) -> None:
-        """Without the file, the state does not count."""
-        if self.folder.is_dir() or self._stat():
-            with self.locked():
-                self._read_state()
-                self.path.unlink(missing_ok=True)
-                sync_folder(self.path.parent)
-                self._state.unlink(missing_ok=True)
-                self._sweep(None)
 
     def _decide(self, state: _State) -> tuple[Version | None, int]:
         """The version that counts, and how many bytes of an unfinished append follow it."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from tempfile import SpooledTemporaryFile
@@ -121,7 +121,7 @@ def _difference(stored: Shape, wanted: Shape) -> str:
 
 
 class FileWriter:
-    """An open sink: a `RepairableWriter`."""
+    """An open sink: a `RepairableWriter` and an `AppendingWriter`."""
 
     def __init__(
         self, editing: Callable[[], AbstractContextManager[Edit]], run: SinkRun, form: LineFormat
@@ -139,6 +139,10 @@ class FileWriter:
     def write(self, batch: SinkBatch) -> None:
         with self._editing() as edit:
             edit.take(self._run.id, batch, self._form)
+
+    def appending_sinks(self) -> Collection[str]:
+        with self._editing() as edit:
+            return list(edit.offsets) if edit.row_count and not self._run.is_table else []
 
     def may_start_over(self) -> bool:
         with self._editing() as edit:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import random
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -31,6 +31,7 @@ log: Final = logging.getLogger("flowlog.io.iceberg")
 
 _FORMAT: Final = "flowlog.format"
 """A table that has offsets without this property was written by the release 02b56778."""
+_OFFSET: Final = "flowlog.offset."
 _ATTEMPTS: Final = 8
 _BACKOFF_S: Final = Backoff(0.02, 2.56)
 
@@ -103,6 +104,18 @@ class IcebergWriter:
             stored = self._connection.load(self._name).properties
         names = {one: self._property(one, "checksum") for one in self._run.partitions}
         return {partition: int(stored.get(name, 0)) for partition, name in names.items()}
+
+    def appending_sinks(self) -> Collection[str]:
+        """See `AppendingWriter`."""
+        if self._run.is_table:
+            return ()
+        with self._connection.mapped_errors():
+            table = self._connection.load(self._name)
+        snapshot = table.current_snapshot()
+        if snapshot is None or (snapshot.summary and snapshot.summary["total-records"] == "0"):
+            return ()
+        names = (name for name in table.properties if name.startswith(_OFFSET))
+        return {name.removeprefix(_OFFSET).rpartition(".")[0] for name in names}
 
     def write(self, batch: SinkBatch) -> None:
         rows, keys = self._tuples_of(batch)
@@ -200,4 +213,4 @@ class IcebergWriter:
 
 def _is_legacy(table: Any) -> bool:
     names = table.properties
-    return _FORMAT not in names and any(name.startswith("flowlog.offset.") for name in names)
+    return _FORMAT not in names and any(name.startswith(_OFFSET) for name in names)

@@ -139,13 +139,6 @@ class _ParquetSink:
                 may_repeat_rows=has_other_files(files, own_ids, of_sinks=True),
             )
 
-    def clear_target(self, run: SinkRun, own_ids: Collection[str], *, may_drop: bool) -> None:
-        from .writer import clear_folder
-
-        with self._store() as store:
-            finish_publishing(store)
-            clear_folder(store, own_ids)
-
     @contextmanager
     def draft(
         self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]

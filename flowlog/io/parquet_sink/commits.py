@@ -8,6 +8,7 @@ FIRST is the offset that the partition had before, and NEXT the one that it has 
 workers that go on from FIRST, one creates the commit. Whoever finds the newest commit finishes step 3.
 So the offset does not depend on the Parquet files, and their owner may delete them.
 TOKEN is random, and ends with a dot and the batch's checksum, except in releases before 0.3.0.
+SINK is a digest of the sink's id. Since 0.5.0, the file `_flowlog/id-SINK` has the id itself.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from typing import Final, Protocol
 
 STATE_FOLDER: Final = "_flowlog"
 _SINK_FILE: Final = re.compile(r"part-[0-9a-f]{16}-\d+-\d{20}-")
+_ID: Final = "id-"
 _KEPT_COMMITS: Final = 3
 """A listing may miss both a commit that is being added and one that is being deleted."""
 
@@ -108,6 +110,20 @@ def has_other_sinks(store: Files, sink_id: str) -> bool:
     return any(len(name) == len(own) and name != own for name in store.sizes(STATE_FOLDER))
 
 
+def note_sink(store: Files, sink_id: str) -> None:
+    store.create(f"{STATE_FOLDER}/{_ID}{short_id(sink_id)}", sink_id.encode())
+
+
+def sinks_with_files(store: Files) -> list[str]:
+    """The ids of the noted sinks that have Parquet files in the folder."""
+    ids = []
+    for name in store.sizes(STATE_FOLDER, _ID):
+        has_files = store.sizes("", f"part-{name.removeprefix(_ID)}-")
+        if has_files and (content := store.read_durable(f"{STATE_FOLDER}/{name}")):
+            ids.append(content.decode())
+    return ids
+
+
 def has_commits(store: Files, sink_id: str) -> bool:
     return short_id(sink_id) in store.sizes(STATE_FOLDER)
 
@@ -128,7 +144,7 @@ def delete_files(store: Files, sink_id: str) -> bool:
     folders = [f"{STATE_FOLDER}/{sink}/{one}" for one in store.sizes(f"{STATE_FOLDER}/{sink}")]
     paths = [*store.sizes("", f"part-{sink}-")]
     paths += (f"{folder}/{name}" for folder in folders for name in store.sizes(folder))
-    for path in paths:
+    for path in (*paths, f"{STATE_FOLDER}/{_ID}{sink}"):
         store.delete(path)
     for folder in (*folders, f"{STATE_FOLDER}/{sink}"):
         store.delete_empty_folder(folder)

@@ -27,8 +27,11 @@ from .commits import (
     Files,
     PartitionCommits,
     delete_files,
+    has_commits,
     has_other_files,
     has_other_sinks,
+    note_sink,
+    sinks_with_files,
 )
 
 log: Final = logging.getLogger("flowlog.io.parquet")
@@ -48,6 +51,7 @@ class ParquetWriter:
 
     def __init__(self, store: Files, run: SinkRun, options: ColumnOptions) -> None:
         """Raises ConnectorError if the folder has other columns."""
+        self._store = store
         self._run = run
         self._tuple_of, self._columns = _columns_of(run, options)
         schema = schema_of(self._columns, options.decimals)
@@ -63,6 +67,8 @@ class ParquetWriter:
                 "the server ignores If-None-Match, so records could be written twice",
                 hint="use a version that supports conditional writes",
             )
+        if run.partitions:
+            note_sink(store, run.id)
         if run.is_table and has_other_sinks(store, run.id):
             log.warning("%s %s", store.name, _SHARED)
 
@@ -72,6 +78,13 @@ class ParquetWriter:
 
     def stored_checksums(self) -> Mapping[int, int]:
         return {partition: one.checksum for partition, one in self._commits.items()}
+
+    def appending_sinks(self) -> Collection[str]:
+        """See `AppendingWriter`. A table's changes are appended too."""
+        ids = sinks_with_files(self._store)
+        if ids and has_commits(self._store, self._run.id):  # Its own files may have been moved.
+            ids.append(self._run.id)
+        return ids
 
     def write(self, batch: SinkBatch) -> None:
         content = self._encode(batch) if batch.rows else None
@@ -91,7 +104,7 @@ class ParquetWriter:
 
 
 def clear_folder(store: Files, sink_ids: Collection[str]) -> None:
-    """See `ClearableSink.clear_target`. A folder without files may then get other columns."""
+    """Delete the files of these sinks. A folder without files may then get other columns."""
     written = [one for one in sink_ids if delete_files(store, one)]
     if (written or not has_other_files(store, ())) and not has_other_sinks(store, ""):
         store.delete(_COLUMNS_FILE)

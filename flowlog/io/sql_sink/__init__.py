@@ -2,7 +2,8 @@
 
 `writer` creates the tables, and writes each batch with its `offsets`. Each `dialect` knows which columns
 hold a value exactly, writes the rows, and classes its errors. `unique_values` and `postponed` deal with
-rows that collide in a second unique index. `drafts` holds a whole run's batches in one transaction.
+rows that collide in a second unique index. `drafts` holds a whole run's batches in one transaction,
+in which a `replacement` alters the table if need be (`altering`), and deletes its `stale_rows`.
 """
 
 from __future__ import annotations
@@ -136,20 +137,12 @@ class _SqlSink:
 
         return SqlInspection(self.url, *self._target_and_dialect(run), run.id).facts(own_ids)
 
-    def clear_target(self, run: SinkRun, own_ids: Collection[str], *, may_drop: bool) -> None:
-        from .inspecting import SqlInspection
-
-        inspection = SqlInspection(self.url, *self._target_and_dialect(run), run.id)
-        inspection.clear(own_ids, may_drop=may_drop)
-
     def draft(
         self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]
     ) -> AbstractContextManager[Draft]:
         from .drafts import open_draft
-        from .inspecting import SqlInspection
 
-        inspection = SqlInspection(self.url, *self._target_and_dialect(run), run.id)
-        return open_draft(inspection, run, replaced_ids, shared)
+        return open_draft(self.url, *self._target_and_dialect(run), run, replaced_ids, shared)
 
     def _target_and_dialect(self, run: SinkRun) -> tuple[Target, Dialect]:
         from .dialect import Target

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from sqlalchemy import Connection, Engine
@@ -99,6 +99,39 @@ class Found(NamedTuple):
     is_required: bool
 
 
+@dataclass(slots=True)
+class TableChange:
+    """How a table has to change before its rows are replaced.
+
+    redefined: these columns get the type of a new column, allow NULL, and may lose their values.
+    new_key: the new primary key, for which all rows are deleted. None if the key stays.
+    """
+
+    added: list[Column] = field(default_factory=list)
+    dropped: list[str] = field(default_factory=list)
+    redefined: list[Column] = field(default_factory=list)
+    old_key: Sequence[str] = ()
+    new_key: Sequence[str] | None = None
+
+
+def execute(connection: Connection, statement: str) -> Sequence[Row]:
+    """Run a statement without parameters, in which a name may hold any character. Return its rows."""
+    with closing(connection.connection.cursor()) as cursor:
+        cursor.execute(statement)
+        return cursor.fetchall() if cursor.description else ()
+
+
+def matching(connection: Connection, target: Target, names: Sequence[str]) -> str:
+    """What follows FROM to name the rows in which these columns equal the statement's parameters."""
+    marker = "?" if connection.dialect.paramstyle == "qmark" else "%s"
+    matches = (f"{_escaped(connection, quoted(name))} = {marker}" for name in names)
+    return f"{_escaped(connection, target.quoted)} WHERE {' AND '.join(matches)}"
+
+
+def _escaped(connection: Connection, text: str) -> str:
+    return text if connection.dialect.paramstyle == "qmark" else text.replace("%", "%%")
+
+
 def key_collision(stored: Row, exact: str) -> RowConflictError:
     """For a key that only the database finds equal to a stored key. `exact` tells them apart."""
     return RowConflictError(
@@ -115,9 +148,7 @@ def look_up(
     wanted: Sequence[str],
 ) -> dict[int, Row]:
     """The wanted columns of the row that has each of `values`, by position. The database compares."""
-    marker, percent = ("?", "%") if connection.dialect.paramstyle == "qmark" else ("%s", "%%")
-    query = f"{listed(wanted)} FROM {target.quoted} WHERE ".replace("%", percent)
-    query += " AND ".join(f"{quoted(name).replace('%', percent)} = {marker}" for name in by)
+    query = f"{_escaped(connection, listed(wanted))} FROM {matching(connection, target, by)}"
     found: dict[int, Row] = {}
     with closing(connection.connection.cursor()) as cursor:
         for start in range(0, len(values), _LOOKUPS_PER_QUERY):
@@ -138,14 +169,23 @@ class Dialect(ABC):
     has_row_locks = True
     """Whether other apps can write to the database while a transaction is open."""
     rolls_back_ddl = True
+    only_reads = False
+    """Whether its transactions change nothing, and so need not wait for other writers."""
+    row_id_names: Sequence[str] = ()
+    """The hidden columns that identify a row of a table without a primary key."""
+    default_value = "DEFAULT"
+    """What an UPDATE assigns to empty a column."""
 
     @abstractmethod
     def column_type(self, column: Column) -> str:
         """For a new column."""
 
+    def definition(self, column: Column) -> str:
+        """The name and type of a new column that allows NULL."""
+        return f"{quoted(column.name)} {self.column_type(column)}"
+
     def adding_statement(self, target: Target, column: Column) -> str:
-        definition = f"{quoted(column.name)} {self.column_type(column)}"
-        return f"ALTER TABLE {target.quoted} ADD COLUMN {definition}"
+        return f"ALTER TABLE {target.quoted} ADD COLUMN {self.definition(column)}"
 
     @abstractmethod
     def engine(self, url: DatabaseUrl) -> Engine:
@@ -167,6 +207,9 @@ class Dialect(ABC):
     def begin_draft(self, connection: Connection) -> None:
         """Let the transaction be long and idle, and disturb readers as little as possible."""
 
+    def commit_draft(self, connection: Connection) -> None:
+        connection.commit()
+
     def end_draft_step(self, connection: Connection) -> None:
         """Check what a commit would check, and end the settings that it would end."""
         return
@@ -183,8 +226,13 @@ class Dialect(ABC):
     def unique_indexes(self, connection: Connection) -> Sequence[UniqueIndex]:
         """They include the primary key."""
 
-    def referring_tables(self, connection: Connection) -> Sequence[str]:
-        """The other tables with a foreign key to the target, if the connection enforces such keys."""
+    def referring_tables(
+        self, connection: Connection, *, only_cascading: bool = False
+    ) -> Sequence[str]:
+        """The other tables with a foreign key to the target, if the connection enforces such keys.
+
+        `only_cascading`: only those in which a DELETE in the target deletes or changes rows.
+        """
         return ()
 
     @abstractmethod
@@ -207,10 +255,36 @@ class Dialect(ABC):
             BadRowError, ConnectorError: a change had no effect.
         """
 
-    def count_with_keys(self, connection: Connection, target: Target, keys: Sequence[Row]) -> int:
-        """How many rows have one of these keys. It is called after `columns`."""
-        names = target.key_names
-        return len(set(look_up(connection, target, names, keys, names).values()))
+    def comparable(self, names: Sequence[str]) -> str:
+        """A SELECT list whose values Python can hash, and which `write` takes back unchanged."""
+        return listed(names)
+
+    def as_comparable(self, connection: Connection, rows: Sequence[Row]) -> Sequence[Row]:
+        """The rows as `comparable` would give them once they are stored."""
+        return rows
+
+    def same_form(self, row: Row) -> Row:
+        """A hashable form that is equal for a row of `as_comparable` and for its stored copy."""
+        return tuple(bytes(value) if isinstance(value, bytearray) else value for value in row)
+
+    @abstractmethod
+    def stored_keys(self, connection: Connection, keys: Sequence[Row]) -> set[Row]:
+        """Those of the keys that the table has, as `comparable` gives them. Call it after `columns`.
+
+        A stored key that only a collation finds equal does not count.
+        """
+
+    def created_columns(self, connection: Connection) -> Collection[str]:
+        """The columns with which a sink has created the table, if the database shows that."""
+        return ()
+
+    @abstractmethod
+    def used_columns(self, connection: Connection) -> Collection[str]:
+        """The columns that cannot be dropped without an index or the like, except the primary key."""
+
+    @abstractmethod
+    def alter(self, connection: Connection, change: TableChange) -> None:
+        """Carry out the change, and leave all else that belongs to the table."""
 
     def check_constraints_at_once(self, connection: Connection) -> None:
         """Have each statement check the constraints that would wait for the commit."""

@@ -6,23 +6,21 @@ The drafts share it, because each would otherwise wait for locks that another ke
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Any, Final
 
 import sqlalchemy as sa
 
 from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.streams.connectors.clearing import DraftLostError
-from flowlog.streams.connectors.protocols import SinkRun
+from flowlog.streams.connectors.protocols import BadRowError, ConnectorError, SinkRun
 
 from .connecting import connected, translated
 from .dialect import Dialect, Target
-from .inspecting import SqlInspection
-from .own_tables import exists
-from .target_rows import table_of
+from .replacement import Replacement
+from .stale_rows import StaleRows
 from .writer import SqlWriter
 
 _SAVEPOINT: Final = "SAVEPOINT flowlog_step"
@@ -30,42 +28,22 @@ _SAVEPOINT: Final = "SAVEPOINT flowlog_step"
 
 @contextmanager
 def open_draft(
-    inspection: SqlInspection,
+    url: DatabaseUrl,
+    target: Target,
+    dialect: Dialect,
     run: SinkRun,
     replaced_ids: Collection[str] | None,
     shared: dict[Any, Any],
 ) -> Iterator[SqlDraft]:
     """See `ClearableSink.draft`."""
-    url, dialect = inspection.url, inspection.dialect
-    if dialect.has_row_locks:
-        _create_tables(inspection, run, replaced_ids)
-    dialect.is_draft = True
     key = "sql", dialect.identity(url)
     transaction = shared.setdefault(key, _Transaction(url, dialect))
-    if replaced_ids is not None:
-        clear = partial(inspection.clear_in, own_ids=replaced_ids, may_drop=dialect.rolls_back_ddl)
-        transaction.clearings.append(clear)
+    transaction.add_sink(target, dialect, run, replaced_ids)
     try:
-        yield SqlDraft(url, inspection.target, dialect, transaction, run.counts_rows)
+        yield SqlDraft(url, target, dialect, transaction, run.counts_rows)
     finally:
         shared.pop(key, None)
         transaction.close()
-
-
-def _create_tables(
-    inspection: SqlInspection, run: SinkRun, replaced_ids: Collection[str] | None
-) -> None:
-    """Those that other apps would wait for, and those whose creation would commit the draft."""
-    url, target, dialect = inspection.url, inspection.target, inspection.dialect
-    with connected(url, dialect) as connection:
-        writer = SqlWriter(url, target, dialect, connection, run)
-        writer.create_own_tables()
-        if dialect.rolls_back_ddl:
-            return
-        with translated(url, dialect), connection.begin():
-            if replaced_ids is not None and not exists(connection, table_of(target)):
-                inspection.clear_in(connection, replaced_ids, may_drop=False)
-        writer.prepare()
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +60,8 @@ class SqlDraft:
     def open(self, run: SinkRun) -> Iterator[SqlWriter]:
         run = replace(run, counts_rows=run.counts_rows or self.counts_rows)
         connection, step = self.transaction.begin(), self.transaction.step
-        writer = SqlWriter(self.url, self.target, self.dialect, connection, run, step)
+        stale = self.transaction.stale_rows(self.target)
+        writer = SqlWriter(self.url, self.target, self.dialect, connection, run, step, stale)
         writer.prepare()
         yield writer
 
@@ -91,11 +70,14 @@ class SqlDraft:
 
 
 class _Transaction:
-    """For several threads. It begins with the first writer, when all drafts have created their tables."""
+    """The transaction of one database's drafts, for several threads. It begins with the first writer."""
 
     def __init__(self, url: DatabaseUrl, dialect: Dialect) -> None:
-        self.clearings: list[Callable[[sa.Connection], None]] = []
-        """Those that are still to do. They come before all writes, as sinks may share a table."""
+        self._sinks: list[tuple[Target, Dialect, SinkRun]] = []
+        self._replacements: dict[str, Replacement] = {}
+        """By the table's quoted name."""
+        self._unbegun: list[Replacement] = []
+        """These come before all writes, as sinks may share a table."""
         self._url, self._dialect = url, dialect
         self._lock = threading.RLock()
         self._stack = ExitStack()
@@ -104,21 +86,54 @@ class _Transaction:
         """Why it takes no more steps."""
         self._is_committed = False
 
+    def add_sink(
+        self, target: Target, dialect: Dialect, run: SinkRun, replaced_ids: Collection[str] | None
+    ) -> None:
+        """Call it before the transaction begins."""
+        self._sinks.append((target, dialect, run))
+        if replaced_ids is None:
+            return
+        if target.quoted not in self._replacements:
+            self._replacements[target.quoted] = Replacement(target, dialect)
+            self._unbegun.append(self._replacements[target.quoted])
+        self._replacements[target.quoted].add_sink(target, dialect, replaced_ids)
+
+    def stale_rows(self, target: Target) -> StaleRows | None:
+        replacement = self._replacements.get(target.quoted)
+        return None if replacement is None else replacement.stale
+
     def begin(self) -> sa.Connection:
         """Call it again after an error."""
         with self._lock, translated(self._url, self._dialect):
             self._check_open()
             if self._connection is None:
+                for target, dialect, run in self._sinks:
+                    self._prepare_tables(target, dialect, run)
+                    dialect.is_draft = True
                 with ExitStack() as stack:
                     connection = stack.enter_context(connected(self._url, self._dialect))
                     connection.begin()
                     self._dialect.begin_draft(connection)
                     self._connection, self._stack = connection, stack.pop_all()
-            while self.clearings:
+            while self._unbegun:
                 with self.step():
-                    self.clearings[0](self._connection)
-                del self.clearings[0]
+                    self._unbegun[0].begin(self._connection)
+                del self._unbegun[0]
             return self._connection
+
+    def _prepare_tables(self, target: Target, dialect: Dialect, run: SinkRun) -> None:
+        """Make the changes that other apps would wait for, and those that would commit the draft."""
+        if not dialect.has_row_locks:
+            return
+        with connected(self._url, dialect) as connection:
+            writer = SqlWriter(self._url, target, dialect, connection, run)
+            writer.create_own_tables()
+            if dialect.rolls_back_ddl:
+                return
+            if replacement := self._replacements.get(target.quoted):
+                with connection.begin():
+                    replacement.alter(connection)
+            writer.prepare()
 
     @contextmanager
     def step(self) -> Iterator[None]:
@@ -131,9 +146,16 @@ class _Transaction:
                 yield
                 self._dialect.end_draft_step(self._connection)
             except BaseException as error:
+                self._end_step(is_rolled_back=True)
                 self._run_or_lose(f"ROLLBACK TO {_SAVEPOINT}", f"RELEASE {_SAVEPOINT}", cause=error)
                 raise
+            self._end_step(is_rolled_back=False)
             self._run_or_lose(f"RELEASE {_SAVEPOINT}")
+
+    def _end_step(self, *, is_rolled_back: bool) -> None:
+        for replacement in self._replacements.values():
+            if replacement.stale is not None:
+                replacement.stale.end_step(is_rolled_back=is_rolled_back)
 
     def commit(self) -> None:
         with self._lock:
@@ -141,14 +163,34 @@ class _Transaction:
                 return
             try:
                 connection = self.begin()
+                self._end_replacements(connection)
                 with translated(self._url, self._dialect):
-                    connection.commit()
+                    self._dialect.commit_draft(connection)
                 self._is_committed = True
             except ConnectionError as error:
                 self._end = str(error)
                 raise DraftLostError(self._end) from None
             finally:
                 self.close()
+
+    def _end_replacements(self, connection: sa.Connection) -> None:
+        """A table whose stale rows are still referred to gets another try after the other tables."""
+        left = list(self._replacements.values())
+        while left:
+            refused: dict[Replacement, BadRowError] = {}
+            for replacement in left:
+                try:
+                    with translated(self._url, self._dialect, has_rows=True), self.step():
+                        replacement.end(connection)
+                except BadRowError as error:
+                    refused[replacement] = error
+            if len(refused) == len(left):
+                raise ConnectorError(
+                    f"table {left[0].target.quoted} has rows that are no longer among the results,"
+                    f" and cannot be deleted: {refused[left[0]]}",
+                    hint="delete these rows yourself, or what refers to them, and run this again",
+                )
+            left = list(refused)
 
     def close(self) -> None:
         """Roll back what is not committed. A server does that by itself if the connection is lost."""

@@ -11,14 +11,15 @@ import sqlalchemy as sa
 
 from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.streams.connectors.clearing import TargetFacts
-from flowlog.streams.connectors.protocols import ConnectorError, Diagnosis, OutsideResource
+from flowlog.streams.connectors.protocols import Diagnosis, OutsideResource
 
 from .connecting import connected, translated
 from .dialect import Dialect, Target
 from .offsets import CHECKSUM_OF, FORMAT_MARK, REMOVED_MARK, StoredOffsets
 from .own_tables import OFFSETS_TABLE, exists, keys_table, postponed_table
+from .replacement import endangered_tables
 from .table_checks import check_key, columns_to_add, converters_for
-from .target_rows import count_rows, delete_rows, has_rows, table_of
+from .target_rows import count_rows, has_rows, table_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,68 +96,17 @@ class SqlInspection:
                 has_own_offsets=not ids.isdisjoint(own_ids),
                 has_other_rows=is_filled and not (ids and ids <= set(own_ids)),
                 is_shared=has_table
-                and (len(apps) > 1 or bool(self.dialect.referring_tables(connection))),
+                and (
+                    len(apps) > 1 or bool(endangered_tables(connection, self.dialect, self.target))
+                ),
             )
-
-    def clear(self, own_ids: Collection[str], *, may_drop: bool) -> None:
-        """See `ClearableSink.clear_target`. A table that no sink has opened is never dropped."""
-        if not self.dialect.has_database(self.url):
-            return
-        with self._transaction() as (connection, _):
-            self.clear_in(connection, own_ids, may_drop=may_drop)
-
-    def clear_in(
-        self, connection: sa.Connection, own_ids: Collection[str], *, may_drop: bool
-    ) -> None:
-        """As `clear`, within the connection's transaction."""
-        target, table = self.target, table_of(self.target)
-        offsets = StoredOffsets(connection, target, self.sink_id)
-        has_table = exists(connection, table)
-        ids = offsets.sinks() if exists(connection, offsets.table) else set()
-        is_filled = has_table and has_rows(connection, target)
-        if is_filled and (referring := self.dialect.referring_tables(connection)):
-            raise ConnectorError(
-                f"the rows of an earlier run cannot be deleted from {target.quoted}, because"
-                f" foreign keys of {', '.join(referring)} refer to them",
-                hint="write to another table",
-            )
-        # The offsets of other sinks stay true as long as none of their rows is deleted.
-        keeps_others = not is_filled and bool(ids - {*own_ids, FORMAT_MARK})
-        self._forget(connection, offsets, own_ids if keeps_others else ids - {FORMAT_MARK})
-        if ids:
-            offsets.set_row_count(None)
-        if not keeps_others and exists(connection, keys := keys_table(target.schema)):
-            connection.execute(keys.delete().where(keys.c.table_name == target.name))
-        if has_table and may_drop and ids and not self._fits(connection):
-            if self.dialect.is_draft:  # Its sink tries again.
-                self.dialect.limit_lock_wait(connection)
-            table.drop(connection)
-        elif is_filled:
-            delete_rows(connection, target)
-
-    def _forget(
-        self, connection: sa.Connection, offsets: StoredOffsets, ids: Collection[str]
-    ) -> None:
-        """Delete the offsets and the postponed rows of these sinks."""
-        names = [*ids, *(CHECKSUM_OF + one for one in ids)]
-        for table in offsets.table, postponed_table(self.target.schema):
-            if exists(connection, table):
-                is_theirs = (table.c.table_name == self.target.name) & table.c.sink.in_(names)
-                connection.execute(table.delete().where(is_theirs))
-
-    def _fits(self, connection: sa.Connection) -> bool:
-        target, found = self.target, self.dialect.columns(connection)
-        try:
-            added = columns_to_add(target, found)
-            converters_for(target, self.dialect, found, is_legacy=False, added=added)
-            check_key(target, self.dialect.unique_indexes(connection))
-        except ConnectorError:
-            return False
-        return True
 
     @contextmanager
-    def _transaction(self) -> Iterator[tuple[sa.Connection, StoredOffsets]]:
+    def _transaction(
+        self, *, only_reads: bool = True
+    ) -> Iterator[tuple[sa.Connection, StoredOffsets]]:
         url, dialect = self.url, self.dialect
+        dialect.only_reads = only_reads
         with connected(url, dialect) as connection, translated(url, dialect), connection.begin():
             yield connection, StoredOffsets(connection, self.target, self.sink_id)
 
@@ -209,7 +159,7 @@ class SqlInspection:
         return False
 
     def _remove(self, name: str) -> None:
-        with self._transaction() as (connection, offsets):
+        with self._transaction(only_reads=False) as (connection, offsets):
             for table, condition in self._own_rows(connection, offsets):
                 if table.name == name and self._has_rows(connection, table, condition):
                     was_legacy = offsets.is_legacy()

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+import json
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
+from datetime import datetime, timedelta
+from decimal import Decimal
 from typing import Any, Final
 
 import pymysql
@@ -22,6 +25,7 @@ from .dialect import (
     Dialect,
     Found,
     Row,
+    TableChange,
     Target,
     UniqueIndex,
     key_collision,
@@ -32,6 +36,7 @@ from .dialect import (
 from .mysql_connection import MySqlSession
 from .mysql_values import mysql_converter
 from .own_tables import OFFSETS_TABLE
+from .target_rows import delete_rows
 
 _NUMBERS: Final[Sequence[tuple[ErrorClass, Sequence[int]]]] = (
     ("retry", (0, 2002, 2003, 2005, 2006, 2013, 2014, 2055)),  # The driver has no connection.
@@ -137,13 +142,23 @@ class MySql(Dialect):
             for name, spelled, _, nullable, _, default, extra, *_ in rows
         ]
 
-    def referring_tables(self, connection: sa.Connection) -> Sequence[str]:
+    def referring_tables(
+        self, connection: sa.Connection, *, only_cascading: bool = False
+    ) -> Sequence[str]:
         """The server hides the tables on which the user has no right."""
         query = """
             SELECT DISTINCT table_name FROM information_schema.key_column_usage
             WHERE referenced_table_schema = coalesce(:schema, database()) AND referenced_table_name = :name
                 AND (table_schema, table_name) <> (referenced_table_schema, referenced_table_name)
         """
+        if only_cascading:  # A foreign key whose rule is hidden counts as cascading.
+            query += """
+                AND (constraint_schema, table_name, constraint_name) NOT IN (
+                    SELECT constraint_schema, table_name, constraint_name
+                    FROM information_schema.referential_constraints
+                    WHERE delete_rule IN ('RESTRICT', 'NO ACTION')
+                )
+            """
         names = {"schema": self._target.schema, "name": self._target.name}
         return sorted(connection.scalars(sa.text(query), names))
 
@@ -176,7 +191,7 @@ class MySql(Dialect):
         if not (has_other_index or self._loose_places()):
             self._upsert(session, rows)
             return
-        stored = self._stored_keys(connection, rows)
+        stored = self._equal_keys(connection, rows)
         for at, key in stored.items():
             if not self._is_same_key(rows[at], key):
                 raise key_collision(key, f"the collation {_EXACT_COLLATIONS[self._is_mariadb]}")
@@ -184,14 +199,63 @@ class MySql(Dialect):
         change(session, [rows[at] for at in sorted(stored)])
         self._insert(session, [row for at, row in enumerate(rows) if at not in stored])
 
-    def count_with_keys(
-        self, connection: sa.Connection, target: Target, keys: Sequence[Row]
-    ) -> int:
+    def stored_keys(self, connection: sa.Connection, keys: Sequence[Row]) -> set[Row]:
         """A lookup for each key would take longer than the write."""
+        if self._loose_places():
+            stored = self._equal_keys(connection, keys)
+            return {key for at, key in stored.items() if self._is_same_key(keys[at], key)}
         session = _session(connection)
-        query = f"SELECT count(*) FROM {target.quoted} WHERE ({listed(target.key_names)}) IN"
-        texts = _joined(_tuples(session, keys), ",", _STATEMENT_CHARACTERS // 40)
-        return sum(session.rows(f"{query} ({text})")[0][0] for text in texts)
+        names = self._target.key_names
+        query = f"SELECT {listed(names)} FROM {self._target.quoted} WHERE"
+        # With `(a, b) IN (...)`, MySQL 9.6 misses keys whose parts are of certain types.
+        matches = (_pairs(session, names, key, " AND ") for key in keys)
+        texts = _joined(matches, " OR ", _STATEMENT_CHARACTERS // 10)
+        return {key for text in texts for key in session.rows(f"{query} {text}")}
+
+    def same_form(self, row: Row) -> Row:
+        """The driver reads a time of day as a duration, and MySQL spells JSON in its own way."""
+        values = list(row)
+        for place, column in enumerate(self._target.layout.columns):
+            value = values[place]
+            if column.kind == "time" and isinstance(value, timedelta):
+                values[place] = (datetime.min + value % timedelta(days=1)).time()
+            elif column.kind == "json" and isinstance(value, str):
+                with suppress(ValueError):
+                    parsed = json.loads(value, parse_float=Decimal)
+                    values[place] = json.dumps(parsed, sort_keys=True, default=repr)
+        return super().same_form(values)
+
+    def used_columns(self, connection: sa.Connection) -> Collection[str]:
+        """DROP COLUMN would take a column out of its indexes, without an error."""
+        query = f"SHOW INDEX FROM {self._target.quoted} WHERE Key_name <> 'PRIMARY'"
+        return {row[4] for row in _session(connection).rows(query)}
+
+    def alter(self, connection: sa.Connection, change: TableChange) -> None:
+        """Each statement commits, so the stored values stay wherever the server can convert them."""
+        session = _session(connection)
+        table = self._target.quoted
+        self._is_mariadb = session.is_mariadb
+        actions = ["DROP PRIMARY KEY"] if change.old_key else []
+        actions += [f"DROP COLUMN {quoted(name)}" for name in change.dropped]
+        actions += [f"ADD COLUMN {self.definition(column)}" for column in change.added]
+        actions += [f"MODIFY {self.definition(column)}" for column in change.redefined]
+        if change.new_key:
+            actions.append(f"ADD PRIMARY KEY ({listed(change.new_key)})")
+        statement = f"ALTER TABLE {table} {', '.join(actions)}"
+        try:
+            session.query(statement)
+            return
+        except pymysql.Error as error:
+            if self.class_of(error) != "bad row" and _number(error) != ER.INVALID_USE_OF_NULL:
+                raise
+        if change.new_key is not None:
+            delete_rows(connection, self._target)
+        else:
+            found = {column.name: column for column in self.columns(connection)}
+            for column in change.redefined:
+                session.query(self.retiring_statement(found[column.name]))
+                session.query(f"UPDATE {table} SET {quoted(column.name)} = NULL")
+        session.query(statement)
 
     def class_of(self, error: BaseException) -> ErrorClass | None:
         if isinstance(error, UnicodeEncodeError):
@@ -236,14 +300,14 @@ class MySql(Dialect):
     def _is_same_key(self, row: Row, stored: Row) -> bool:
         return all(row[at] == stored[at] for at in self._loose_places())
 
-    def _stored_keys(self, connection: sa.Connection, rows: Sequence[Row]) -> dict[int, Row]:
+    def _equal_keys(self, connection: sa.Connection, rows: Sequence[Row]) -> dict[int, Row]:
         names = self._target.key_names
         return look_up(connection, self._target, names, [row[: len(names)] for row in rows], names)
 
     def _delete(self, connection: sa.Connection, keys: Sequence[Row]) -> None:
         session, target = _session(connection), self._target
         if self._loose_places():
-            stored = self._stored_keys(connection, keys)
+            stored = self._equal_keys(connection, keys)
             keys = [keys[at] for at, key in stored.items() if self._is_same_key(keys[at], key)]
         matches = (_pairs(session, target.key_names, key, " AND ") for key in keys)
         for text in _joined(matches, " OR ", _STATEMENT_CHARACTERS // 10):

@@ -1,11 +1,13 @@
 """A sink's rows in the table `flowlog_offsets`.
 
 A row whose `sink` begins with "checksum of" has a `SinkBatch.checksum` in place of an offset. The rows
-of partition -1 are marks, which say something about the whole target.
+of partition -1 are marks, which say something about the whole target. Those of partition -2 name the
+columns that the sinks of `flowlog dev` and `flowlog run` write, each with its `ColumnRole`.
 """
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import Final
 
 import sqlalchemy as sa
@@ -23,6 +25,16 @@ Its number is one more than the count of `row_counts`, or 0 if that is unknown. 
 """
 REMOVED_MARK: Final = "flowlog removed a sink"
 """It stands in for that sink's offsets where they tell other sinks about the table's rows."""
+_COLUMN: Final = "column "
+_OF_COLUMNS: Final = -2
+
+
+class ColumnRole(IntEnum):
+    """What a column was to the sink that has written it."""
+
+    OPTIONAL = 0
+    REQUIRED = 1
+    KEY = 2
 
 
 class StoredOffsets:
@@ -39,6 +51,7 @@ class StoredOffsets:
             .values(next_offset=given("new"))
         )
         self._moving = self._setting.where(columns.next_offset == given("old"))
+        self._is_column = (columns.table_name == target.name) & (columns.partition == _OF_COLUMNS)
         is_mark = self._rows_of(FORMAT_MARK) & (columns.partition == -1)
         self._reading_count = sa.select(columns.next_offset - 1).where(is_mark)
         self._counting = self.table.update().where(is_mark, columns.next_offset > 0)
@@ -52,6 +65,7 @@ class StoredOffsets:
     def sinks(self) -> set[str]:
         """The ids and marks that the target has."""
         query = sa.select(self.table.c.sink).where(self.table.c.table_name == self._name)
+        query = query.where(self.table.c.partition != _OF_COLUMNS)
         return {row[0].removeprefix(CHECKSUM_OF) for row in self._execute(query)}
 
     def has_other_sinks(self) -> bool:
@@ -64,6 +78,26 @@ class StoredOffsets:
     def mark(self, mark: str) -> None:
         if mark not in self.sinks():
             self._insert(mark, -1, 0)
+
+    def column_roles(self) -> dict[str, ColumnRole]:
+        """The columns that sinks have written since the rows were last replaced, by name."""
+        query = sa.select(self.table.c.sink, self.table.c.next_offset).where(self._is_column)
+        return {row[0].removeprefix(_COLUMN): ColumnRole(row[1]) for row in self._execute(query)}
+
+    def note_columns(self, target: Target) -> None:
+        noted = self.column_roles()
+        for column in target.layout.columns:
+            role = ColumnRole.OPTIONAL if column.is_nullable else ColumnRole.REQUIRED
+            if column.is_key and target.is_keyed:
+                role = ColumnRole.KEY
+            if column.name not in noted:
+                self._insert(_COLUMN + column.name, _OF_COLUMNS, role.value)
+
+    def forget_columns(self) -> None:
+        for (
+            name
+        ) in self.column_roles():  # By key, or MySQL would wait for the rows of other drafts.
+            self._execute(self.table.delete().where(self._rows_of(_COLUMN + name)))
 
     def row_count(self) -> int | None:
         """How many of the target's rows sinks have written; None if that is unknown."""

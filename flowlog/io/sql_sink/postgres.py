@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final
 
 import psycopg
@@ -17,10 +17,23 @@ from flowlog.io.writing.columns import Column
 from flowlog.schema.sql import postgres_type
 from flowlog.streams.connectors.protocols import ConnectorError, Diagnosis
 
-from .dialect import LOCK_WAIT_S, Convert, Dialect, Found, Row, Target, UniqueIndex, listed, quoted
+from .dialect import (
+    LOCK_WAIT_S,
+    Convert,
+    Dialect,
+    Found,
+    Row,
+    TableChange,
+    Target,
+    UniqueIndex,
+    execute,
+    listed,
+    quoted,
+)
 from .postgres_effects import WriteEffects
 from .postgres_keys import LooseKeys
 from .postgres_values import postgres_converter
+from .target_rows import delete_rows
 
 _NAME_BYTES_MAX: Final = 63
 _CREATING_LOCK: Final = int.from_bytes(b"flowlog")
@@ -53,6 +66,18 @@ SELECT ARRAY(
     indisunique, indimmediate
 FROM pg_index WHERE indrelid = to_regclass(%s) AND (indisunique OR indisexclusion)
 """
+_USED: Final = """
+SELECT attname::text FROM pg_attribute
+WHERE attrelid = to_regclass(%s) AND (attacl IS NOT NULL OR EXISTS (
+    SELECT FROM pg_depend
+    LEFT JOIN pg_constraint ON classid = 'pg_constraint'::regclass AND pg_constraint.oid = objid
+    WHERE refclassid = 'pg_class'::regclass AND refobjid = attrelid AND refobjsubid = attnum
+        AND (contype IS NULL OR contype NOT IN ('p', 'n'))
+))
+"""
+"""DROP COLUMN would take a column's grants, indexes and constraints with it, without an error."""
+_EXACT_TEXTS: Final = "SET LOCAL extra_float_digits = 3; SET LOCAL DateStyle = ISO"
+"""With these, a value that is cast to text reads back unchanged."""
 _RIGHTS: Final = {
     "CREATE": "has_schema_privilege(coalesce(%(schema)s, current_schema()), 'CREATE')",
     "ALTER": "pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = to_regclass(%(table)s)",
@@ -63,6 +88,8 @@ _RIGHTS: Final = {
 
 class Postgres(Dialect):
     """See `Dialect`."""
+
+    row_id_names = "tableoid", "ctid"
 
     def __init__(self, target: Target) -> None:
         """Raises ConnectorError for a name that PostgreSQL would cut short."""
@@ -87,7 +114,7 @@ class Postgres(Dialect):
         _driver(connection).execute("SELECT pg_advisory_xact_lock(%s)", [_CREATING_LOCK])
 
     def begin_draft(self, connection: sa.Connection) -> None:
-        _driver(connection).execute(f"{_DRAFT_LIMITS}; {_LONG_TRANSACTION}")
+        _driver(connection).execute(f"{_DRAFT_LIMITS}; {_EXACT_TEXTS}; {_LONG_TRANSACTION}")
 
     def end_draft_step(self, connection: sa.Connection) -> None:
         """No statement restores each constraint's own mode, so all wait for the end of the next step."""
@@ -113,15 +140,20 @@ class Postgres(Dialect):
             self._attributes = attributes
         return self._found
 
-    def referring_tables(self, connection: sa.Connection) -> Sequence[str]:
+    def referring_tables(
+        self, connection: sa.Connection, *, only_cascading: bool = False
+    ) -> Sequence[str]:
         query = """
             WITH own AS (
                 SELECT to_regclass(:name) UNION SELECT relid FROM pg_partition_tree(to_regclass(:name))
             )
             SELECT DISTINCT conrelid::regclass::text FROM pg_constraint
-            WHERE confrelid IN (TABLE own) AND conrelid NOT IN (TABLE own) ORDER BY 1
+            WHERE confrelid IN (TABLE own) AND conrelid NOT IN (TABLE own)
+                AND NOT (:only_cascading AND confdeltype IN ('a', 'r'))
+            ORDER BY 1
         """
-        return connection.scalars(sa.text(query), {"name": self._target.quoted}).all()
+        values = {"name": self._target.quoted, "only_cascading": only_cascading}
+        return connection.scalars(sa.text(query), values).all()
 
     def unique_indexes(self, connection: sa.Connection) -> Sequence[UniqueIndex]:
         rows = _driver(connection).execute(_UNIQUE_INDEXES, [self._target.quoted])
@@ -158,14 +190,42 @@ class Postgres(Dialect):
         elif rows:
             effects.check_appended(len(rows), _copy(driver, f"{table} ({names})", rows))
 
-    def count_with_keys(
-        self, connection: sa.Connection, target: Target, keys: Sequence[Row]
-    ) -> int:
+    def comparable(self, names: Sequence[str]) -> str:
+        """COPY takes the text of any type."""
+        return ", ".join(f"{quoted(name)}::text" for name in names)
+
+    def as_comparable(self, connection: sa.Connection, rows: Sequence[Row]) -> Sequence[Row]:
+        names = self._target.names
+        staged = self._stage(_driver(connection), listed(names), rows)
+        return execute(connection, f"SELECT {self.comparable(names)} FROM {staged}")
+
+    def stored_keys(self, connection: sa.Connection, keys: Sequence[Row]) -> set[Row]:
         """The server would plan a lookup for each key, which takes longer than the write."""
-        driver = _driver(connection)
-        rows = self._keys.rows_with(self._stage(driver, listed(target.key_names), keys))
-        [(count,)] = driver.execute(f"SELECT count(*) FROM {rows}")
-        return int(count)
+        names = self._target.key_names
+        rows = self._keys.rows_with(self._stage(_driver(connection), listed(names), keys))
+        return set(execute(connection, f"SELECT {self.comparable(names)} FROM {rows}"))
+
+    def used_columns(self, connection: sa.Connection) -> Collection[str]:
+        return {name for (name,) in _driver(connection).execute(_USED, [self._target.quoted])}
+
+    def alter(self, connection: sa.Connection, change: TableChange) -> None:
+        target = self._target
+        actions = []
+        if change.new_key is not None:
+            delete_rows(connection, target)
+        if change.old_key:
+            constraint = sa.inspect(connection).get_pk_constraint(target.name, target.schema)
+            actions.append(f"DROP CONSTRAINT {quoted(constraint['name'] or '')}")
+        actions += [f"DROP COLUMN {quoted(name)}" for name in change.dropped]
+        actions += [f"ADD COLUMN {self.definition(column)}" for column in change.added]
+        for column in change.redefined:
+            name = quoted(column.name)
+            actions.append(f"ALTER {name} DROP NOT NULL")
+            actions.append(f"ALTER {name} TYPE {self.column_type(column)} USING NULL")
+        if change.new_key:
+            actions.append(f"ADD PRIMARY KEY ({listed(change.new_key)})")
+        for action in actions:
+            execute(connection, f"ALTER TABLE {target.quoted} {action}")
 
     def check_constraints_at_once(self, connection: sa.Connection) -> None:
         _driver(connection).execute("SET CONSTRAINTS ALL IMMEDIATE")

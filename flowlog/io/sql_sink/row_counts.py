@@ -56,10 +56,10 @@ class RowCounter:
             return
         connection, dialect, target = self._connection, self._dialect, self._target
         keys = [*(row[: target.layout.key_count] for row in rows), *deleted]
-        before = dialect.count_with_keys(connection, target, keys)
+        before = len(dialect.stored_keys(connection, keys))
         yield
         is_known = not (deleted or may_refuse)  # A trigger may keep a deleted row.
-        after = len(rows) if is_known else dialect.count_with_keys(connection, target, keys)
+        after = len(rows) if is_known else len(dialect.stored_keys(connection, keys))
         if after != before:
             self._offsets.add_to_row_count(after - before)
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 import logging
 import os
 import sqlite3
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache
@@ -23,24 +24,35 @@ from flowlog.io.databases.urls import DatabaseUrl
 from flowlog.io.error_classes import ErrorClass
 from flowlog.io.writing.columns import Column
 from flowlog.schema.model import Kind
-from flowlog.schema.sql import sqlite_type
-from flowlog.streams.connectors.protocols import ConnectorError
+from flowlog.schema.sql import SQLITE_DIGITS, sqlite_type
+from flowlog.streams.connectors.protocols import BadRowError, ConnectorError
 
 from .dialect import (
     Convert,
     Dialect,
     Found,
     Row,
+    TableChange,
     Target,
     UniqueIndex,
+    execute,
     key_collision,
     listed,
     quoted,
 )
 from .skipped_changes import SkippedChanges
+from .sqlite_altering import change_key, created_columns, redefine_column
 
 log: Final = logging.getLogger("flowlog.io")
 
+LOCKED_S: Final = 120.0
+"""How long a command waits for another program's lock. A worker's sink tries again without end."""
+_LOCKED_PAUSE_S: Final = 0.05
+_NUMBERS_AND_TEXT: Final = "NUMERIC_BLOB"
+"""The type of a NUMERIC column once it has got a decimal that is too long for a number.
+
+Its affinity is "blob", so it converts nothing: such a decimal is text, and the others stay numbers.
+"""
 _AFFINITIES: Final = {
     "INT": "integer",
     **dict.fromkeys(("CHAR", "CLOB", "TEXT"), "text"),
@@ -89,6 +101,9 @@ _COLLATIONS: Final = """
 SELECT list.name, part.name, upper(coll) FROM pragma_index_list(?) list, pragma_index_xinfo(list.name) part
 WHERE "unique" AND NOT partial AND part.key
 """
+_INDEXED: Final = """
+SELECT part.name FROM pragma_index_list(?) list, pragma_index_info(list.name) part WHERE origin <> 'pk'
+"""
 _TRIGGERS: Final = """
 SELECT 1 FROM sqlite_master t JOIN sqlite_master owner ON owner.name = t.tbl_name COLLATE NOCASE
 WHERE t.type = 'trigger' AND owner.type = 'table' AND owner.name = ? COLLATE NOCASE
@@ -113,6 +128,15 @@ def _decimal_number(value: Decimal) -> float:
             " with a TEXT column"
         )
     return float(value)
+
+
+def _decimal_number_or_text(value: Decimal) -> float | str:
+    try:
+        return _decimal_number(value)
+    except ValueError:
+        if not value.is_finite():
+            raise
+        return str(value)
 
 
 def _text(value: str) -> str:
@@ -142,6 +166,8 @@ class Sqlite(Dialect):
     """See `Dialect`."""
 
     has_row_locks = False
+    row_id_names = ("_rowid_",)
+    default_value = "NULL"
 
     def __init__(self, target: Target) -> None:
         self._target = target
@@ -153,12 +179,47 @@ class Sqlite(Dialect):
         return sqlite_type(column.type)
 
     def engine(self, url: DatabaseUrl) -> sa.Engine:
-        """Each transaction takes the write lock at once. The driver would begin none before DDL."""
+        """A transaction that writes takes its lock at once. The driver would begin none before DDL."""
         engine = sa.create_engine(
             url.with_scheme("sqlite"), connect_args={"isolation_level": None}, poolclass=sa.NullPool
         )
-        sa.event.listen(engine, "begin", lambda one: one.exec_driver_sql("BEGIN IMMEDIATE"))
+        sa.event.listen(engine, "begin", self._begin)
         return engine
+
+    def _begin(self, connection: sa.Connection) -> None:
+        if self.only_reads:
+            connection.exec_driver_sql("BEGIN")
+            self._wait_for_lock(connection, "SELECT 1 FROM sqlite_master LIMIT 1")
+        else:
+            connection.exec_driver_sql("BEGIN IMMEDIATE")
+
+    def commit_draft(self, connection: sa.Connection) -> None:
+        """A COMMIT that readers keep out leaves the transaction open, so it can be tried again."""
+        self._wait_for_lock(connection, "COMMIT")
+        connection.commit()
+
+    def _wait_for_lock(self, connection: sa.Connection, statement: str) -> None:
+        """Run a statement until no other program's lock keeps it out."""
+        problem = f"another program has locked {connection.engine.url.database}"
+        end_s = time.monotonic() + LOCKED_S
+        has_warned = False
+        while True:
+            try:
+                execute(connection, statement)
+                return
+            except sqlite3.OperationalError as error:
+                if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:
+                    raise
+            if time.monotonic() >= end_s:
+                raise ConnectorError(
+                    problem,
+                    hint="end its query or transaction, and run this again. Readers never keep the"
+                    " sink out once you have run PRAGMA journal_mode = WAL in that database",
+                )
+            if not has_warned:
+                log.warning("%s; waiting up to %d s", problem, LOCKED_S)
+                has_warned = True
+            time.sleep(_LOCKED_PAUSE_S)
 
     def identity(self, url: DatabaseUrl) -> str:
         return os.path.realpath(_path_of(url))
@@ -210,6 +271,10 @@ class Sqlite(Dialect):
             raise TypeError(column_type)
         if kind == "datetime":
             return lambda value: _datetime(to_utc(value))
+        if kind == "decimal" and column_type == _NUMBERS_AND_TEXT:
+            return _decimal_number_or_text
+        if column_type == "NUMERIC" and _may_be_long(column):
+            return _decimal_number_or_text
         if (kind, affinity) == ("decimal", "numeric"):
             return _decimal_number
         if kind == "decimal":
@@ -226,6 +291,7 @@ class Sqlite(Dialect):
     def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
         target, driver = self._target, connection.connection.driver_connection
         assert driver is not None
+        self._admit_long_decimals(connection, [*rows, *deleted])
         # Only a trigger can skip a row. The triggers of a view report no rows at all.
         may_skip = driver.execute(_TRIGGERS, (target.name,)).fetchall()
         loose_matches = self._loose_matches(driver) if target.is_keyed else []
@@ -253,6 +319,74 @@ class Sqlite(Dialect):
             if target.is_keyed:
                 left = min(left, sum(not self._has_row(driver, row) for row in rows))
             SkippedChanges(left, *counts).check(target.quoted, "row", is_legacy=self.is_legacy)
+
+    def _admit_long_decimals(self, connection: sa.Connection, rows: Sequence[Row]) -> None:
+        """A NUMERIC column would round the text of a long decimal, so it gets another type first."""
+        for place, column in enumerate(self._target.layout.columns):
+            if not _may_be_long(column):
+                continue
+            values = (row[place] for row in rows if place < len(row))  # A key is shorter.
+            text = next((value for value in values if isinstance(value, str)), None)
+            if text is None or self._type_of(connection, column) != "NUMERIC":
+                continue
+            problem = f"{text} has more than the 15 digits that SQLite keeps in a number"
+            try:
+                redefine_column(
+                    connection, self._target, column.name, _NUMBERS_AND_TEXT, allows_null=False
+                )
+            except sqlite3.NotSupportedError:
+                hint = "round it, or create the table with a TEXT column"
+                raise BadRowError(f"column {column.name!r}: {problem}; {hint}") from None
+            log.warning(
+                "%s, so %s has such values as text, which sorts after all numbers; write"
+                " CAST(%s AS REAL) to sort or compare them",
+                problem,
+                self._target.quoted,
+                quoted(column.name),
+            )
+
+    def _type_of(self, connection: sa.Connection, column: Column) -> str:
+        return next(found.type for found in self.columns(connection) if found.name == column.name)
+
+    def stored_keys(self, connection: sa.Connection, keys: Sequence[Row]) -> set[Row]:
+        driver = connection.connection.driver_connection
+        assert driver is not None
+        # The first match lets SQLite use an index that has another collation.
+        matches = [*self._loose_matches(driver)[:1], self._exact_match]
+        query = f"SELECT {listed(self._target.key_names)} FROM {self._target.quoted}"
+        query += f" WHERE {' AND '.join(matches)}"
+        return {stored for key in keys for stored in driver.execute(query, [*key] * len(matches))}
+
+    def created_columns(self, connection: sa.Connection) -> Collection[str]:
+        return created_columns(connection, self._target)
+
+    def used_columns(self, connection: sa.Connection) -> Collection[str]:
+        """DROP COLUMN itself refuses a column that a view, a trigger or a constraint uses."""
+        return connection.exec_driver_sql(_INDEXED, (self._target.name,)).scalars().all()
+
+    def alter(self, connection: sa.Connection, change: TableChange) -> None:
+        target = self._target
+        kept = [found for found in self.columns(connection) if found.name not in change.dropped]
+        if change.new_key is not None:
+            definitions = [
+                self.definition(column) + (" NOT NULL" if column.name in change.new_key else "")
+                for column in target.layout.columns
+            ]
+            others = [found for found in kept if found.name not in target.names]
+            definitions += [f"{quoted(found.name)} {found.type}" for found in others]
+            change_key(connection, target, definitions, change.new_key)
+            return
+        drops = [f"ALTER TABLE {target.quoted} DROP {quoted(name)}" for name in change.dropped]
+        additions = [self.adding_statement(target, column) for column in change.added]
+        # A new name may differ from an old one only in its case. But a table needs a column.
+        for statement in drops + additions if kept else additions + drops:
+            execute(connection, statement)
+        for column in change.redefined:
+            old_type = self._type_of(connection, column)
+            new_type = self.column_type(column)
+            redefine_column(connection, target, column.name, old_type, allows_null=True)
+            execute(connection, f"UPDATE {target.quoted} SET {quoted(column.name)} = NULL")
+            redefine_column(connection, target, column.name, new_type, allows_null=True)
 
     def class_of(self, error: BaseException) -> ErrorClass | None:
         if isinstance(error, OverflowError | UnicodeEncodeError):
@@ -291,6 +425,11 @@ class Sqlite(Dialect):
         same = " AND ".join(f"{quoted(name)} IS ?" for name in self._target.names[: len(start)])
         query = f"SELECT 1 FROM {self._target.quoted} WHERE {same}"
         return bool(driver.execute(query, start).fetchall())
+
+
+def _may_be_long(column: Column) -> bool:
+    """Whether it is a decimal that is declared with more digits than SQLite's numbers have."""
+    return column.kind == "decimal" and (column.type.precision or 0) > SQLITE_DIGITS
 
 
 def _path_of(url: DatabaseUrl) -> Path:

@@ -76,6 +76,15 @@ def converters_for(
     return converters
 
 
+def can_hold(dialect: Dialect, column: Column, column_type: str) -> bool:
+    """Whether a column of this type takes the values exactly."""
+    try:
+        _converter(dialect, column, column_type, is_legacy=False)
+    except TypeError:
+        return False
+    return True
+
+
 def _converter(
     dialect: Dialect, column: Column, column_type: str, is_legacy: bool
 ) -> Convert | None:

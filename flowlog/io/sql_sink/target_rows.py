@@ -13,6 +13,12 @@ def table_of(target: Target) -> sa.Table:
     return sa.Table(target.name, sa.MetaData(), schema=target.schema, quote=True)
 
 
+def primary_key(connection: sa.Connection, target: Target) -> list[str]:
+    """The names of its columns; none if the table has no primary key."""
+    constraint = sa.inspect(connection).get_pk_constraint(target.name, target.schema)
+    return constraint["constrained_columns"]
+
+
 def has_rows(connection: sa.Connection, target: Target) -> bool:
     query = sa.select(sa.literal(1)).select_from(table_of(target)).limit(1)
     return connection.scalar(query) is not None

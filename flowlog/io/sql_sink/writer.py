@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
 import sqlalchemy as sa
@@ -21,12 +21,13 @@ from flowlog.streams.connectors.protocols import (
 )
 
 from .connecting import connected, translated
-from .dialect import Convert, Dialect, Found, Row, Target
+from .dialect import Convert, Dialect, Found, Row, Target, execute
 from .key_owners import StoredOwners
-from .offsets import FORMAT_MARK, StoredOffsets
+from .offsets import FORMAT_MARK, REMOVED_MARK, StoredOffsets
 from .own_tables import POSTPONED_TABLE, exists, keys_table
 from .postponed import StoredPostponed
 from .row_counts import RowCounter
+from .stale_rows import StaleAppends, StaleKeys, StaleRows
 from .table_checks import check_key, columns_to_add, converters_for
 from .target_rows import delete_rows, has_rows
 from .unique_values import OrderedUpsert
@@ -59,7 +60,7 @@ def open_writer(
 
 
 class SqlWriter:
-    """An open sink: a `RepairableWriter` and a `PostponingWriter`."""
+    """An open sink: a `RepairableWriter`, an `AppendingWriter` and a `PostponingWriter`."""
 
     def __init__(
         self,
@@ -69,8 +70,15 @@ class SqlWriter:
         connection: sa.Connection,
         run: SinkRun,
         begin: Callable[[], AbstractContextManager[Any]] | None = None,
+        stale: StaleRows | None = None,
     ) -> None:
-        """`begin`: what a draft has in place of the connection's transactions."""
+        """Nothing is written yet.
+
+        Args:
+            begin: what a draft has in place of the connection's transactions.
+            stale: the table's earlier rows, if a draft replaces them.
+        """
+        self._stale = stale
         sink_id = run.id
         self._run = run
         self._begin = begin or connection.begin
@@ -126,6 +134,10 @@ class SqlWriter:
             statements = list(map(self._add_column, added))
             self._check_columns()
             self._counter.prepare(is_new_target=is_new)
+            if self._run.counts_rows:
+                offsets.note_columns(self._target)
+            if isinstance(self._stale, StaleKeys) and self._stale.are_keys_changed:
+                self._stale.delete()
         if not has_offsets_table:
             log.info("created table %s in %s", offsets.table.name, self._url)
         if is_new:
@@ -140,6 +152,16 @@ class SqlWriter:
     def stored_checksums(self) -> Mapping[int, int]:
         with self._transaction():
             return self._offsets.checksums()
+
+    def appending_sinks(self) -> Collection[str]:
+        if self._target.is_keyed:
+            return ()
+        with self._transaction():
+            ids = self._offsets.sinks() - {FORMAT_MARK, REMOVED_MARK}
+            with self._dialect.unless_denied(self._connection):  # A stream needs only INSERT.
+                if ids and not (self._has_table() and has_rows(self._connection, self._target)):
+                    return ()
+            return ids
 
     def referring_tables(self) -> Sequence[str]:
         with self._transaction():
@@ -177,9 +199,12 @@ class SqlWriter:
                 rows, deleted = self._split(self._take_changes(batch))
                 with self._counter.changing(rows, deleted):
                     self._dialect.write(self._connection, rows, deleted)
+                self._note_written(rows)
             else:
-                rows = list(map(self._target.layout.tuple_of, batch.rows))
-                self._dialect.write(self._connection, self._converted(rows), ())
+                rows = self._converted(list(map(self._target.layout.tuple_of, batch.rows)))
+                if isinstance(self._stale, StaleAppends):
+                    rows = self._stale.without_stored(rows)
+                self._dialect.write(self._connection, rows, ())
                 self._counter.note_appended(len(rows))
 
     def write_or_postpone(self, batch: SinkBatch, records: Sequence[bytes]) -> None:
@@ -200,7 +225,9 @@ class SqlWriter:
             keys = [digest(key) for key, row in changes if row is not None]
             self._postponed.add(batch, {keys[at]: last_records[keys[at]] for at in refused})
 
-    def retry_postponed(self, row_of: Callable[[bytes], SinkRow]) -> Mapping[bytes, str]:
+    def retry_postponed(
+        self, row_of: Callable[[bytes], SinkRow], *, is_last_try: bool = False
+    ) -> Mapping[bytes, str]:
         entries, rows, left = [], {}, {}
         try:
             with self._transaction(has_rows=True):
@@ -220,6 +247,9 @@ class SqlWriter:
                 records, waiting = list(rows), list(rows.values())
                 with self._counter.changing(waiting, may_refuse=True):
                     refused = self._write_what_fits(waiting)
+                    if refused and is_last_try and isinstance(self._stale, StaleKeys):
+                        self._stale.delete_except(waiting)  # These may hold the unique values.
+                        refused = self._write_what_fits(waiting)
                 left |= {records[at]: reason for at, reason in refused.items()}
                 self._postponed.delete([one.digest for one in entries if one.record not in left])
         except BadRowError as error:  # The commit is refused, as for a deferred foreign key.
@@ -250,7 +280,13 @@ class SqlWriter:
         return False
 
     def _write_what_fits(self, rows: Sequence[Row]) -> dict[int, str]:
-        return OrderedUpsert(self._connection, self._dialect, self._target, rows).run()
+        refused = OrderedUpsert(self._connection, self._dialect, self._target, rows).run()
+        self._note_written([row for at, row in enumerate(rows) if at not in refused])
+        return refused
+
+    def _note_written(self, rows: Sequence[Row]) -> None:
+        if isinstance(self._stale, StaleKeys):
+            self._stale.note_written(rows)
 
     def _has_table(self) -> bool:
         return sa.inspect(self._connection).has_table(self._target.name, self._target.schema)
@@ -281,8 +317,7 @@ class SqlWriter:
         """Return the statement."""
         statement = self._dialect.adding_statement(self._target, column)
         self._dialect.limit_lock_wait(self._connection)
-        with closing(self._connection.connection.cursor()) as cursor:
-            cursor.execute(statement)
+        execute(self._connection, statement)
         return statement
 
     def _check_columns(self) -> None:
@@ -310,9 +345,13 @@ class SqlWriter:
         return list(dict(zip(keys, values, strict=True)).items())
 
     def _split(self, changes: _Changes) -> tuple[Sequence[Row], Sequence[Row]]:
-        """The rows to write and the keys to delete."""
+        """The rows to write and the keys to delete now."""
         rows = [row for _, row in changes if row is not None]
-        return self._converted(rows), self._converted([key for key, row in changes if row is None])
+        deleted = self._converted([key for key, row in changes if row is None])
+        if isinstance(self._stale, StaleKeys) and not self._stale.are_keys_changed:
+            self._stale.delete_later(deleted)
+            deleted = ()
+        return self._converted(rows), deleted
 
     def _converted(self, rows: Sequence[Row]) -> Sequence[Row]:
         if not (rows and self._converters):

@@ -69,13 +69,6 @@ class ClearableSink(Protocol):
         """Change nothing."""
         ...
 
-    def clear_target(self, run: SinkRun, own_ids: Collection[str], *, may_drop: bool) -> None:
-        """Delete the rows and the offsets, so that the sink opens as a new one. Safe to repeat.
-
-        No worker writes the target meanwhile. `may_drop`: a table whose columns no longer fit goes too.
-        """
-        ...
-
     def draft(
         self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]
     ) -> AbstractContextManager[Draft]:
@@ -85,8 +78,8 @@ class ClearableSink(Protocol):
         one draft after the other.
 
         Args:
-            replaced_ids: the draft begins as the target is after `clear_target` with these ids and
-                `may_drop`. With None it begins as the target is now.
+            replaced_ids: the sink opens as a new one, and what it writes takes the place of the rows
+                of these sinks. With None, the draft goes on from the target as it is now.
             shared: the same for all these drafts, so that those of one database can share a transaction.
         """
         ...

@@ -32,10 +32,13 @@ class PostponingWriter(Protocol):
         """
         ...
 
-    def retry_postponed(self, row_of: Callable[[bytes], SinkRow]) -> Mapping[bytes, str]:
+    def retry_postponed(
+        self, row_of: Callable[[bytes], SinkRow], *, is_last_try: bool = False
+    ) -> Mapping[bytes, str]:
         """Write the postponed rows of all partitions that fit now. Return the others, with reasons.
 
         `row_of` may raise BadRowError. A row without a value was erased, and is discarded.
+        `is_last_try`: the sink has written all changes that could make room.
         """
         ...
 

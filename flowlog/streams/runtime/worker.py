@@ -26,6 +26,10 @@ from flowlog.config.file import load_config
 from flowlog.config.sections import HttpSettings, http_settings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
+from flowlog.streams.control.checks.doubled_rows import (
+    refuse_unfinished_recompute,
+    sinks_behind_sources,
+)
 from flowlog.streams.control.logs.matches import may_pass
 from flowlog.streams.errors import StateError
 from flowlog.streams.queries.owners import Owners
@@ -127,6 +131,10 @@ class Worker(ServedWorker):
         tasks = [[node.name for node in one.stores] for one in app.topology().sub_topologies]
         open_store = open_store or StoreFolders(state_dir / self._name, memory, tasks).open_store
         self.connectors = Connectors(app.topology().connectors, FileInputs(app.topology()).tables)
+        for name in sinks_behind_sources(app.topology()):
+            self.connectors.orders[name].is_behind_source = True
+        self.has_all_rows = threading.Event()
+        self.has_all_rows.set()
         self._options = SessionOptions(
             open_store,
             memory,
@@ -245,6 +253,8 @@ class Worker(ServedWorker):
 
     def _run_session(self, stop: threading.Event) -> None:
         """Join the group and work, until `stop` is set or the worker has to start again."""
+        if self._options.backlog is None and not self.has_started:
+            refuse_unfinished_recompute(self._transport.open_admin(), self._name)
         session = Session(self._app, self._transport, self._options, stop)
         try:
             with session, self._indexing_events(session):

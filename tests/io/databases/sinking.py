@@ -37,12 +37,14 @@ def write(writer, *pairs):
     writer.write(batch(pairs, writer.stored_offsets().get(0)))
 
 
-def send(writer, *pairs):
+def send(writer, *pairs, is_last_try=False):
     """Write as a worker does. Return the rows that stay postponed."""
     rows = batch(pairs, writer.stored_offsets().get(0))
     try:
         writer.write(rows)
     except RowConflictError:
         writer.write_or_postpone(rows, [json.dumps(one).encode() for one in pairs])
-    left = writer.retry_postponed(lambda one: fl.io.SinkRow(*json.loads(one), 0, 0, ()))
+    left = writer.retry_postponed(
+        lambda one: fl.io.SinkRow(*json.loads(one), 0, 0, ()), is_last_try=is_last_try
+    )
     return dict(map(json.loads, left))

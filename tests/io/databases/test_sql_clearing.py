@@ -18,31 +18,32 @@ def facts(db):
     return fl.io.sql(db.url, table="t").describe_target(run_of(), OWN)
 
 
-def clear(db, value_type=int, *, may_drop=True):
-    fl.io.sql(db.url, table="t").clear_target(run_of(value_type), OWN, may_drop=may_drop)
+def clear(db, value_type=int):
+    with fl.io.sql(db.url, table="t").draft(run_of(value_type), OWN, {}) as draft:
+        with draft.open(run_of(value_type)):
+            pass
+        draft.publish()
 
 
-def test_a_cleared_table_opens_as_a_new_one_and_is_dropped_only_if_it_may_be_and_must_be(db):
+def test_a_cleared_table_opens_as_a_new_one(db):
     assert facts(db) == TargetFacts(is_local=True)
     clear(db)
-    for value_type, may_drop in (int, True), (bytes, False):
+    for value_type in int, bytes:
         with opened(db) as writer:
             assert not writer.stored_offsets()
             write(writer, ("a", 1))
         assert facts(db) == TargetFacts(is_local=True, has_own_offsets=True)
-        clear(db, value_type, may_drop=may_drop)
+        clear(db, value_type)
         assert (facts(db), db.sql("SELECT * FROM t")) == (TargetFacts(is_local=True), [])
-    with opened(db) as writer:
-        write(writer, ("a", 1))
-    clear(db, bytes)
     with opened(db, bytes) as writer:
         write(writer, ("b", b"2"))
     assert db.sql("SELECT key FROM t") == [("b",)]
 
 
-def test_a_table_that_no_sink_has_opened_is_not_dropped(db):
+def test_a_table_that_no_sink_has_opened_is_not_altered(db):
     db.sql("CREATE TABLE t (mine bigint)")
-    clear(db)
+    with pytest.raises(fl.io.ConnectorError, match="has no column"):
+        clear(db)
     assert db.sql("SELECT mine FROM t") == []
 
 

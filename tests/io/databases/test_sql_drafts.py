@@ -80,10 +80,10 @@ def test_a_table_gets_other_columns_only_with_its_new_rows(db):
     assert db.sql("SELECT * FROM t") == [("a", 2, "new")]
 
 
-def test_mysql_keeps_a_table_that_does_not_fit_until_the_user_drops_it(my):
+def test_mysql_adds_a_column_before_the_draft_and_creates_a_dropped_table(my):
     fill(my)
-    with pytest.raises(fl.io.ConnectorError, match="no column 'note'"):
-        ExitStack().enter_context(drafted(my, value_type=Wider))
+    with drafted(my, value_type=Wider) as (_, writer):
+        write(writer, ("a", Wider(2, "lost")))
     assert rows_of(my) == [("old", 1)]
     my.sql("DROP TABLE t")
     with drafted(my, value_type=Wider) as (draft, writer):
@@ -96,10 +96,13 @@ def test_mysql_does_not_commit_a_draft_to_create_a_table(my):
     my.sql("CREATE TABLE t (key text PRIMARY KEY, value bigint UNIQUE)")
     fill(my)
     run = run_of()
-    with fl.io.sql(my.url, table="t").draft(run, OWN, {}) as draft:
+    with fl.io.sql(my.url, table="t").draft(run, None, {}) as draft:
+        draft.transaction.begin()
         my.sql("DROP TABLE flowlog_postponed")
-        with draft.open(run) as writer, pytest.raises(fl.io.BadRowError):
-            send(writer, ("a", 2), ("b", 2))
+        with draft.open(run) as writer:
+            write(writer, ("old", None))
+            with pytest.raises(fl.io.BadRowError):
+                send(writer, ("a", 2), ("b", 2))
     assert rows_of(my) == [("old", 1)]
 
 
@@ -107,7 +110,7 @@ def test_bad_rows_and_postponed_rows_leave_the_rest_of_the_draft(db):
     db.sql("CREATE TABLE t (key text PRIMARY KEY, value bigint UNIQUE CHECK (value > 0))")
     fill(db)
     with drafted(db) as (draft, writer):
-        write(writer, ("a", 1), ("b", 2))
+        assert send(writer, ("a", 1), ("b", 2), is_last_try=True) == {}
         with pytest.raises(fl.io.BadRowError):
             write(writer, ("c", 3), ("bad", -1))
         assert send(writer, ("a", 2)) == {"a": 2}

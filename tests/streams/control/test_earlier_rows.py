@@ -11,8 +11,10 @@ import pytest
 
 import flowlog as fl
 from flowlog.io.databases.urls import DatabaseUrl
+from flowlog.running.drafts import Drafts
 from flowlog.running.earlier_rows import EarlierRows
 from flowlog.streams.connectors.protocols import SinkBatch, SinkRow
+from flowlog.streams.control.commands.recompute.code_record import CodeRecord
 from flowlog.streams.control.commands.recompute.recompute_plan import sinks_of
 from flowlog.streams.control.resources.connector_runs import outside_run
 from flowlog.streams.runtime.memory.lockstep import LockstepWorker
@@ -38,13 +40,16 @@ def session(data: str, *, files="in/*.jsonl", agrees=False) -> tuple[str, list[s
         worker.cluster.delete_topic("sales")
         worker.cluster.create_topic("sales", 1)
     earlier = EarlierRows(worker.admin, app.topology(), Path(data))
-    warnings = earlier.plan_dev(lambda found: risks.extend(found) or agrees)
-    earlier.replace()
+    warning = earlier.plan_dev(lambda found: risks.extend(found) or agrees)
     [sink] = sinks_of(app.topology())
-    with sink.sink.open(outside_run(worker.admin, sink)[1]) as writer:
-        writer.write(SinkBatch(0, [SinkRow("ada", data, 0, 0, ())], None, 1))
+    with closing(Drafts(worker.admin, [sink], is_whole=False)) as drafts:
+        draft = drafts.begin(earlier.replaced_ids(CodeRecord()))[sink.name]
+        with draft.open(outside_run(worker.admin, sink)[1]) as writer:
+            writer.write(SinkBatch(0, [SinkRow("ada", data, 0, 0, ())], None, 1))
+        drafts.publish()
+    earlier.note_replaced()
     assert earlier.remember()
-    return "; ".join(risks), warnings
+    return "; ".join(risks), [warning] if warning else []
 
 
 def test_the_rows_of_data_that_is_gone_are_replaced_unasked() -> None:
@@ -54,11 +59,10 @@ def test_the_rows_of_data_that_is_gone_are_replaced_unasked() -> None:
         shutil.rmtree(data)
 
 
-def test_the_rows_of_data_that_still_exists_stay_with_a_warning() -> None:
+def test_the_rows_of_data_that_still_exists_are_left_to_the_workers_guard() -> None:
     session("a")
-    question, [warning] = session("b")
+    question, _ = session("b")
     assert (question, sql("select value from sales")) == ("", ["a", "b"])
-    assert warning.startswith("sales in sqlite:///shop.db already has rows")
 
 
 @pytest.mark.parametrize("agrees", [False, True])

@@ -17,8 +17,10 @@ from flowlog.cli.getting_started import dev_worker
 from flowlog.config.sections import WorkerSettings
 from flowlog.errors import FlowlogError
 from flowlog.io.databases.urls import DatabaseUrl
+from flowlog.running.drafts import Drafts
 from flowlog.running.trial import Trial
 from flowlog.streams.connectors.protocols import SinkBatch, SinkRow
+from flowlog.streams.control.commands.recompute.code_record import RecordFile
 from flowlog.streams.control.commands.recompute.recompute import Recompute
 from flowlog.streams.control.commands.recompute.rereading import reread
 from flowlog.streams.control.resources.connector_runs import outside_run
@@ -141,7 +143,20 @@ class Dev:
             self.module = module
             self.worker.deploy(module.app.topology().for_tests())
             self.driver._continue_with(module.app, self.worker)
+        self.replace_targets()
         return decision.action
+
+    def replace_targets(self) -> None:
+        """Publish drafts without rows, as a test's worker runs no sinks."""
+        file = RecordFile(self.folder, self.module.app.name)
+        record = file.read()
+        sinks = [
+            sink for sink in self.module.app.topology().connectors if sink.name in record.replacing
+        ]
+        with closing(Drafts(self.admin, sinks, is_whole=False)) as drafts:
+            drafts.begin(dict.fromkeys(record.replacing, record.sink_ids))
+            drafts.publish()
+        file.update(replacing={})
 
     def rows(self, table: str = "spent") -> dict:
         return dict(self.driver.table(getattr(self.module, table)).items())
@@ -452,7 +467,7 @@ def test_events_that_the_code_cannot_read_are_deleted_only_after_a_yes(dev: Dev)
 # Targets of sinks
 
 
-def test_a_local_table_is_emptied_unasked_and_dropped_only_if_its_columns_do_not_fit(
+def test_a_local_table_is_replaced_unasked_and_altered_if_its_columns_do_not_fit(
     dev: Dev,
 ) -> None:
     dev.start(SHOP + TO_SQL)
@@ -462,7 +477,8 @@ def test_a_local_table_is_emptied_unasked_and_dropped_only_if_its_columns_do_not
     assert sql("select * from spent indexed by mine") == []
     assert sql("select * from flowlog_offsets where partition >= 0") == []
     assert dev.save(SHOP.replace("int, cents: int) -> int", "float, cents: int) -> float") + TO_SQL)
-    assert sql("pragma table_info(spent)") == []
+    assert sql("select type from pragma_table_info('spent')") == [("TEXT",), ("REAL",)]
+    assert sql("select * from spent indexed by mine") == []
 
 
 def test_rows_that_were_there_before_the_app_need_a_yes(dev: Dev) -> None:

@@ -15,6 +15,7 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.connectors.postponing import PostponingWriter
 from flowlog.streams.connectors.protocols import RepairableWriter, SinkBatch, SinkRow, SinkWriter
 from flowlog.streams.connectors.referenced import tables_referring_to
+from flowlog.streams.control.checks.doubled_rows import has_rows_of_other_data
 from flowlog.streams.control.checks.returned_sinks import lacks_output
 from flowlog.streams.control.commands.forget.forget_plan import is_affected
 from flowlog.streams.control.creating import ids_of
@@ -51,6 +52,7 @@ class SinkRepairFacts:
     erased_ends: the topic's end offsets after each erasure in the sink's table.
     referring: the tables that have foreign keys to the target.
     was_absent: the code that the workers ran last does not have this table's sink.
+    has_earlier_rows: see `has_rows_of_other_data`.
     """
 
     sink: DeclaredSink
@@ -63,6 +65,7 @@ class SinkRepairFacts:
     erased_ends: Sequence[Mapping[int, int]] = ()
     referring: Sequence[str] = ()
     was_absent: bool = False
+    has_earlier_rows: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +133,7 @@ def open_for_repair(
             ],
             referring=tables_referring_to(writer),
             was_absent=any(lacks_output(one.stores.values(), topic) for one in last),
+            has_earlier_rows=has_rows_of_other_data(admin, sink, writer, topic_id),
         )
         yield writer, facts
 
@@ -147,6 +151,11 @@ def plan_repair(
     now = {one.number: start_of(sink, one) for one in parts}
     gaps = [one.problem for one in now.values() if one.problem]
     is_blank = all(one.keeps_positions and one.position is None for one in parts)
+    if facts.has_earlier_rows:
+        is_blank = False
+        gaps.append(
+            "the target has rows from other data, so input that is read again is there twice"
+        )
     starts_over = is_emptied or (not accepts_gap and (facts.can_empty or is_blank))
     if not starts_over:
         # A table's target that has had every delete only needs the rows.
@@ -155,7 +164,11 @@ def plan_repair(
             if facts.referring:
                 reason += f": through foreign keys, that could change {', '.join(facts.referring)}"
             raise _not_empty(sink, reason)
-        starts = {number: one.commit.offset for number, one in now.items() if one.problem}
+        starts = {
+            number: one.commit.offset
+            for number, one in now.items()
+            if one.problem or facts.has_earlier_rows
+        }
         _refuse_skipped_erasures(facts, starts)
     elif facts.has_workers and not facts.can_empty and table is None:
         raise _not_empty(sink, "is running, so its target may not be empty any more")

@@ -93,6 +93,12 @@ class ConnectorRemoved(ConnectorEvent, frozen=True):
     is_done: bool = False
 
 
+class Recomputing(ConnectorEvent, frozen=True):
+    """`flowlog dev` or `flowlog run` begins or ends a recompute that no other worker could finish."""
+
+    is_done: bool
+
+
 E = TypeVar("E", bound=ConnectorEvent)
 _EVENTS: Any = (
     SinkMoved
@@ -103,6 +109,7 @@ _EVENTS: Any = (
     | SnapshotWritten
     | SourceResync
     | ConnectorRemoved
+    | Recomputing
 )
 
 
@@ -119,6 +126,11 @@ class ConnectorLog(ControlLog[ConnectorEvent]):
 
     def moves_of(self, sink: str, topic: str, topic_id: str) -> list[SinkMoved]:
         return [one for one in self.find(SinkMoved, topic, topic_id) if one.sink == sink]
+
+    @property
+    def is_recomputing(self) -> bool:
+        events = [event for event in self.entries if isinstance(event, Recomputing)]
+        return bool(events) and not events[-1].is_done
 
     def last_snapshot_request(self, source: str) -> str:
         """Its id; "" if there is none."""
@@ -150,6 +162,13 @@ def note_repeated_results(
     ]
     if events := [ResultsRepeated(*_topic_now(admin, topic), is_whole) for topic in topics]:
         ConnectorLog(admin, app).append(*events)
+
+
+def note_recompute(admin: Admin, app: str, *, is_done: bool) -> None:
+    """Tell other workers whether they may start, unless the log says so already; see `Recomputing`."""
+    log = ConnectorLog(admin, app).read()
+    if log.is_recomputing == is_done:
+        log.append(Recomputing("", "", {}, is_done))
 
 
 def note_history_end(admin: Admin, app: str, topic: str) -> None:

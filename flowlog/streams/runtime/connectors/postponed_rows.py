@@ -71,6 +71,10 @@ class PostponedRows:
             if self._retry_s == inf:
                 self._retry_s = self._now_s()
 
+    @property
+    def are_waiting(self) -> bool:
+        return bool(self._waiting_partitions)
+
     def held_back(self, commits: Mapping[int, SinkCommit]) -> dict[int, SinkCommit]:
         """A partition with postponed rows keeps a lag, so that `caught_up` waits for them."""
         return {
@@ -89,7 +93,8 @@ class PostponedRows:
             return
         has_waited = not next(self._wait, False)  # Before the retry, which must see all changes.
         self._decoder.read_erasures()
-        reasons = writer.retry_postponed(self._row_of)
+        is_last_try = has_waited and bool(self._suspects)
+        reasons = writer.retry_postponed(self._row_of, is_last_try=is_last_try)
         left = {one for one in reasons if _message_of(one).partition() in self._partitions}
         self._suspects &= left
         if has_waited and self._suspects:

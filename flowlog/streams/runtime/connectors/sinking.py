@@ -29,6 +29,7 @@ from flowlog.streams.connectors.protocols import (
     SinkRun,
 )
 from flowlog.streams.connectors.referenced import RESET_HEADER, tables_referring_to
+from flowlog.streams.control.checks.doubled_rows import has_rows_of_other_data, refuse_or_warn
 from flowlog.streams.control.commands.connector_removal import refuse_removed
 from flowlog.streams.control.creating import ids_of
 from flowlog.streams.control.logs.connector_log import ConnectorLog, SinkReplay
@@ -176,8 +177,13 @@ class _SinkFeeder:
                     self._commit()
 
     def _open_reader(self) -> BoundedReader:
-        """Raises ConnectorError if the target does not fit the topic."""
+        """Raises ConnectorError if the target does not fit the topic, StateError if rows would double."""
         sink, problems, is_group_new = self._sink, [], False
+        orders = self._turn.orders
+        if has_rows_of_other_data(
+            self._admin, sink, self._writer, self._topic_id, orders.known_ids
+        ):
+            refuse_or_warn(sink, is_behind_source=orders.is_behind_source)
         self._referring = tables_referring_to(self._writer) if sink.is_table else ()
         self._events.read()  # Before the survey, so that no later resync goes unnoticed.
         self._move_count = self._resync_count()
@@ -237,7 +243,7 @@ class _SinkFeeder:
             self._note_ends()
             self._commit()
             yield from self._replays.run()
-            turn.orders.is_done = not self._behind
+            turn.orders.is_done = not (self._behind or self._postponed.are_waiting)
             if turn.is_revoked:
                 return
             if polled.batches or self._behind:

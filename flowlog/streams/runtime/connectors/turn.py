@@ -39,11 +39,13 @@ class Seat:
 
 @dataclass(slots=True)
 class Orders:
-    """What `flowlog dev` and `flowlog run` ask of one connector, and what it tells them.
+    """What the worker, `flowlog dev` and `flowlog run` ask of one connector, and what it tells them.
 
     is_once: see `SourceRun`.
     defers: see `SourceRun`.
     counts_rows: see `SinkRun`.
+    is_behind_source: see `sinks_behind_sources`.
+    known_ids: those under which the sinks have written the present data, besides their own.
     is_done: a source has read its backlog; a sink has written all that its topic had.
     repeated_count: how many rows of a source's table had the key of an earlier one, in a single run.
     """
@@ -51,6 +53,8 @@ class Orders:
     is_once: bool = False
     defers: Callable[[SourceChange], bool] | None = None
     counts_rows: bool = False
+    is_behind_source: bool = False
+    known_ids: Collection[str] = ()
     is_done: bool = False
     repeated_count: int = 0
 

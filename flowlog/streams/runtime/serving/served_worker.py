@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
@@ -37,6 +38,8 @@ class ServedWorker:
     own_address = ""
     """HOST:PORT or https://HOST:PORT of this worker's HTTP server; "" without one."""
     has_started = False
+    has_all_rows: threading.Event
+    """Cleared while `flowlog dev` recomputes the tables. Queries from outside wait for it."""
     _app: RunnableApp
     _logins: LoginWatch
     _quick_cluster: Cluster

@@ -24,7 +24,7 @@ from flowlog.streams.activity.rights import (
 from flowlog.streams.connection.ranking_feed import RankingFeed
 from flowlog.streams.errors import NotHereError
 from flowlog.streams.queries.index_queries import find_rows
-from flowlog.streams.queries.local import ReadOptions
+from flowlog.streams.queries.local import WAIT_S, ReadOptions
 from flowlog.streams.queries.query import PAGE_ROWS, Row, key_query, key_range_query, window_of
 from flowlog.streams.queries.remote import RoutedTables, decode_forwarded
 from flowlog.streams.queries.texts import key_field
@@ -271,7 +271,12 @@ class TableRoutes:
         """
         if reason := self._worker.query_refusal_reason():
             raise NotHereError(reason)
+        self._wait_for_recompute(WAIT_S)
         return self._tables.node(request.path_params["table"])[1]
+
+    def _wait_for_recompute(self, wait_s: float) -> None:
+        if not self._worker.has_all_rows.wait(wait_s):
+            raise NotHereError("the tables are being recomputed")
 
     async def batches(self, request: Request) -> Response:
         """Rows for SQL."""
@@ -301,6 +306,7 @@ class TableRoutes:
 
         def answer() -> Response:
             try:
+                self._wait_for_recompute(0)  # The sender asks again.
                 page = self._tables.answer(forwarded)
             except FlowlogError as error:
                 return Response(str(error), 503)

@@ -28,6 +28,7 @@ from flowlog.streams.control.commands.reset import (
 )
 from flowlog.streams.control.creating import ids_of
 from flowlog.streams.control.logs.app_logs import VersionLog
+from flowlog.streams.control.logs.connector_log import note_recompute
 from flowlog.streams.control.logs.matches import with_current_matches
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.planning.change_survey import survey_change
@@ -56,7 +57,6 @@ from .recompute_plan import (
     plan_recompute,
     rewritten_topics,
     sinks_of,
-    writes_one_file,
 )
 from .rereading import Reread, reread
 
@@ -103,7 +103,7 @@ class Recompute:
             earlier_ids: those of the sinks of earlier data, whose rows count as the app's own.
             digests: of the code, if it has run since they were made.
             code_files: see `InputChanges`. It is told whether a digest differs.
-            is_run: no trial follows, and the run replaces the sinks' targets at its end.
+            is_run: no trial follows.
         """
         digests = digests or StepDigests(code)
         self._admin, self._state_dir, self._is_run = admin, state_dir, is_run
@@ -218,7 +218,7 @@ class Recompute:
                 accepted=edit.inputs.unread_names,
                 accepts_late=bool(edit.inputs.late_steps),
             )
-            self._finish(written)
+            self._write_record(written)
             return
         plan = decision.plan
         assert plan is not None, "a recompute has a plan"
@@ -228,11 +228,11 @@ class Recompute:
         steps = [partial(self._forget_offsets, one) for one in plan.cleared]
         started_over = {*(decision.rereads or ()), *(one.name for one in plan.cleared)}
         steps.append(partial(self._drop_letters, started_over))
-        self._file.write(structs.replace(mixed, begun=edit.code_id, **pending))
+        self._write_record(structs.replace(mixed, begun=edit.code_id, **pending))
         apply_reset(self._admin, reset, steps)
         emptied = (one.info.description for one in plan.cleared)
         outputs = record.outputs | dict.fromkeys(emptied, True)
-        self._finish(structs.replace(computed, outputs=outputs, **pending))
+        self._write_record(structs.replace(computed, outputs=outputs, **pending))
 
     def _note_finished_recompute(self) -> None:
         """The earlier worker may have ended one since the record was read."""
@@ -242,16 +242,10 @@ class Recompute:
         record = structs.replace(record, kept=now.kept, replacing=replacing)
         self.edit = replace(self.edit, record=record)
 
-    def _finish(self, record: CodeRecord) -> None:
-        """A run replaces the targets itself, at its end. So does `flowlog dev` with single files."""
+    def _write_record(self, record: CodeRecord) -> None:
+        """Write the record. The next worker's drafts replace the targets, and other workers keep out."""
         self._file.write(record)
-        if record.replacing and not self._is_run:
-            left = dict(record.replacing)
-            for sink in sinks_of(self._topology):
-                if sink.name in left and not writes_one_file(sink):
-                    self._clear(sink)
-                    del left[sink.name]
-            self._file.update(replacing=left)
+        note_recompute(self._admin, self._live, is_done=not (record.kept or record.replacing))
 
     def _plan_reset(self, plan: RecomputePlan) -> ResetPlan:
         facts = self._facts_without_workers(plan)
@@ -378,11 +372,6 @@ class Recompute:
             return facts
         # The events go too, so they need not fit the code.
         return replace(facts, inventory=replace(facts.inventory, definitions=()))
-
-    def _clear(self, sink: DeclaredSink) -> None:
-        assert isinstance(sink.sink, ClearableSink), sink.name
-        with outside_errors(sink):
-            sink.sink.clear_target(outside_run(self._admin, sink)[1], self._sink_ids, may_drop=True)
 
     def _forget_offsets(self, sink: DeclaredSink) -> None:
         if self._admin.commits(sink.group):

@@ -166,7 +166,7 @@ class RecomputeFacts:
     rereads: of the sources whose topics are filled anew, by name.
     shared_topics: those of these topics, and of the outputs, that others may have written too.
     kept: the outputs that no change has reached.
-    is_run: the targets are replaced at the end of a run, and not emptied at once.
+    is_run: the user has started a run, and has not merely saved a file.
     """
 
     edit: Edit
@@ -184,7 +184,7 @@ class RecomputePlan:
 
     topics: it deletes these outputs, and these topics of connectors and aggregates.
     outputs: those of them that the user reads.
-    cleared: the sinks whose targets it empties.
+    cleared: the sinks whose rows it replaces.
     inputs: the topics that are kept and read again.
     risks: what the user must agree to. Each completes the sentence "Recomputing would".
     notes: warnings, such as where the result will differ from that of a fresh run.
@@ -266,11 +266,6 @@ def added_rows(sink: DeclaredSink, count: int) -> str:
 
 def sinks_of(topology: Topology) -> list[DeclaredSink]:
     return [one for one in topology.connectors if isinstance(one, DeclaredSink)]
-
-
-def writes_one_file(sink: DeclaredSink) -> bool:
-    """Under `flowlog dev`, only these have drafts. MySQL's could not give a table other columns."""
-    return isinstance(sink.sink, ClearableSink) and sink.info.kind in ("csv", "jsonl")
 
 
 def written_topics(topology: Topology) -> tuple[set[str | None], set[str | None]]:

@@ -1,0 +1,15 @@
+"""Targets that only add rows, and so would get them twice from an app that reads its input again."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Protocol, runtime_checkable
+
+
+@runtime_checkable
+class AppendingWriter(Protocol):
+    """An open sink that can tell which sinks have added rows to its target."""
+
+    def appending_sinks(self) -> Collection[str]:
+        """Each `SinkRun.id` with an offset in the target; none if that is empty, or upserted by key."""
+        ...

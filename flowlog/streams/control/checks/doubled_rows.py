@@ -1,0 +1,105 @@
+"""The guards against results that would be written twice. Every worker passes them, however it starts.
+
+A sink's id names its topic. On another cluster or data folder, the sink therefore finds no offsets in
+its target, and begins at the start. `flowlog dev` and `flowlog run` may replace the earlier rows: their
+sinks then open drafts, in which the guard finds none.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from typing import Final
+
+from flowlog.streams.connectors.appending import AppendingWriter
+from flowlog.streams.connectors.protocols import SinkWriter
+from flowlog.streams.control.logs.connector_log import ConnectorLog
+from flowlog.streams.control.resources.sink_starts import sink_id
+from flowlog.streams.errors import StateError
+from flowlog.streams.ports import Admin
+from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
+from flowlog.streams.topology.topology import Topology
+from flowlog.streams.topology.upkeep.upstream import Upstream, topics_read_by
+
+log: Final = logging.getLogger("flowlog.streams.connectors")
+
+
+def sinks_behind_sources(topology: Topology) -> set[str]:
+    """The sinks with results of a source that reads the same input again once its positions are gone."""
+    sources = {
+        connector.name
+        for connector in topology.connectors
+        if isinstance(connector, DeclaredSource) and connector.info.guarantee == "exactly_once"
+    }
+    sinks = [connector for connector in topology.connectors if isinstance(connector, DeclaredSink)]
+    if not (sources and sinks):
+        return set()
+    upstream = Upstream(topology)
+    names = set()
+    for sink in sinks:
+        steps = upstream.of(upstream.writers[sink.topic.name])
+        if sources & {sink.topic.name, *topics_read_by(steps)}:
+            names.add(sink.name)
+    return names
+
+
+def has_rows_of_other_data(
+    admin: Admin,
+    sink: DeclaredSink,
+    writer: SinkWriter,
+    topic_id: str,
+    known_ids: Collection[str] = (),
+) -> bool:
+    """Whether the sink is new to a target that its app has appended to from a topic that is not here."""
+    if not isinstance(writer, AppendingWriter) or writer.stored_offsets():
+        return False
+    ids = writer.appending_sinks()
+    if sink_id(sink.app, sink.name, topic_id) in ids:  # It has written other partitions.
+        return False
+    earlier_ids = {other for other in ids if other.startswith(f"{sink.app}/")} - set(known_ids)
+    if not earlier_ids:
+        return False
+    topics = admin.describe_topics(list(admin.partition_counts()))
+    present_topic_ids = {topic.topic_id for topic in topics.values()}
+    events = ConnectorLog(admin, sink.app).read()
+    for earlier_id in earlier_ids:
+        _, name, earlier_topic_id = earlier_id.split("/", 2)
+        if earlier_topic_id not in present_topic_ids and events.removal_of(name) is None:
+            return True
+    return False
+
+
+def refuse_or_warn(sink: DeclaredSink, *, is_behind_source: bool) -> None:
+    """For a sink that `has_rows_of_other_data`. What producers write to a new topic is usually new.
+
+    Raises:
+        StateError: TARGET_NOT_EMPTY.
+    """
+    problem = (
+        f"{sink.info.description} has rows that {sink.app} has written from another cluster, data"
+        " folder or topic"
+    )
+    if not is_behind_source:
+        log.warning("%s. Input that is sent again will be there twice", problem)
+        return
+    raise StateError(
+        f"sink {sink.name} could write rows twice: {problem}, and its source reads from the start",
+        code="TARGET_NOT_EMPTY",
+        hint="delete those rows, or write to a new target. If the source has only new input, keep"
+        f" them: flowlog sink resync FILE.py {sink.name} --accept-gap",
+    )
+
+
+def refuse_unfinished_recompute(admin: Admin, app: str) -> None:
+    """For a worker that does not know what a recompute has yet to replace, or must not write again.
+
+    Raises:
+        StateError: RESET_UNFINISHED.
+    """
+    if ConnectorLog(admin, app).read().is_recomputing:
+        raise StateError(
+            f"the last recompute of {app} has not ended, so this worker could write results twice",
+            code="RESET_UNFINISHED",
+            hint="stop this broker, and finish the recompute on its data folder:"
+            " flowlog run FILE.py --data DIR, or flowlog dev FILE.py --data DIR",
+        )
