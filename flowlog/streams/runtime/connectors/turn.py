@@ -42,7 +42,7 @@ class Orders:
     """What the worker, `flowlog dev` and `flowlog run` ask of one connector, and what it tells them.
 
     is_once: see `SourceRun`.
-    defers: see `SourceRun`.
+    defers, report_missing: see `SourceRun`.
     counts_rows: see `SinkRun`.
     is_behind_source: see `sinks_behind_sources`.
     known_ids: those under which the sinks have written the present data, besides their own.
@@ -52,6 +52,7 @@ class Orders:
 
     is_once: bool = False
     defers: Callable[[SourceChange], bool] | None = None
+    report_missing: Callable[[list[str]], object] = lambda names: None
     counts_rows: bool = False
     is_behind_source: bool = False
     known_ids: Collection[str] = ()
