@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import sqlite3
 import subprocess
 import sys
 from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import urlopen
 
 import pytest
 
@@ -41,6 +44,19 @@ def numbers(position: int | None) -> Iterator[tuple[int, int]]:
 
 numbers.to(fl.io.sql("sqlite:///shop.db", table="numbers"))
 numbers.to(fl.io.csv("numbers.csv", key=()))
+"""
+HELD = """
+import os, sys, time
+
+@app.table(sales)
+def total(before: int, sale: Sale) -> int:
+    if sale.amount == 90 and "flowlog.running.trial" not in sys.modules:
+        print("the recompute is held", file=sys.stderr, flush=True)
+        while not os.path.exists("go on"):
+            time.sleep(0.05)
+    return before + sale.amount
+
+total.to(table("total"))
 """
 INTERRUPTED = """
 import os, signal, sys
@@ -125,7 +141,7 @@ def test_dev_replaces_the_rows_that_a_run_has_written_from_a_function(dev, tmp_p
     assert sorted(Path("numbers.csv").read_text().split()[1:]) == ["0", "1", "2"]
 
 
-def test_a_file_keeps_its_rows_until_a_recompute_has_ended(dev, tmp_path):
+def test_targets_keep_their_rows_until_a_recompute_has_ended(dev, tmp_path):
     def values():
         lines = Path("out.csv").read_text().split() if Path("out.csv").exists() else []
         return [int(line.rpartition(",")[2]) for line in lines[1:]]
@@ -134,7 +150,7 @@ def test_a_file_keeps_its_rows_until_a_recompute_has_ended(dev, tmp_path):
         broker = dev(*arguments[1:], cwd=tmp_path)
         broker.wait_line("  kafka ")
         assert broker.end(signal.SIGINT) == 0
-        return any("could write results twice" in line for line in broker.seen)
+        return any("last recompute of numbers has not ended" in line for line in broker.seen)
 
     arguments = "app.py", "--data", "data", "--http", "127.0.0.1:0"
     Path("app.py").write_text(INTERRUPTED)
@@ -147,7 +163,7 @@ def test_a_file_keeps_its_rows_until_a_recompute_has_ended(dev, tmp_path):
     assert values() == [10, 20]
     assert running.end(signal.SIGINT) == 0
     running.wait_line("^warning: the recompute has not ended.* run this command again")
-    assert values() == [10, 20]
+    assert values() == sql("select value from scaled") == [10, 20]
     assert warns_without_the_app()
 
     Path("interrupt").unlink()
@@ -162,3 +178,25 @@ def test_a_file_keeps_its_rows_until_a_recompute_has_ended(dev, tmp_path):
     assert values() == [100, 200, 400]
     assert running.end(signal.SIGINT) == 0
     assert not warns_without_the_app()
+
+
+def test_neither_a_target_nor_a_query_is_empty_during_a_recompute(dev, tmp_path):
+    def query():
+        with urlopen(f"{url}/v1/tables/total", timeout=WAIT_S) as answer:
+            return [row["value"] for row in json.load(answer)["entries"]]
+
+    Path("app.py").write_text(SALES + HELD)
+    deliver("a.csv", (1, 9), (1, 1))
+    running = dev("app.py", "--http", "127.0.0.1:0", cwd=tmp_path)
+    url = running.wait_line(r"serving queries at (http://[\d.:]+)")[1]
+    wait_for("select value from total", [10])
+    deliver("a.csv", (1, 90), (1, 1))
+    running.wait_line("the recompute is held")
+    with pytest.raises(HTTPError, match="503") as refusal:
+        query()
+    with refusal.value as answer:
+        assert b"being recomputed" in answer.read()
+    assert sql("select value from total") == [10]
+    Path("go on").touch()
+    running.wait_line("^in/a.csv was corrected: recomputed ")
+    assert query() == sql("select value from total") == [91]

@@ -368,3 +368,11 @@ def test_two_keys_of_the_app_do_not_share_a_row(tmp_path, caplog):
         writer.write(batch_of(1, [(Decimal("10.5"), None)]))
         writer.write(batch_of(2, [(Decimal("10.50"), 2)]))
     assert "cannot notice every such pair" in caplog.text
+
+
+def test_the_writer_names_the_sinks_that_have_appended_until_the_table_is_emptied(lake):
+    with lake.sink().open(run_of()) as writer:
+        writer.write(batch_of(None, [("a", 1)]))
+        assert writer.appending_sinks() == {run_of().id}
+        lake.table().delete()
+        assert not writer.appending_sinks()

@@ -97,8 +97,8 @@ def blocks() -> Iterator[str]:
         " In SQLite, MySQL, MariaDB and Iceberg, a `timedelta` is a count of"
         " microseconds. **SQLite sorts a `Decimal` as text**, which keeps all its digits. To sort by"
         " it, declare at most 15 digits or at most 4 decimal places, with pydantic's `max_digits` and"
-        " `decimal_places` or a view's cast. The column is then `NUMERIC`, and a row fails if its value"
-        " has more than 15 digits, unless it is a whole number of 64 bits."
+        " `decimal_places` or a view's cast. The column is then `NUMERIC`. A value of more than 15 digits"
+        " is [stored as text](../connectors/sql.md#columns), unless it is a whole number of 64 bits."
     )
     yield "## Topic formats"
     yield table(

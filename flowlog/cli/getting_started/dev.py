@@ -143,7 +143,7 @@ def _check_last_recompute(data_dir: Path, *, keep_state: bool) -> None:
                 hint="start it once without --keep-state",
             )
         _say(
-            f"warning: {problem}, so flowlog worker could write results twice."
+            f"warning: {problem}, so flowlog worker cannot go on with this data."
             " First run this command once with the app"
         )
 

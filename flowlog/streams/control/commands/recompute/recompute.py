@@ -251,8 +251,8 @@ class Recompute:
 
     def _write_record(self, record: CodeRecord) -> None:
         """Write the record. The next worker's drafts replace the targets, and other workers keep out."""
-        self._file.write(record)
         note_recompute(self._admin, self._live, is_done=not (record.kept or record.replacing))
+        self._file.write(record)
 
     def _plan_reset(self, plan: RecomputePlan) -> ResetPlan:
         facts = self._facts_without_workers(plan)
