@@ -21,12 +21,14 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.progress.timing import TIMING
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.topology.graph.names import name_and_version
+from flowlog.streams.topology.upkeep.file_inputs import FileInputs
 
 from .data_folder import DataFolder
 from .drafts import Drafts
 from .earlier_rows import EarlierRows
 
 if TYPE_CHECKING:
+    from flowlog.streams.runtime.jobs.job import Backlog
     from flowlog.streams.runtime.worker import Worker
 
 log: Final = logging.getLogger("flowlog.dev")
@@ -65,7 +67,7 @@ class DevTargets:
         return self._ask("\n".join(lines))
 
     @contextmanager
-    def beside(self, worker: Worker) -> Iterator[None]:
+    def beside(self, worker: Worker, backlog: Backlog) -> Iterator[None]:
         """Run the worker within this."""
         if self._warning:
             log.warning("%s", self._warning)
@@ -78,7 +80,9 @@ class DevTargets:
         if replaced_ids or record.kept or self._unfinished.exists():
             if self._unfinished.exists():
                 worker.has_all_rows.clear()
-            in_background(lambda: self._finish(worker, replaced_ids, ended), "flowlog-recompute")
+            in_background(
+                lambda: self._finish(worker, backlog, replaced_ids, ended), "flowlog-recompute"
+            )
         remembering = in_background(lambda: self._remember(ended), "flowlog-remember")
         try:
             yield
@@ -88,10 +92,16 @@ class DevTargets:
                 remembering.exception(timeout=2)
 
     def _finish(
-        self, worker: Worker, replaced_ids: Mapping[str, Collection[str]], ended: threading.Event
+        self,
+        worker: Worker,
+        backlog: Backlog,
+        replaced_ids: Mapping[str, Collection[str]],
+        ended: threading.Event,
     ) -> None:
         """Show the new results to queries, and in the targets, once they are complete."""
         try:
+            # Between the two sessions of a recompute, the commits look as if all were done.
+            _wait_until(lambda: backlog.is_processed, ended)
             self._wait_for_steps(worker, ended, closes_windows=False)
             if ended.is_set():
                 return
@@ -114,10 +124,7 @@ class DevTargets:
         from flowlog.streams.connection.catching_up import CatchUp
         from flowlog.streams.connection.kafka import KafkaConnection
 
-        def runs_all_steps() -> bool:
-            return worker.is_ready() and not (self._record_file.read() or CodeRecord()).kept
-
-        if not _wait_until(runs_all_steps, ended):
+        if not _wait_until(worker.is_ready, ended):
             return
         with closing(KafkaConnection(self._app, self._admin.settings)) as connection:
             queries = worker.queries or connection.queries
@@ -132,6 +139,18 @@ class DevTargets:
             wait.cancelled = ended
             wait.run()
 
+    def _wait_for_windows(self, worker: Worker, ended: threading.Event) -> None:
+        """Windows close when their input is silent. The sinks do not sit out a long `wait` for that."""
+        topology = self._app.topology()
+        if (topology.time_rules.wait_ms or 0) > 1000 * TIMING.wait_s:
+            inputs = set(topology.source_topics()) - topology.own_topics()
+            if not inputs.issubset(FileInputs(topology).sources):
+                return
+            # As in a run, the files count as complete. A row that then comes late is recomputed.
+            worker.input_end.closes_steps = False
+            worker.input_end.is_requested = True
+        self._wait_for_steps(worker, ended, closes_windows=True)
+
     def _replace_rows(
         self, worker: Worker, replaced_ids: Mapping[str, Collection[str]], ended: threading.Event
     ) -> bool:
@@ -143,9 +162,7 @@ class DevTargets:
             are_open = names <= connectors.open_sinks
             return are_open and all(connectors.orders[name].is_done for name in names)
 
-        is_silence_short = (self._app.topology().time_rules.wait_ms or 0) <= 1000 * TIMING.wait_s
-        if is_silence_short:
-            self._wait_for_steps(worker, ended, closes_windows=True)
+        self._wait_for_windows(worker, ended)
         if ended.is_set():
             return False
         with closing(Drafts(self._admin, self._sinks, is_whole=False)) as drafts:

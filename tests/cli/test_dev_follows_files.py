@@ -200,3 +200,15 @@ def test_neither_a_target_nor_a_query_is_empty_during_a_recompute(dev, tmp_path)
     Path("go on").touch()
     running.wait_line("^in/a.csv was corrected: recomputed ")
     assert query() == sql("select value from total") == [91]
+
+
+def test_closed_windows_keep_their_rows_through_a_recompute_in_spite_of_a_long_wait(dev, tmp_path):
+    Path("app.py").write_text(SALES.replace('App("shop")', 'App("shop", wait="1h")') + DAYS)
+    deliver("a.csv", (1, 9), (5, 1))
+    flowlog("run", "app.py", "--data", "data")
+    sql("alter table days add note")
+    sql("update days set note = 'mine'")
+    deliver("a.csv", (1, 90), (5, 1))
+    dev("app.py", "--data", "data", "--http", "127.0.0.1:0", cwd=tmp_path)
+    wait_until(lambda: sql("select n from days") != [9], "the rows are replaced")
+    assert sql("select n || note from days") == ["90mine"]

@@ -59,7 +59,7 @@ class Placed:
     city: str
     amount: int
 
-app = fl.App("shop", partitions={partitions})
+app = fl.App("shop", partitions={partitions}, wait="2s")
 sales = app.source("sales", fl.io.files("in/*.csv", value=Sale, key="shop", settle="0s"), ts="at")
 shops = app.source("shops", fl.io.files("shops.csv", value=Shop, key="shop", settle="0s"))
 
@@ -300,7 +300,13 @@ class Story:
         self._save_code(self.factors)
         processes = multiprocessing.get_context("forkserver")  # It imports all this only once.
         processes.set_forkserver_preload(
-            [__spec__.name, "flowlog.running.once", "flowlog.io.sql_sink.drafts", "duckdb"]
+            [
+                "pytest",
+                "flowlog.cli.main",
+                "flowlog.running.once",
+                "flowlog.io.sql_sink.drafts",
+                "duckdb",
+            ]
         )
         process = processes.Process(target=_run_until_killed, args=(point, count, dict(os.environ)))
         with self._reading():

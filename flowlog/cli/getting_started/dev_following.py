@@ -40,7 +40,7 @@ class DevFollowing:
         in_background(lambda: self._report(ended), "flowlog-following")
         with watching_after_failure(self._link, self._files, self._topology):
             try:
-                with self._targets.beside(worker):
+                with self._targets.beside(worker, self.backlog):
                     yield
             finally:
                 ended.set()
