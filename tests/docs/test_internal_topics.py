@@ -11,8 +11,8 @@ from tests.docs.blocks import DOCS, ROOT
 SPELLED_OUT = re.compile(
     r'f"\{(?:(?:\w+\.)*_?app(?:\.name)?|name_and_version\(app\)\[0\])\}((?:[-.]\{[\w.]+\})*[-.][a-z-]*[a-z])"'
 )
-NO_TOPICS = {"shop-upgrade", "shop.copy", "shop.json"}
-"""Two transactional ids, and a file of `flowlog dev`."""
+NO_TOPICS = {"shop-upgrade", "shop.copy", "shop.json", "shop.withdrawn"}
+"""Two transactional ids, and two files of `flowlog dev`."""
 
 
 def pattern(name):

@@ -25,7 +25,7 @@ import traceback
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import chdir, closing, contextmanager, redirect_stderr
+from contextlib import chdir, closing, contextmanager, redirect_stderr, redirect_stdout
 from importlib import import_module
 from pathlib import Path
 from unittest import mock
@@ -474,7 +474,7 @@ def play(seed: int, folder: str | Path, run_count: int) -> list[str]:
 def _command(text: str) -> tuple[int, str]:
     """Run a command of flowlog in this process. Return its exit code, and its notes and errors."""
     path = list(sys.path)
-    with redirect_stderr(io.StringIO()) as errors:
+    with redirect_stderr(io.StringIO()) as errors, redirect_stdout(io.StringIO()):
         exit_code = flowlog_command(text.split())
     sys.path[:] = path  # It would find the app of an earlier folder there.
     return exit_code, errors.getvalue()
@@ -483,7 +483,6 @@ def _command(text: str) -> tuple[int, str]:
 def _run_until_killed(point: str, count: int, environment: dict[str, str]) -> None:
     os.environ.update(environment)
     sys.dont_write_bytecode = True
-    sys.stdout = io.StringIO()
     module, _, name = point.partition(":")
     owner = getattr(import_module(module), name.partition(".")[0])
     method, calls = getattr(owner, name.partition(".")[2]), iter(range(1, sys.maxsize))

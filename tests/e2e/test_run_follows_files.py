@@ -278,6 +278,8 @@ rows.to(table("rows"))
     output = run(wider, command, exits=1)
     assert "delete 1 row of rows in sqlite:///shop.db that flowlog has not written" in output
     assert sql("select amount from rows") == [1, 7]
+    assert "BadRowError: no" in run(wider, tried(output), exits=1), "the trigger stays"
+    sql("drop trigger no_twos")
     run(wider, tried(output))
     assert sql("select amount + tax from rows") == [8, 7]
 
