@@ -2,10 +2,15 @@
 
 export PATH=$PATH:$PWD/.venv-servers-debian/usr/bin
 
+apt_as_root() {
+  local command=(env DEBIAN_FRONTEND=noninteractive apt-get "$@")
+  if ((EUID == 0)); then "${command[@]}"; else sudo "${command[@]}"; fi
+}
+
 unpack_debian() (
   mkdir -p .venv-servers-debian
   cd .venv-servers-debian
-  apt-get download -qq "$@" || { apt-get update -qq && apt-get download -qq "$@"; }
+  apt-get download -qq "$@" || { apt_as_root update -qq && apt-get download -qq "$@"; }
   for package in ./*.deb; do dpkg-deb --extract "$package" . && rm "$package"; done
 )
 
@@ -16,7 +21,7 @@ prometheus_and_promtool() {
       echo "these tests need prometheus and promtool on the PATH" >&2
       exit 2
     }
-    apt-cache show prometheus &> /dev/null || apt-get update -qq
+    apt-cache show prometheus &> /dev/null || apt_as_root update -qq
     packages=(prometheus)
     apt-cache show promtool 2> /dev/null | grep -q '^Version' && packages+=(promtool)
     unpack_debian "${packages[@]}"

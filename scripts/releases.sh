@@ -43,3 +43,8 @@ install_release() {
   fi
   echo "$shared $release_python" > "$folder/.made-for"
 }
+
+install_releases() {
+  local commit
+  for commit in $(< tests/upgrade/releases.txt); do install_release "$commit"; done
+}

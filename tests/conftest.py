@@ -12,18 +12,28 @@ import gc
 import logging
 import os
 import signal
-import sys
 from pathlib import Path
 from unittest.mock import Mock
 
+import pyarrow  # noqa: F401 (otherwise `flowlog sql` in this process would block pandas for good)
 import pytest
 from hypothesis import HealthCheck, Phase, settings
+from hypothesis.internal.conjecture import providers
 
+from flowlog.base import own_process
 from flowlog.base.logs import LogHandler
 from flowlog.broker.background_tasks import failure_counts
 from flowlog.records import native
 from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
-from tests.cpu_time import Recorder
+from tests.suite.cpu_time import Recorder
+
+pytest_plugins = [
+    "tests.suite.failures",
+    "tests.suite.forking",
+    "tests.suite.parallel",
+    "tests.suite.passed",
+    "tests.suite.turns",
+]
 
 # Otherwise AWS libraries may ask a cloud's metadata service for credentials or a region.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
@@ -62,21 +72,24 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+def pytest_sessionstart(session: pytest.Session) -> None:
+    # Hypothesis also draws the constants of all imported modules, and has no setting against that.
+    # Fixed examples would then change when a file runs alone.
+    is_fixed = settings().derandomize or session.config.getoption("hypothesis_seed")
+    if is_fixed and hasattr(providers, "_get_local_constants"):
+        providers._get_local_constants = providers.Constants
+
+
 def pytest_collection_finish() -> None:
     gc.freeze()  # Modules and collected tests stay to the end: do not scan them again.
     # A worker in a thread of the tests would undo that, and each later one would scan them all.
-    if process := sys.modules.get("flowlog.base.own_process"):
-        process.gc = Mock(wraps=gc, freeze=Mock(), unfreeze=Mock())
+    own_process.gc = Mock(wraps=gc, freeze=Mock(), unfreeze=Mock())
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("slow"):
             item.add_marker(pytest.mark.timeout(SLOW_TIMEOUT_S))
-    # With several processes the long files go first, so that none is left alone with one of them.
-    if hasattr(config, "workerinput"):
-        long_ones = Path(__file__).parent / "e2e"
-        items.sort(key=lambda item: long_ones not in item.path.parents)
 
 
 @pytest.fixture(scope="session")

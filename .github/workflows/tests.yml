@@ -12,10 +12,17 @@ concurrency:
   group: tests-${{ github.ref }}
   cancel-in-progress: true
 
+env:
+  FLOWLOG_TEST_PATIENCE: "2"
+
 jobs:
-  all-suites:
+  suite:
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [quick, thorough, kafka, servers, browser, wheel, upgrade, slow, check]
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with:
@@ -25,14 +32,14 @@ jobs:
         with:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@v3
-      - run: sudo apt-get update
-      - run: .ci/run
+      - run: scripts/test --ci ${{ matrix.suite }}
 
-  default-suite:
+  other-platforms:
     strategy:
       fail-fast: false
       matrix:
-        runner: [ubuntu-24.04-arm, macos-15, macos-15-intel]
+        # The locked cryptography has no wheel for macOS on Intel.
+        runner: [ubuntu-24.04-arm, macos-15]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:

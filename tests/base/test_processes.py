@@ -41,6 +41,7 @@ def test_no_other_file_starts_a_process_or_opens_a_url():
 
 @pytest.mark.e2e
 @pytest.mark.thorough
+@pytest.mark.real_starts
 def test_broker_cleaner_and_workers_ignore_a_queue_module_but_find_the_app(tmp_path, monkeypatch):
     (tmp_path / "queue.py").write_text("raise SystemExit('the wrong queue')")
     (tmp_path / "steps_beside_queue.py").write_text(

@@ -12,7 +12,7 @@ from tests.drill.checks import check_everything
 from tests.drill.deployment import DrillDeployment
 from tests.drill.shell import report
 from tests.drill.steps import STEPS, install
-from tests.upgrade.releases import FIFTH, FOURTH, LAST, THIRD, TREE
+from tests.upgrade.releases import LAST, RELEASES, TREE
 
 
 def drill(folder, names, release):
@@ -40,7 +40,7 @@ def main():
         " The cluster begins on a release if upgrade is among them, else on the working tree",
     )
     parser.add_argument(
-        "--release", choices=[THIRD, FOURTH, FIFTH, LAST], default=LAST, help="where the upgrade starts"
+        "--release", choices=RELEASES[2:], default=LAST, help="where the upgrade starts"
     )
     parser.add_argument("--keep", action="store_true", help="keep the logs of a drill that passes")
     arguments = parser.parse_args()

@@ -14,8 +14,9 @@ import pytest
 from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 
-RELEASES = "f987fd9", "b95a1ce7", "02b56778", "2c315a43", "c0eaebdb", "591d001a"
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES
+RELEASES = tuple(Path(__file__).with_name("releases.txt").read_text().split())
+"""The released commits, the oldest first. The scripts install those of the same list."""
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = RELEASES[:6]
 LAST, TREE = RELEASES[-1], "tree"
 WAIT_S = 120
 QUICK = {
@@ -26,7 +27,7 @@ QUICK = {
 
 
 earlier_release = pytest.mark.slow
-"""Marks a test that needs a release before the last one. CI does not install those."""
+"""Marks a test that needs a release before the last one."""
 
 
 def since(first):

@@ -145,7 +145,7 @@ def run_tests_of(commit, tmp_path, *patterns):
         *(sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider"),
         *("-p", "moved_internals", "-rfs", *["--hypothesis-profile=fixed"] * (commit != FIRST)),
         *("-W", "ignore::DeprecationWarning", "-W", "ignore::FutureWarning"),
-        *("-k", " and ".join(f"not {name}" for name in OUTDATED_TESTS[commit])),
+        *("-k", " and ".join(f"not {name}" for name in OUTDATED_TESTS.get(commit, ()))),
         *files,
         cwd=copy,
     )

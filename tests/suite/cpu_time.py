@@ -1,7 +1,7 @@
 """Record the CPU time of each test and its child processes, if FLOWLOG_CPU_TIMES names a file.
 
 The suites are limited by the CPU, and a test's duration depends on what runs beside it. The file
-gets one line of JSON for each test. `python -m tests.cpu_time FILE` lists the costliest test files.
+gets one line of JSON for each test. `python -m tests.suite.cpu_time FILE` lists the costliest test files.
 Processes that are still running are counted on Linux only.
 """
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[1]
-PARTS = ["drill", "upgrade-test", "test-versions", "test-servers"]
+ROOT = Path(__file__).parents[2]
+PARTS = ["test", "drill", "upgrade-test", "test-versions", "test-servers"]
 SUITE = """
 import os, signal
 from pathlib import Path
@@ -40,7 +40,7 @@ class Checkout:
         self.folder = folder
         for name in "scripts", "tests", "docs", "build":
             (folder / name).mkdir()
-        for name in "scripts/test-slow", "tests/passed.py", ".gitignore":
+        for name in "scripts/test-slow", ".gitignore":
             shutil.copy(ROOT / name, folder / name)
         self.write("scripts/conda.sh", "node_and_go() { :; }")
         for name in PARTS:
@@ -75,7 +75,7 @@ def checkout(tmp_path):
 def test_only_the_parts_that_have_not_passed_run_again(checkout):
     checkout.write("build/drill", "false")
     checkout.write("build/test-versions", "kill -INT 0")
-    assert checkout.run() == (130, PARTS[:3])
+    assert checkout.run() == (130, PARTS[:4])
     checkout.write("build/test-versions", "true")
     assert checkout.run() == (1, ["drill", "test-versions", "test-servers"])
     checkout.write("build/drill", "true")
@@ -94,18 +94,19 @@ def test_a_change_to_the_code_discards_what_has_passed_and_one_to_the_docs_does_
 
 def test_a_part_does_not_count_if_the_code_has_changed_meanwhile(checkout):
     checkout.write("build/upgrade-test", "touch tests/new.py")
-    assert checkout.run() == (1, PARTS[:2])
+    assert checkout.run() == (1, PARTS[:3])
     checkout.write("build/upgrade-test", "true")
     (checkout.folder / "tests/new.py").unlink()
-    assert checkout.run() == (0, PARTS[1:])
+    assert checkout.run() == (0, PARTS[2:])
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("processes", [0, 1])
 def test_only_the_marked_tests_that_have_not_passed_run_again(checkout, processes):
     checkout.write("tests/test_it.py", SUITE)
-    # The stand-in has no hypothesis, and so drops the arguments up to its profile.
-    pytest_command = f"'{sys.executable}' -m pytest -p xdist -n {processes} \"${{@:5}}\""
+    # The stand-in has no turns and no hypothesis, and so drops their arguments.
+    plugins = "-p tests.suite.parallel -p tests.suite.passed"
+    pytest_command = f"'{sys.executable}' -m pytest {plugins} --processes={processes} \"${{@:5}}\""
     checkout.script("test-servers", f"{pytest_command} && . build/test-servers")
     plans = {"b": "fail", "c": "fail in the teardown", "d": "skip", "e": "stop"}
     for name, plan in plans.items():

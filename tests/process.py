@@ -1,0 +1,63 @@
+"""A program that runs beside a test."""
+
+import signal
+import subprocess
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, TypeVar
+
+from tests.waiting import DEADLINE_S, stretched, wait_until
+
+T = TypeVar("T")
+
+
+class Process(subprocess.Popen[bytes]):
+    """A child whose output is appended to a file. The end of a `with` block kills it."""
+
+    def __init__(self, command: Sequence[object], log_path: Path, **options: Any) -> None:
+        self.log_path = log_path
+        with log_path.open("ab") as log:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            super().__init__([str(word) for word in command], **streams | options)
+
+    def __exit__(self, *error: Any) -> None:
+        self.kill()
+        super().__exit__(*error)
+
+    @property
+    def log(self) -> str:
+        return self.log_path.read_text(errors="replace")
+
+    def wait(self, timeout: float | None = DEADLINE_S) -> int:
+        return super().wait(None if timeout is None else stretched(timeout))
+
+    def kill(self) -> None:
+        """Send SIGKILL, and wait until the process is gone."""
+        super().kill()
+        self.wait()
+
+    def stop(self, deadline_s: float = DEADLINE_S) -> None:
+        """Send SIGTERM, and expect a clean end."""
+        self.terminate()
+        assert self.wait(deadline_s) == 0, f"exit code {self.returncode}:\n{self.log[-8000:]}"
+
+    def freeze(self) -> None:
+        """Halt the process where it is. To others it looks dead."""
+        self.send_signal(signal.SIGSTOP)
+
+    def thaw(self) -> None:
+        self.send_signal(signal.SIGCONT)
+
+    def check_running(self) -> None:
+        assert self.poll() is None, f"{self.log_path.stem} ended by itself:\n{self.log[-8000:]}"
+
+    def wait_until(self, reached: Callable[[], T], what: str, deadline_s: float = DEADLINE_S) -> T:
+        """Wait for a condition, but fail at once if the process ends first."""
+
+        def check() -> T:
+            result = reached()
+            if not result:
+                self.check_running()
+            return result
+
+        return wait_until(check, what, deadline_s=deadline_s, explain=lambda: self.log[-8000:])
