@@ -24,10 +24,13 @@ from flowlog.base import own_process
 from flowlog.base.logs import LogHandler
 from flowlog.broker.background_tasks import failure_counts
 from flowlog.records import native
+from flowlog.testing import broker_process
 from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
 from tests.suite.cpu_time import Recorder
+from tests.waiting import stretched
 
 pytest_plugins = [
+    "tests.suite.costly",
     "tests.suite.failures",
     "tests.suite.forking",
     "tests.suite.parallel",
@@ -59,7 +62,12 @@ settings.register_profile(
 settings.load_profile("default")
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
+    if config.option.timeout is None:
+        config.option.timeout = stretched(float(config.getini("timeout")))
+    broker_process.START_SECONDS = stretched(broker_process.START_SECONDS)
+    broker_process.STOP_SECONDS = stretched(broker_process.STOP_SECONDS)
     if os.environ.get("FLOWLOG_CI") and native.codec is None:
         raise pytest.UsageError(f"CI must test the native codec: {native.why_missing}")
     if path := os.environ.get("FLOWLOG_CPU_TIMES"):
@@ -89,7 +97,7 @@ def pytest_collection_finish() -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("slow"):
-            item.add_marker(pytest.mark.timeout(SLOW_TIMEOUT_S))
+            item.add_marker(pytest.mark.timeout(stretched(SLOW_TIMEOUT_S)))
 
 
 @pytest.fixture(scope="session")

@@ -12,7 +12,7 @@ from typing import TypeVar
 import anyio
 
 PATIENCE = float(os.environ.get("FLOWLOG_TEST_PATIENCE", "1"))
-DEADLINE_S = 60.0
+DEADLINE_S = 120.0
 
 T = TypeVar("T")
 

@@ -15,6 +15,7 @@ from kio.schema.errors import ErrorCode
 from tests.accidents.promises import COMPACTED, Partition, Promises, Stock, make_value, mark
 from tests.broker import disk_client
 from tests.broker.raw_client import RawClient
+from tests.waiting import stretched
 
 GROUP: Final = "billing"
 TRANSACTIONAL: Final = "payments"
@@ -225,7 +226,7 @@ class Clients:
 
 def _begin_transactions(producer: ck.Producer) -> None:
     """Try again while the broker may only be busy, as a client should."""
-    deadline = time.monotonic() + 6 * ANSWER_SECONDS
+    deadline = time.monotonic() + stretched(6 * ANSWER_SECONDS)
     while True:
         try:
             producer.init_transactions(ANSWER_SECONDS)

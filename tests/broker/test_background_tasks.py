@@ -29,9 +29,9 @@ from flowlog.broker.transactions.markers import MarkerSender
 from flowlog.errors import StorageError
 from tests.broker.cluster.test_stopping import BATCH, NewTopic, create_topic, observer, voter
 from tests.broker.transactions.coordinator_world import A, B, running
-from tests.broker.waiting import until
 from tests.fakes.simulated_cluster import simulated_cluster
 from tests.fakes.simulation import World
+from tests.waiting import until
 
 REPEATED = [
     (Cluster, "_monitor_brokers"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 from contextlib import ExitStack
 
 import pytest
@@ -11,8 +12,7 @@ from hypothesis import strategies as st
 
 from flowlog.broker.connection_quota import ConnectionQuota
 from tests.broker.local_broker import LocalBroker
-
-from .waiting import until
+from tests.waiting import until
 
 HERE = "10.0.0.1"
 addresses = st.sampled_from([HERE, "10.0.0.2", "10.0.0.3", "10.0.0.4"])
@@ -53,6 +53,7 @@ def connect(bootstrap: str, source: str) -> socket.socket:
     [({"max.connections": "20"}, 18), ({"max.connections.per.ip": "2"}, 2)],
     ids=["by default", "as set"],
 )
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a second loopback address")
 async def test_one_address_cannot_keep_another_out(settings: dict[str, str], most: int) -> None:
     async with LocalBroker(properties=settings) as broker:
         with ExitStack() as clients:

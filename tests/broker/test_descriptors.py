@@ -20,11 +20,11 @@ from flowlog.broker.server import BrokerServer
 from flowlog.testing.broker_process import BrokerProcess
 from tests.broker.local_broker import LocalBroker
 from tests.fakes.faulty_files import FaultyFiles
+from tests.waiting import until
 
 from .disk_client import create, fetch, produce, read
 from .few_descriptors import OPEN_FILES
 from .raw_client import RawClient
-from .waiting import until
 
 pytestmark = pytest.mark.anyio
 

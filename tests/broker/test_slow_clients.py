@@ -21,11 +21,11 @@ from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import codec, messages
 from tests.broker.local_broker import LocalBroker
+from tests.waiting import until
 
 from .disk_client import FETCH, PRODUCE, create, delete, fetch, produce, read
 from .raw_client import API_VERSIONS, RawClient
 from .sendfile import needs_sendfile
-from .waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.thorough]
 

@@ -135,6 +135,7 @@ def test_one_signal_stops_everything_and_leaves_nothing(
     assert not data.exists()
 
 
+@pytest.mark.real_starts
 def test_a_killed_dev_leaves_no_broker_and_no_data_behind(dev: Callable[..., Dev]) -> None:
     running = dev()
     bootstrap, data = running.wait_started()

@@ -21,8 +21,9 @@ from flowlog.client.topics import NewTopic, create_topic
 from flowlog.sql.catalog import Decoding
 from flowlog.sql.session import Session
 from tests.e2e.worker_process import WorkerProcess
-from tests.frames.logs import cluster_of, wait_until, write
+from tests.frames.logs import cluster_of, write
 from tests.registry.serving import serving
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 

@@ -16,6 +16,7 @@ from uuid import uuid4
 import pytest
 
 from flowlog.base.ports import free_range
+from tests.waiting import stretched
 
 pytestmark = [
     pytest.mark.e2e,
@@ -84,7 +85,7 @@ def worker(flowlog_broker: Broker, app: Path) -> Iterator[Callable[..., subproce
 
 def wait_count(run: Run, http: str, word: str, count: int) -> None:
     """Until the app says that it counted the word so often."""
-    deadline = time.monotonic() + WAIT_S
+    deadline = time.monotonic() + stretched(WAIT_S)
     while True:
         code, out, err = run("state", "get", "counts", word, "--http", http)
         if code == 0 and json.loads(out)["value"] == count:

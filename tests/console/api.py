@@ -3,6 +3,8 @@
 import json
 import time
 
+from tests.waiting import stretched
+
 DEADLINE_S = 90
 
 
@@ -24,7 +26,7 @@ class Api:
 
     def get_when(self, is_wanted, path, **query):
         """The first answer that is wanted: what the sampler knows comes a little later."""
-        deadline_s = time.monotonic() + DEADLINE_S
+        deadline_s = time.monotonic() + stretched(DEADLINE_S)
         while True:
             response = self.http.get(f"/api/v1/{path}", params=query)
             if response.status_code == 200 and is_wanted(response.json()):

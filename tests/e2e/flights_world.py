@@ -9,7 +9,7 @@ from __future__ import annotations
 import fnmatch
 import json
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -27,6 +27,7 @@ from confluent_kafka.admin import AdminClient, OffsetSpec
 
 from tests.e2e.worker_process import WorkerProcess
 from tests.examples.flights_batch import Row, Totals, WindowTotals
+from tests.waiting import stretched, wait_until
 
 APP = "flowlog.demo.flights:app"
 GROUP = "flights"
@@ -100,7 +101,7 @@ class FlightsWorld:
 
     def wait_until_counted(self) -> None:
         """Wait until everything published, and everything that followed from it, is counted."""
-        wait_until(self._is_counted, "counted", self._log_of_workers)
+        wait_until(self._is_counted, "counted", deadline_s=DEADLINE_S, explain=self._log_of_workers)
 
     def counted(self) -> int:
         """How many reports the app has finished with, as its group committed."""
@@ -165,7 +166,9 @@ class FlightsWorld:
             found[:] = [worker.ask(path) for worker in self.workers if worker.is_running]
             return bool(found) and None not in found
 
-        wait_until(has_answer, f"an answer to {path}", self._log_of_workers)
+        wait_until(
+            has_answer, f"an answer to {path}", deadline_s=DEADLINE_S, explain=self._log_of_workers
+        )
         return found[0]
 
     def _is_counted(self) -> bool:
@@ -203,16 +206,6 @@ class FlightsWorld:
         return "\n".join(worker.log() for worker in self.workers)
 
 
-def wait_until(
-    reached: Callable[[], bool], what: str, explain: Callable[[], str] = lambda: ""
-) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while not reached():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"not {what} within {DEADLINE_S} s\n{explain()}")
-        time.sleep(0.1)
-
-
 def _partitions(topics: Mapping[str, int]) -> list[tuple[str, int]]:
     return [(topic, number) for topic, count in topics.items() for number in range(count)]
 
@@ -221,7 +214,7 @@ def _read_to_end(
     consumer: Consumer, parts: Sequence[tuple[str, int]]
 ) -> Iterator[tuple[bytes, Any]]:
     left = set(parts)
-    deadline = time.monotonic() + DEADLINE_S
+    deadline = time.monotonic() + stretched(DEADLINE_S)
     while left:
         assert time.monotonic() < deadline, f"not read: {left}"
         for message in consumer.consume(1000, 0.2):

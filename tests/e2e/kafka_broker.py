@@ -24,6 +24,7 @@ from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
 from tests.conformance.connection import ClosedError
 from tests.conformance.running import served_versions
 from tests.e2e.clients import cache
+from tests.waiting import stretched
 
 NEWEST: Final = "4.3.0"
 OLDER: Final = os.environ.get("FLOWLOG_TEST_OLDER_KAFKA", "3.9.1")
@@ -126,7 +127,7 @@ class KafkaNode(BrokerProcess):
             raise FlowlogError(f"Kafka cannot format its folder:\n{done.stdout}{done.stderr}")
 
     def _wait_until_it_answers(self) -> None:
-        deadline = time.monotonic() + START_S
+        deadline = time.monotonic() + stretched(START_S)
         while time.monotonic() < deadline and self._process is not None:
             if self._process.poll() is not None:
                 break

@@ -60,6 +60,9 @@ class RunningWorker:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        self.stop()
+
+    def stop(self) -> None:
         self._stop.set()
         self.thread.join()
 

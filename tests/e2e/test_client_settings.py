@@ -61,6 +61,7 @@ from tests.streams.transports.test_transports import (
     partition_of,
     row,
 )
+from tests.waiting import stretched
 
 ALTER_CONFIGS = 44
 PLAIN = {"security.protocol": "sasl_plaintext", "sasl.username": "ada", "sasl.password": "secret"}
@@ -135,7 +136,7 @@ def wire(flowlog_broker, kind, given):
 
 
 def flush(output):
-    deadline_s = time.monotonic() + 60
+    deadline_s = time.monotonic() + stretched(60)
     assert output.commit([], None, lambda: time.monotonic() > deadline_s)
 
 

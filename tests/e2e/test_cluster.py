@@ -18,6 +18,7 @@ from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kill.brokers import KillableCluster
 from tests.e2e.kill.load import client_settings
 from tests.e2e.kill.rounds import kill_again_and_again
+from tests.waiting import stretched
 
 pytestmark = pytest.mark.e2e
 ROUNDS = int(os.environ.get("FLOWLOG_KILL_ROUNDS", "1"))
@@ -89,7 +90,7 @@ def _note(errors: list[ck.KafkaError], error: ck.KafkaError | None) -> None:
 
 
 def _wait_in_sync(admin: AdminClient, *, copies: int) -> None:
-    deadline = time.monotonic() + 60
+    deadline = time.monotonic() + stretched(60)
     while time.monotonic() < deadline:
         topic = admin.list_topics("t", timeout=10).topics["t"]
         if all(len(partition.isrs) == copies for partition in topic.partitions.values()):

@@ -10,6 +10,7 @@ import pytest
 
 from tests.e2e.clients.model import Client, Incoming, Outgoing
 from tests.e2e.conftest import CLIENTS, AnyBroker
+from tests.waiting import stretched
 
 TopicFactory = Callable[..., str]
 
@@ -54,7 +55,7 @@ def test_reading_waits_for_records_that_come_later(
     try:
         assert member.poll(0.2) == []
         client_factory("confluent-kafka").produce(topic, _numbered(1))
-        deadline = time.monotonic() + 20
+        deadline = time.monotonic() + stretched(20)
         found: list[Incoming] = []
         while not found and time.monotonic() < deadline:
             found = member.poll(0.5)

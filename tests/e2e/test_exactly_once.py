@@ -18,6 +18,7 @@ from tests.e2e.exactly_once.rounds import PROPERTIES, Plan, copy_under_kills
 
 
 @pytest.mark.thorough
+@pytest.mark.real_starts
 def test_killed_copiers_and_brokers_leave_each_record_once_and_in_order(tmp_path: Path) -> None:
     plan = Plan(records=2_000, rounds=2, seed=random.randrange(10**6))
     print(f"seed {plan.seed}")

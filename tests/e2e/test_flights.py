@@ -15,9 +15,10 @@ from pathlib import Path
 import pytest
 
 from flowlog.testing.broker_process import BrokerProcess
-from tests.e2e.flights_world import HOURS, LATE, ROUTE_DAYS, FlightsWorld, wait_until
+from tests.e2e.flights_world import DEADLINE_S, HOURS, LATE, ROUTE_DAYS, FlightsWorld
 from tests.examples import flights_batch as batch
 from tests.examples.flights_batch import DAY_MS, HOUR_MS, Row
+from tests.waiting import wait_until
 
 EXTERNAL = os.environ.get("FLOWLOG_TEST_BOOTSTRAP")
 BROKER = {
@@ -65,10 +66,10 @@ def test_two_workers_give_the_batch_answers(world: FlightsWorld, january: list[R
     half = len(january) // 2
     with ThreadPoolExecutor(1) as executor:
         publishing = executor.submit(world.publish_slowly, january[:half], seconds=3.0)
-        wait_until(lambda: world.counted() > 0, "at work")
+        wait_until(lambda: world.counted() > 0, "at work", deadline_s=DEADLINE_S)
         world.add_worker()
         publishing.result()
-    wait_until(world.is_shared, "shared")
+    wait_until(world.is_shared, "shared", deadline_s=DEADLINE_S)
     world.publish(january[half:])
     world.wait_until_counted()
     assert world.is_shared()
@@ -89,7 +90,7 @@ def test_a_worker_killed_half_way_gives_the_same_answers(
         publishing = executor.submit(world.publish_slowly, january, seconds=4.0)
         for loses_disk in (False, True):
             started_at = min(world.counted(), len(january) - 1)  # It may have finished already.
-            wait_until(lambda at=started_at: world.counted() > at, "at work")
+            wait_until(lambda at=started_at: world.counted() > at, "at work", deadline_s=DEADLINE_S)
             time.sleep(rng.uniform(0, 0.5))  # the moment of the fault, not a synchronisation
             worker.kill()
             if loses_disk:

@@ -17,6 +17,7 @@ from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartit
 
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.clients.cache import skip_unless_ci
+from tests.waiting import stretched
 
 TOPIC = "filling"
 VALUE_BYTES = 100_000
@@ -76,7 +77,7 @@ def read(bootstrap: str, count: int, *, commits: bool = False) -> dict[int, byte
     found: dict[int, bytes] = {}
     try:
         consumer.assign([TopicPartition(TOPIC, 0, 0)])
-        until = time.monotonic() + 30
+        until = time.monotonic() + stretched(30)
         while len(found) < count:
             assert time.monotonic() < until, f"{len(found)} of {count} records"
             for message in consumer.consume(count - len(found), timeout=1.0):
@@ -113,7 +114,7 @@ def test_a_full_disk_refuses_records_serves_readers_and_heals(
         assert free.f_bavail * free.f_frsize > 0, "the floor was kept"
 
         filler.unlink()
-        until = time.monotonic() + HEALING_SECONDS
+        until = time.monotonic() + stretched(HEALING_SECONDS)
         while writer.write() is not None:
             assert time.monotonic() < until, "it does not heal"
         for _ in range(10):
@@ -139,7 +140,7 @@ def test_a_disk_that_others_fill_to_the_last_byte_heals_too(small_disk: Path) ->
         assert error.code() == KafkaError.KAFKA_STORAGE_ERROR
         assert read(broker.bootstrap, 1) == writer.acknowledged
         filler.unlink()
-        until = time.monotonic() + HEALING_SECONDS
+        until = time.monotonic() + stretched(HEALING_SECONDS)
         while writer.write() is not None:
             assert time.monotonic() < until, "it does not heal"
         assert read(broker.bootstrap, len(writer.acknowledged)) == writer.acknowledged

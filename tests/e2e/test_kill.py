@@ -21,6 +21,7 @@ ROUNDS = int(os.environ.get("FLOWLOG_KILL_ROUNDS", "3"))
 
 
 @pytest.mark.thorough
+@pytest.mark.real_starts
 def test_nothing_acknowledged_is_lost_when_the_broker_is_killed_again_and_again(
     tmp_path: Path,
 ) -> None:

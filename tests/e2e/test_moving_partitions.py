@@ -16,6 +16,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.waiting import DEADLINE_S, wait_until
+from tests.waiting import stretched
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
@@ -51,7 +52,7 @@ def read(bootstrap: str, count: int) -> list[list[int]]:
     consumer = ck.Consumer({"bootstrap.servers": bootstrap, "group.id": "reader"})
     consumer.assign([ck.TopicPartition("t", index, 0) for index in range(PARTITIONS)])
     found: list[list[int]] = [[] for _ in range(PARTITIONS)]
-    deadline = time.monotonic() + DEADLINE_S
+    deadline = time.monotonic() + stretched(DEADLINE_S)
     while any(len(one) < count for one in found) and time.monotonic() < deadline:
         for message in consumer.consume(1000, 0.5):
             assert message.error() is None, message.error()

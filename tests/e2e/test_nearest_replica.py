@@ -15,6 +15,7 @@ from flowlog.broker.config.broker_keys import RACK_AWARE
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kill.load import client_settings
 from tests.e2e.waiting import wait_until
+from tests.waiting import stretched
 
 pytestmark = pytest.mark.e2e
 
@@ -68,7 +69,7 @@ def test_a_consumer_reads_from_its_own_rack(cluster: ClusterProcess, isolation: 
     consumer.assign([ck.TopicPartition(topic, 0, 0)])
     values: list[bytes] = []
     sent = 0
-    deadline = time.monotonic() + 60
+    deadline = time.monotonic() + stretched(60)
     while follower not in sources or len(values) < sent or sent < 300:
         assert time.monotonic() < deadline, (sources, leader, follower, len(values), sent)
         producer.begin_transaction()

@@ -138,6 +138,7 @@ def settle(client, principal, acls):
 
 @pytest.mark.parametrize("mechanism", [*MECHANISMS, pytest.param("", id="certificate")])
 @pytest.mark.parametrize("library", DRIVERS)
+@pytest.mark.matrix
 def test_a_user_logs_in_then_produces_and_consumes(node, libraries, library, mechanism):
     client, topic = libraries(library), node.new_topic()
     client.log_in(node.login("admin", mechanism))

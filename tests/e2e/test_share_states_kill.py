@@ -94,6 +94,7 @@ def advance(connection: RawConnection, topic_id: UUID, offset: int) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.real_starts
 def test_acknowledged_progress_survives_a_kill(broker: BrokerProcess) -> None:
     with RawConnection(broker.bootstrap) as connection:
         topic_id = make_topic(connection)

@@ -43,6 +43,7 @@ def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
 
 @pytest.mark.thorough
 @on_both_transports()
+@pytest.mark.real_starts
 def test_nothing_is_missing_or_twice_when_workers_and_broker_are_killed(
     broker: BrokerProcess, tmp_path: Path
 ) -> None:

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import json
-import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
-from urllib.error import HTTPError
-from urllib.request import ProxyHandler, build_opener
 from uuid import uuid4
 
 import pytest
@@ -22,9 +18,9 @@ from flowlog.client.groups import delete_group, describe_group
 from flowlog.client.offsets import end_offsets, partitions_of
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import ProcessingError, StateError
-from flowlog.streams.runtime.worker import Worker
 from flowlog.streams.windows.kinds import WindowKind
 from flowlog.testing.broker_process import BrokerProcess
+from tests.e2e.running_worker import RunningWorker
 from tests.e2e.waiting import wait_until
 from tests.own_broker import flowlog_broker as flowlog_broker
 
@@ -75,16 +71,16 @@ class WordCount:
         return Cluster(ClientSettings(bootstrap=self.bootstrap))
 
     @contextmanager
-    def worker(self, state: str = "one", **options: Any) -> Iterator[RunningWorker]:
-        running = RunningWorker(self, state, **options)
+    def worker(self, state: str = "one", **options: Any) -> Iterator[WordWorker]:
+        running = WordWorker(self, state, **options)
         try:
             yield running
         finally:
             running.stop()
 
 
-class RunningWorker:
-    """A worker in a thread."""
+class WordWorker(RunningWorker):
+    """A worker of the word count, which starts at once."""
 
     def __init__(
         self,
@@ -95,44 +91,11 @@ class RunningWorker:
         protocol: str = "",
         **options: Any,
     ) -> None:
-        self.error: BaseException | None = None
-        self._stop = threading.Event()
-        self.worker = Worker(
-            words.make_app(**options),
-            bootstrap=words.bootstrap,
-            state_dir=words.state / state,
-            http="127.0.0.1:0",
-            standbys=standbys,
-            client_config={"group.protocol": protocol} if protocol else {},
-        )
-        self.thread = threading.Thread(target=self._run)
+        settings = {"group.protocol": protocol} if protocol else {}
+        app = words.make_app(**options)
+        super().__init__(app, words.bootstrap, words.state / state, standbys=standbys, **settings)
         self.thread.start()
         wait_until(lambda: self.is_ready() or self.error is not None, what="ready")
-
-    def _run(self) -> None:
-        try:
-            self.worker.run(self._stop)
-        except BaseException as error:
-            self.error = error
-
-    def is_ready(self) -> bool:
-        try:
-            return self.worker.unready_reason() is None and self.worker.own_address != ""
-        except AttributeError:  # still connecting
-            return False
-
-    def stop(self) -> None:
-        self._stop.set()
-        self.thread.join()
-
-    def ask(self, path: str) -> Any:
-        opener = build_opener(ProxyHandler({}))
-        try:
-            with opener.open(f"http://{self.worker.own_address}{path}", timeout=5) as answer:
-                return json.loads(answer.read())
-        except HTTPError as error:
-            with error:
-                return error.code
 
     def counts(self) -> dict[str, int]:
         """The entries of the partitions that this worker has."""
@@ -145,7 +108,7 @@ def words(each_broker: Any, tmp_path: Path) -> WordCount:
     return WordCount(each_broker.bootstrap, tmp_path)
 
 
-def counted(words: WordCount, *workers: RunningWorker) -> Callable[[], bool]:
+def counted(words: WordCount, *workers: WordWorker) -> Callable[[], bool]:
     def all_counted() -> bool:
         found: Counter[str] = Counter()
         for running in workers:
@@ -214,7 +177,7 @@ def test_aggregates_over_windows_are_restored_from_the_changelog(
 
     words.make_app = make_app  # type: ignore[method-assign]
 
-    def has_counted(running: RunningWorker, count: int) -> Callable[[], bool]:
+    def has_counted(running: WordWorker, count: int) -> Callable[[], bool]:
         def counted() -> bool:
             assert running.error is None, running.error
             answer = running.ask("/v1/tables/lines/line")
@@ -271,7 +234,7 @@ def test_a_group_goes_over_to_the_new_protocol_worker_by_worker(words: WordCount
         wait_until(counted(words, new), what="taken over")
 
 
-def partitions_of_all(*workers: RunningWorker) -> list[int]:
+def partitions_of_all(*workers: WordWorker) -> list[int]:
     """Of the table, those of all workers; nothing while one of them has none."""
     here = [running.ask("/v1/tables")["tables"][0]["partitions"] for running in workers]
     return sorted(n for numbers in here for n in numbers) if all(here) else []

@@ -63,6 +63,7 @@ def last_records(start_ms):
 
 
 @pytest.mark.thorough
+@pytest.mark.real_starts
 def test_a_view_in_time_through_kills(bootstrap, tmp_path, monkeypatch):  # noqa: F811
     monkeypatch.chdir(tmp_path)
     start_ms = (int(time.time()) - 3_600) * 1_000

@@ -107,6 +107,7 @@ def voters(broker: BrokerProcess) -> set[int]:
 
 
 @pytest.mark.thorough
+@pytest.mark.real_starts
 def test_one_broker_becomes_three_and_dies_and_is_replaced(tmp_path: Path) -> None:
     [port] = free_ports(1)
     common = {JOIN: f"127.0.0.1:{port}", "offsets.topic.num.partitions": "4"}

@@ -1,4 +1,4 @@
-"""Waiting on what a broker does in its own time: by condition and deadline, never by sleeping."""
+"""Waiting for the members of a consumer group, and for their offsets."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ from collections.abc import Callable, Iterable
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 from tests.e2e.clients.model import Incoming, Member, Partition
+from tests.waiting import stretched, wait_until
 
-DEADLINE_S = 30.0
+DEADLINE_S = stretched(30.0)
+"""The timeout of a call to a client."""
 _TURN_S = 0.1
 _COORDINATOR_S = 60.0
 _COORDINATOR_IS_LATE = (
@@ -28,34 +30,28 @@ def poll_until(
     """
     members = list(members)
     found: list[Incoming] = []
-    deadline = time.monotonic() + DEADLINE_S
-    while not reached():
-        if time.monotonic() > deadline:
-            owned = [sorted(member.assignment()) for member in members]
-            raise TimeoutError(f"not {what} within {DEADLINE_S} s; members own {owned}")
+
+    def poll_all() -> None:
         for member in members:
             found.extend(member.poll(_TURN_S))
+
+    def assignments() -> str:
+        return f"members own {[sorted(member.assignment()) for member in members]}"
+
+    wait_until(reached, what, step=poll_all, explain=assignments)
     return found
 
 
 def poll_records(member: Member, count: int) -> list[Incoming]:
     """Poll one member until `count` records arrived; all that came are returned."""
     found: list[Incoming] = []
-    deadline = time.monotonic() + DEADLINE_S
-    while len(found) < count:
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"{len(found)} of {count} records arrived")
-        found.extend(member.poll(_TURN_S))
+    wait_until(
+        lambda: len(found) >= count,
+        f"{count} records",
+        step=lambda: found.extend(member.poll(_TURN_S)),
+        explain=lambda: f"{len(found)} have arrived",
+    )
     return found
-
-
-def wait_until(reached: Callable[[], bool], *, what: str, deadline_s: float = DEADLINE_S) -> None:
-    """Ask again and again, with a short pause so as not to keep the broker busy."""
-    deadline = time.monotonic() + deadline_s
-    while not reached():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"not {what} within {deadline_s} s")
-        time.sleep(0.05)
 
 
 def shared_fairly(members: Iterable[Member], partitions: Iterable[Partition]) -> bool:
@@ -67,7 +63,7 @@ def shared_fairly(members: Iterable[Member], partitions: Iterable[Partition]) ->
 
 def ask_committed(consumer: Consumer, partitions: list[TopicPartition]) -> list[TopicPartition]:
     """`consumer.committed`, which by itself gives up on a coordinator that is still starting."""
-    deadline = time.monotonic() + _COORDINATOR_S
+    deadline = time.monotonic() + stretched(_COORDINATOR_S)
     while True:
         try:
             return consumer.committed(partitions, timeout=_COORDINATOR_S)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import shutil
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Mapping
@@ -15,6 +14,7 @@ from urllib.error import HTTPError, URLError
 from urllib.request import ProxyHandler, build_opener
 
 from flowlog.base.ports import free_port
+from tests.process import Process
 
 STOP_S = 20.0
 DEATH_S = 60.0
@@ -40,22 +40,17 @@ class WorkerProcess:
         self._folder = folder
         self.name = name
         self.http = ""
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Process | None = None
 
     def start(self) -> None:
         assert self._process is None, "it runs already"
         self.http = f"127.0.0.1:{free_port()}"
         options = ["--http", self.http, "--state-dir", str(self._folder / self.name)]
-        with self._log_path.open("ab") as log:
-            self._process = subprocess.Popen(
-                [*self._command, *options], stdin=subprocess.DEVNULL, stdout=log, stderr=log
-            )
+        self._process = Process([*self._command, *options], self._log_path)
 
     def kill(self) -> None:
         """SIGKILL: nothing is flushed, committed or handed over."""
-        process = self.running()
-        process.kill()
-        process.wait()
+        self.running().kill()
         self._process = None
 
     def lose_disk(self) -> None:
@@ -79,29 +74,25 @@ class WorkerProcess:
     def pause(self, seconds: float) -> None:
         """SIGSTOP, and SIGCONT after a while: to others it looks dead."""
         process = self.running()
-        process.send_signal(signal.SIGSTOP)
+        process.freeze()
         time.sleep(seconds)
-        process.send_signal(signal.SIGCONT)
+        process.thaw()
 
     def stop(self) -> None:
         """SIGTERM, and a clean end."""
-        process = self.running()
-        process.terminate()
-        code = process.wait(STOP_S)
-        assert code == 0, f"exit code {code}: {self.log()}"
+        self.running().stop(STOP_S)
         self._process = None
 
     def close(self) -> None:
         """End it whatever it does."""
         if self._process is not None:
             self._process.kill()
-            self._process.wait()
             self._process = None
 
-    def running(self) -> subprocess.Popen[bytes]:
+    def running(self) -> Process:
         """The process; fails with its last words if it ended by itself."""
         assert self._process is not None, "start it first"
-        assert self._process.poll() is None, f"{self.name} ended by itself:\n{self.log()}"
+        self._process.check_running()
         return self._process
 
     @property

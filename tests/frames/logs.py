@@ -1,7 +1,6 @@
 """Writes topics for the tests of frames and SQL, and opens them."""
 
 import json
-import time
 from contextlib import ExitStack, contextmanager
 
 from confluent_kafka import Producer
@@ -58,13 +57,6 @@ def write(broker, topic, values, *, partitions=1, first=0):
         for n, one in enumerate(values, first)
     ]
     return send(producer_of(broker), topic, records)
-
-
-def wait_until(holds):
-    deadline_s = time.monotonic() + 120
-    while not holds():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.02)
 
 
 @contextmanager

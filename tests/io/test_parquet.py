@@ -306,6 +306,7 @@ def check_kills(place, **options):
 
 
 @pytest.mark.thorough
+@pytest.mark.real_starts
 def test_a_folder_has_each_record_once_after_kills(tmp_path):
     check_kills(InFolder(tmp_path), records=1000, kills=2)
 

@@ -31,9 +31,10 @@ from flowlog.streams.transports.direct.transport import admin_of
 from tests.cli.conftest import _as_if_alone, ask, flowlog_broker, run
 from tests.docs.blocks import DOCS
 from tests.e2e.worker_process import WorkerProcess
-from tests.frames.logs import cluster_of, declare, producer_of, send, wait_until, write
+from tests.frames.logs import cluster_of, declare, producer_of, send, write
 from tests.io.databases.conftest import pg, server
 from tests.registry.serving import serving
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 

@@ -19,8 +19,9 @@ from flowlog.client.topics import NewTopic, create_topic
 from flowlog.frames import raw
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
-from tests.frames.logs import START_MS, cluster_of, opened, producer_of, send, wait_until
+from tests.frames.logs import START_MS, cluster_of, opened, producer_of, send
 from tests.sql.asking import asking, rows_of
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 

@@ -7,7 +7,8 @@ from flowlog.broker.embedded import Broker
 from flowlog.cli.main import main
 from flowlog.errors import FlowlogError
 from tests.broker.security.secured import Keys
-from tests.frames.logs import cluster_of, declare, producer_of, send, wait_until
+from tests.frames.logs import cluster_of, declare, producer_of, send
+from tests.waiting import wait_until
 
 
 @pytest.mark.thorough

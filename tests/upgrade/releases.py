@@ -13,6 +13,7 @@ import pytest
 
 from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
+from tests.process import Process
 
 RELEASES = tuple(Path(__file__).with_name("releases.txt").read_text().split())
 """The released commits, the oldest first. The scripts install those of the same list."""
@@ -80,23 +81,20 @@ def broker(release, data_dir, properties=QUICK, port=0, **options):
     return process
 
 
-class WorkerProcess:
+class ReleaseWorker:
+    """A worker of a release, or of the working tree."""
+
     def __init__(self, release, program, bootstrap, folder, env, *options):
         folder.mkdir(exist_ok=True)
         self.http = f"127.0.0.1:{free_ports(1)[0]}"
-        self._log = folder / f"{time.time_ns()}.log"
+        log_path = folder / f"{time.time_ns()}.log"
         arguments = [program, "-b", bootstrap, "--state-dir", folder / "state", "--http", self.http]
-        with self._log.open("w") as log:
-            self.process = subprocess.Popen(
-                [command(release), "worker", *arguments, *options],
-                cwd=folder,
-                env=os.environ | env,
-                stderr=log,
-            )
+        words = [command(release), "worker", *arguments, *options]
+        self.process = Process(words, log_path, cwd=folder, env=os.environ | env)
 
     @property
     def log(self):
-        return self._log.read_text()
+        return self.process.log
 
     def get(self, path):
         with urlopen(f"http://{self.http}/v1/{path}", timeout=WAIT_S) as response:
@@ -110,23 +108,18 @@ class WorkerProcess:
             return str(error)
 
     def wait_until(self, get, wanted=True):
-        deadline = time.monotonic() + WAIT_S
-        while (found := get()) != wanted:
-            assert self.process.poll() is None, self.log
-            if time.monotonic() > deadline:
-                assert found == wanted, f"{found} is not {wanted}\n{self.log}"
-            time.sleep(0.2)
+        try:
+            self.process.wait_until(lambda: get() == wanted, repr(wanted), WAIT_S)
+        except TimeoutError as error:
+            error.add_note(f"found: {get()!r}")
+            raise
 
     def stop(self):
-        self.process.terminate()
-        assert self.process.wait(WAIT_S) == 0, self.log
+        self.process.stop(WAIT_S)
 
 
 @contextmanager
 def worker(*arguments):
-    running = WorkerProcess(*arguments)
-    try:
+    running = ReleaseWorker(*arguments)
+    with running.process:
         yield running
-    finally:
-        running.process.kill()
-        running.process.wait()

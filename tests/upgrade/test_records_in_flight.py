@@ -135,7 +135,7 @@ def test_waiting_and_unread_records_give_their_results_once(release, state, tmp_
         env = {"MARKET_HELD": str(held_file)}
         with worker(release, PROGRAM, old.bootstrap, folder, env) as running:
             market.send(0, 3, 20)
-            running.wait_until(lambda: LAYOUT_FORMAT in market.formats())
+            running.wait_until(lambda: max(market.formats(), default=0) >= LAYOUT_FORMAT)
             market.send(70, 66, 90)  # The first records get their results, and these ones wait.
             running.wait_until(lambda: market.unread(INPUTS), set())
             for second, level in enumerate(reversed(levels), 92):

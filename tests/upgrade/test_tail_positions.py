@@ -17,7 +17,11 @@ READ = """
 import json, runpy, sys
 import flowlog as fl
 
-fl.io.tail_reading.REPLACED_KEEP_S = -1
+try:
+    from flowlog.io.tail_source import tracking
+except ImportError:  # before 0.4.0
+    tracking = fl.io.tail_reading
+tracking.REPLACED_KEEP_S = -1
 driver = runpy.run_path(sys.argv[1])["Driver"](fl.io.tail(sys.argv[2]))
 driver.positions = json.load(sys.stdin)
 print(json.dumps([driver.poll(), driver.positions]))

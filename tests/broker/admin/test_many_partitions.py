@@ -10,7 +10,7 @@ from flowlog.wire import messages
 from tests.broker.disk_client import CREATE_TOPICS, create
 from tests.broker.local_broker import LocalBroker
 from tests.broker.raw_client import RawClient
-from tests.broker.waiting import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

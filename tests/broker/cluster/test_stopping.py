@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Callable
 from pathlib import Path
 from uuid import UUID
 
@@ -22,6 +21,7 @@ from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from tests.broker.new_topics import create_topic
 from tests.fakes.faulty_files import FaultyFiles
+from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 
@@ -48,12 +48,6 @@ def observer(folder: Path, of: BrokerServer, files: FaultyFiles | None = None) -
         "controller.quorum.bootstrap.servers": f"127.0.0.1:{of.config.client_listeners[0].bound.port}",
     }
     return BrokerServer(BrokerConfig(settings), files=files)
-
-
-async def until(is_reached: Callable[[], object]) -> None:
-    with anyio.fail_after(60):
-        while not is_reached():  # noqa: ASYNC110 - there is no event for it
-            await anyio.sleep(0.005)
 
 
 async def test_after_a_clean_shutdown_a_replica_leads_without_an_unclean_election(

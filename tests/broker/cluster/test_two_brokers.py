@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -38,6 +38,7 @@ from flowlog.records.record import Record
 from flowlog.wire import messages
 from tests.broker.new_topics import create_topic
 from tests.broker.raw_client import API_VERSIONS, RawClient
+from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 
@@ -94,12 +95,6 @@ class Pair:
         request = m.DeleteRecordsRequest(topics=(topic,), timeout_ms=timeout_ms)
         [row] = (await self.client.call(DELETE_RECORDS, 2, request)).topics[0].partitions
         return row.error_code, row.low_watermark
-
-
-async def until(is_reached: Callable[[], object]) -> None:
-    with anyio.fail_after(60):
-        while not is_reached():  # noqa: ASYNC110 - no event tells of it
-            await anyio.sleep(0.005)
 
 
 @pytest.fixture(scope="module")

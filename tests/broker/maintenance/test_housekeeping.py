@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -24,6 +23,7 @@ from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages
 from tests.broker.raw_client import RawClient
+from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 
@@ -207,18 +207,12 @@ async def test_a_start_with_the_clock_ahead_deletes_nothing_for_an_hour(tmp_path
     ):
         for number in range(10):  # Retention is at work.
             await produce(client, "full", bytes(1000), clock.now_ms())
-            await wait_until(partial(is_trimmed, client, "full", number - 1))
+            await until(partial(is_trimmed, client, "full", number - 1))
         assert await earliest(client, "kept") == 0
         assert await committed_offset(client, "kept") == 1
         clock.later_ms = 3_600_000
-        await wait_until(lambda: is_trimmed(client, "kept", 1))
-        await wait_until(lambda: has_no_offset(client, "kept"))
-
-
-async def wait_until(is_so: Callable[[], Awaitable[bool]]) -> None:
-    with anyio.fail_after(DEADLINE_SECONDS):
-        while not await is_so():  # noqa: ASYNC110 - asks a broker
-            await anyio.sleep(0.02)
+        await until(lambda: is_trimmed(client, "kept", 1))
+        await until(lambda: has_no_offset(client, "kept"))
 
 
 async def is_trimmed(client: RawClient, topic: str, offset: int) -> bool:
@@ -243,7 +237,7 @@ async def commit_offset(client: RawClient, topic: str, offset: int) -> None:
         response = await client.call(OFFSET_COMMIT, 8, request)
         return response.topics[0].partitions[0].error_code is ErrorCode.none
 
-    await wait_until(is_committed)
+    await until(is_committed)
 
 
 async def committed_offset(client: RawClient, topic: str) -> int:

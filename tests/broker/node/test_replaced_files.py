@@ -11,7 +11,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.broker.maintenance import housekeeping
 from tests.broker.disk_client import create, produce, read
 from tests.broker.node.test_data_folders import METADATA, NONE, Running
-from tests.broker.waiting import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

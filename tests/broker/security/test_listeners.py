@@ -17,7 +17,7 @@ from flowlog.wire import messages
 from tests.broker.gate.users import Guarded, User
 from tests.broker.raw_client import RawClient
 from tests.broker.security.raw import expect_closed, metadata
-from tests.broker.waiting import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -37,7 +37,7 @@ from tests.broker.raw_client import RawClient
 from tests.broker.security.raw import connect, expect_closed, log_in, metadata
 from tests.broker.security.secured import HOSTS, Keys
 from tests.broker.security.test_clients import round_trip
-from tests.broker.waiting import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 REFUSED = (ssl.SSLError, anyio.EndOfStream, anyio.BrokenResourceError)

@@ -13,7 +13,7 @@ from flowlog.broker.share_partitions.persister import SharePartitionKey, ShareSt
 from flowlog.broker.share_partitions.state.coordinator import ShareStateCoordinator
 from flowlog.errors import KafkaError
 from tests.broker.local_broker import LocalBroker
-from tests.broker.waiting import until
+from tests.waiting import until
 
 from .member import ACCEPT, GROUP, RELEASE, Jobs, jobs_again, jobs_in
 

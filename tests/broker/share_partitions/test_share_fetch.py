@@ -10,7 +10,7 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from tests.broker.local_broker import LocalBroker
-from tests.broker.waiting import until
+from tests.waiting import until
 
 from .member import ACCEPT, GAP, REJECT, RELEASE, RENEW, Jobs, jobs_in
 

@@ -11,7 +11,7 @@ from kio.schema.errors import ErrorCode
 
 from flowlog.wire import messages
 from tests.broker.local_broker import LocalBroker
-from tests.broker.waiting import until
+from tests.waiting import until
 
 from .member import ACCEPT, Jobs, Member, jobs_in
 

@@ -34,7 +34,7 @@ from tests.broker.local_broker import LocalBroker
 from tests.broker.new_topics import create_topic
 from tests.broker.raw_client import RawClient
 from tests.broker.share_partitions.member import ACCEPT, jobs_in
-from tests.broker.waiting import until
+from tests.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.thorough]
 

@@ -6,12 +6,12 @@ import socket
 import socketserver
 import struct
 import threading
-import time
 from contextlib import suppress
 
 from flowlog.client.settings import ClientSettings
 from flowlog.wire import codec, messages
 from flowlog.wire.schema import is_flexible
+from tests.waiting import wait_until
 
 PRODUCE, FETCH, LIST_OFFSETS, METADATA, FIND_COORDINATOR, API_VERSIONS = 0, 1, 2, 3, 10, 18
 SERVED = {
@@ -100,8 +100,4 @@ def topic_row(name, topic_id, *leaders):
 
 
 def pump_until(brokers, reached):
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not (result := reached()):
-        assert time.monotonic() < deadline_s
-        brokers.pump(0.05)
-    return result
+    return wait_until(reached, step=lambda: brokers.pump(0.05), deadline_s=DEADLINE_S)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import threading
-import time
 from collections import defaultdict
 from contextlib import ExitStack, closing
 
@@ -20,6 +19,7 @@ from flowlog.records.native import codec
 from flowlog.records.record import Record, iter_records
 from tests.client.direct.scripted import DEADLINE_S, FETCH, HANG_UP, SILENCE, topic_row
 from tests.client.direct.scripted_log import ScriptedLog, ScriptedTopic
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(codec is None, reason="needs the native codec")
 
@@ -49,10 +49,7 @@ class Reading:
         self.errors += fetched.errors
 
     def until(self, reached, limit=100):
-        deadline_s = time.monotonic() + DEADLINE_S
-        while not reached():
-            assert time.monotonic() < deadline_s
-            self.poll(limit)
+        wait_until(reached, step=lambda: self.poll(limit), deadline_s=DEADLINE_S)
 
     def values_to(self, end, part=PART):
         self.until(lambda: self.ends.get(part) == end)

@@ -19,6 +19,7 @@ from flowlog.records.native import codec
 from tests.client.direct.scripted import DEADLINE_S
 from tests.client.direct.test_fetcher import Reading, record_of
 from tests.own_broker import flowlog_broker as flowlog_broker
+from tests.waiting import stretched
 
 pytestmark = [pytest.mark.e2e, pytest.mark.skipif(codec is None, reason="needs the native codec")]
 
@@ -85,7 +86,7 @@ def read_directly(bootstrap, parts, size_bytes):
 
 def compare_readers(bootstrap, parts):
     """Return the records of the first partition. A late marker or the cleaner may change the log."""
-    deadline_s = time.monotonic() + DEADLINE_S
+    deadline_s = time.monotonic() + stretched(DEADLINE_S)
     while True:
         expected = read_with_librdkafka(bootstrap, parts)
         found = [read_directly(bootstrap, parts, size_bytes) for size_bytes in (1, 2000, 2**20)]
@@ -108,7 +109,7 @@ def test_it_also_does_after_compaction(flowlog_broker, flowlog_topic):
     config = {"cleanup.policy": "compact", "segment.ms": "50", "min.cleanable.dirty.ratio": "0"}
     bootstrap, topic = flowlog_broker.bootstrap, flowlog_topic(**config)
     write_transactions(bootstrap, topic, random.Random(1))
-    deadline_s = time.monotonic() + 2 * DEADLINE_S
+    deadline_s = time.monotonic() + stretched(2 * DEADLINE_S)
     producer = Producer({"bootstrap.servers": bootstrap})
     while len(records := compare_readers(bootstrap, [(topic, 0)])) > 250:  # of 200 keys
         assert time.monotonic() < deadline_s
@@ -158,7 +159,10 @@ def test_every_record_arrives_once_while_leaders_are_killed(flowlog_cluster):
 
 
 def _wait_in_sync(bootstrap, topic):
-    client, deadline_s = Producer({"bootstrap.servers": bootstrap}), time.monotonic() + DEADLINE_S
+    client, deadline_s = (
+        Producer({"bootstrap.servers": bootstrap}),
+        time.monotonic() + stretched(DEADLINE_S),
+    )
     while len(client.list_topics(topic, DEADLINE_S).topics[topic].partitions[0].isrs) < 3:
         assert time.monotonic() < deadline_s
         client.poll(0.1)

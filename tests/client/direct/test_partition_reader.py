@@ -13,6 +13,7 @@ from flowlog.client.errors import ClientError, is_transient
 from flowlog.records.native import codec
 from tests.client.direct.scripted import DEADLINE_S, ScriptedBroker
 from tests.client.direct.scripted_log import ScriptedTopic
+from tests.waiting import stretched
 
 pytestmark = pytest.mark.skipif(codec is None, reason="needs the native codec")
 
@@ -33,7 +34,7 @@ class Site:
         reader.assign(offsets)
 
     def poll_until(self, reached):
-        deadline_s = time.monotonic() + DEADLINE_S
+        deadline_s = time.monotonic() + stretched(DEADLINE_S)
         while not reached():
             assert time.monotonic() < deadline_s
             for batch in self.reader.poll(0.02, limit=100).batches.values():

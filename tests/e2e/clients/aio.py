@@ -27,6 +27,7 @@ from tests.e2e.clients.model import (
     Sent,
 )
 from tests.e2e.clients.transactional import AioTransactional
+from tests.waiting import stretched
 
 _TIMEOUT_S = 20.0
 
@@ -274,7 +275,7 @@ class AioKafkaMember:
 
 async def _read(consumer: Any, count: int) -> list[Incoming]:
     found: list[Incoming] = []
-    deadline = time.monotonic() + _TIMEOUT_S
+    deadline = time.monotonic() + stretched(_TIMEOUT_S)
     while len(found) < count and time.monotonic() < deadline:
         batches = await consumer.getmany(timeout_ms=500, max_records=count - len(found))
         found.extend(_incoming(record) for batch in batches.values() for record in batch)

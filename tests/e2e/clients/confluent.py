@@ -27,6 +27,7 @@ from tests.e2e.clients.model import (
 )
 from tests.e2e.clients.transactional import ConfluentTransactional
 from tests.e2e.waiting import ask_committed
+from tests.waiting import stretched
 
 _TIMEOUT_S = 20.0
 
@@ -261,7 +262,7 @@ class ConfluentMember:
 
 def _read(consumer: Any, count: int) -> list[Incoming]:
     found: list[Incoming] = []
-    deadline = time.monotonic() + _TIMEOUT_S
+    deadline = time.monotonic() + stretched(_TIMEOUT_S)
     while len(found) < count and time.monotonic() < deadline:
         batch = consumer.consume(count - len(found), 0.5)
         found.extend(_incoming(message) for message in batch if _checked(message))

@@ -23,6 +23,7 @@ from tests.e2e.clients.model import (
     Sent,
 )
 from tests.e2e.clients.transactional import KafkaPythonTransactional
+from tests.waiting import stretched
 
 _TIMEOUT_S = 20.0
 _JOIN_MS = 1_000
@@ -250,7 +251,7 @@ class KafkaPythonMember:
 
 def _read(consumer: Any, count: int) -> list[Incoming]:
     found: list[Incoming] = []
-    deadline = time.monotonic() + _TIMEOUT_S
+    deadline = time.monotonic() + stretched(_TIMEOUT_S)
     while len(found) < count and time.monotonic() < deadline:
         for batch in consumer.poll(timeout_ms=500, max_records=count - len(found)).values():
             found.extend(_incoming(record) for record in batch)

@@ -16,6 +16,7 @@ from tests.e2e.clients.bridge import Bridge
 from tests.e2e.clients.confluent import ConfluentClient
 from tests.e2e.clients.java import JavaClient
 from tests.e2e.clients.model import ClientError
+from tests.waiting import stretched
 
 LIBRARIES: Final = (ConfluentClient.name, JavaClient.name)
 _TURN_S: Final = 0.2
@@ -151,7 +152,7 @@ class JavaShareMember:
 def poll_shared(member: ShareMember, count: int, *, deadline_s: float = 30.0) -> list[Shared]:
     """Poll until `count` records came; with an explicit member all must come in one poll."""
     found: list[Shared] = []
-    deadline = time.monotonic() + deadline_s
+    deadline = time.monotonic() + stretched(deadline_s)
     while len(found) < count:
         if time.monotonic() > deadline:
             raise TimeoutError(f"{len(found)} of {count} records arrived: {found[:3]}...")
@@ -186,7 +187,7 @@ class Ledger:
 
     def take_until(self, member: ShareMember, count: int) -> None:
         """Go on until so many records have come."""
-        deadline = time.monotonic() + self._deadline_s
+        deadline = time.monotonic() + stretched(self._deadline_s)
         while len(self.seen) < count:
             if time.monotonic() > deadline:
                 raise TimeoutError(f"{len(self.seen)} of {count} records have come")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import signal
-import subprocess
 import sys
 from pathlib import Path
+
+from tests.process import Process
 
 
 class CopierProcess:
@@ -18,19 +18,15 @@ class CopierProcess:
         self.start()
 
     def start(self) -> None:
-        with self.log.open("ab") as log:
-            self._process = subprocess.Popen(
-                self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log
-            )
+        self._process = Process(self._command, self.log)
 
     def kill(self) -> None:
         """SIGKILL: nothing is committed, aborted or handed over."""
         self._process.kill()
-        self._process.wait()
 
     def freeze(self) -> None:
         """Stop it where it is: to others it looks dead, and does not know it."""
-        self._process.send_signal(signal.SIGSTOP)
+        self._process.freeze()
 
     def thaw(self) -> None:
-        self._process.send_signal(signal.SIGCONT)
+        self._process.thaw()

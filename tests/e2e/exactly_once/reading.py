@@ -8,6 +8,7 @@ from typing import Final
 import confluent_kafka as ck
 
 from tests.e2e.kill.load import client_settings
+from tests.waiting import stretched
 
 READ_S: Final = 60.0
 
@@ -27,7 +28,7 @@ def read_topic(
     unread = set(found)
     try:
         consumer.assign([ck.TopicPartition(topic, p, 0) for p in found])
-        deadline = time.monotonic() + READ_S
+        deadline = time.monotonic() + stretched(READ_S)
         while unread:
             if time.monotonic() > deadline:
                 raise NoEndError(f"partitions {unread} of {topic} have no end")

@@ -26,6 +26,7 @@ from tests.e2e.exactly_once.processes import CopierProcess
 from tests.e2e.exactly_once.reading import read_topic
 from tests.e2e.kill.brokers import KillableBroker
 from tests.e2e.kill.load import client_settings
+from tests.waiting import stretched
 
 PARTITION_COUNT: Final = 4
 DEADLINE_S: Final = 120.0
@@ -143,7 +144,7 @@ def copied(bootstrap: str) -> int:
     """How many records of the input the group has committed."""
     consumer = ck.Consumer({**client_settings(bootstrap), "group.id": GROUP})
     wanted = [ck.TopicPartition(INPUT, p) for p in range(PARTITION_COUNT)]
-    deadline = time.monotonic() + DEADLINE_S
+    deadline = time.monotonic() + stretched(DEADLINE_S)
     try:
         while True:
             try:
@@ -157,7 +158,7 @@ def copied(bootstrap: str) -> int:
 
 
 def _wait_until_copied(bootstrap: str, count: int) -> None:
-    deadline = time.monotonic() + DEADLINE_S
+    deadline = time.monotonic() + stretched(DEADLINE_S)
     while (now := copied(bootstrap)) < count:
         if time.monotonic() > deadline:
             raise NoProgressError(f"{now} of {count} records copied within {DEADLINE_S} s")

@@ -30,6 +30,7 @@ from tests.e2e.kill.load import (
 from tests.e2e.kill.sharing import JobSharer
 from tests.e2e.kill.side_topics import SideTopics, UncertainError, topic_facts, topic_id
 from tests.e2e.waiting import wait_until
+from tests.waiting import stretched
 
 _DEADLINE_S = 60.0
 LIGHT_PAUSE_S = 0.5
@@ -126,7 +127,7 @@ def _acknowledged(history: History) -> int:
 
 def _wait_for_progress(history: History) -> None:
     """Wait until records are acknowledged again: the load has found the broker."""
-    before, deadline = _acknowledged(history), time.monotonic() + _DEADLINE_S
+    before, deadline = _acknowledged(history), time.monotonic() + stretched(_DEADLINE_S)
     while _acknowledged(history) == before:
         if time.monotonic() > deadline:
             raise NoProgressError(f"no record acknowledged within {_DEADLINE_S} s")
@@ -139,7 +140,7 @@ def _wait_for_reader(history: History) -> None:
 
 
 def _until_answered(ask: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + _DEADLINE_S
+    deadline = time.monotonic() + stretched(_DEADLINE_S)
     while True:
         try:
             return ask()
@@ -195,7 +196,7 @@ def read_log(bootstrap: str, topic: str, partition: int) -> list[tuple[int, int]
 
 def _read_up_to(consumer: Any, end: int) -> list[tuple[int, int]]:
     found: list[tuple[int, int]] = []
-    deadline = time.monotonic() + _DEADLINE_S
+    deadline = time.monotonic() + stretched(_DEADLINE_S)
     while (found[-1][0] + 1 if found else 0) < end:
         if time.monotonic() > deadline:
             raise NoProgressError(f"read {len(found)} records, up to {found[-1:]}, of {end}")

@@ -23,6 +23,7 @@ from tests.e2e.kill.load import PARTITION_COUNT
 from tests.e2e.kill.network import Network
 from tests.e2e.routing import Leader, Router
 from tests.e2e.waiting import wait_until
+from tests.waiting import stretched
 
 R = TypeVar("R")
 
@@ -60,7 +61,7 @@ class Scene:
 
     def admin(self, call: Callable[[ClusterAdmin], R]) -> R:
         """Retry an admin call until it succeeds."""
-        deadline = time.monotonic() + DEADLINE_S
+        deadline = time.monotonic() + stretched(DEADLINE_S)
         while True:
             with closing(ClusterAdmin(ClientSettings(bootstrap=self.cluster.bootstrap))) as admin:
                 try:
@@ -75,7 +76,7 @@ class Scene:
         return [p for p in self.admin(ClusterAdmin.describe).partitions if len(p.replicas) > 1]
 
     def wait_for_all(self, holds: Callable[[PartitionState], bool], what: str) -> None:
-        deadline = time.monotonic() + DEADLINE_S
+        deadline = time.monotonic() + stretched(DEADLINE_S)
         while others := [p for p in self.partitions() if not holds(p)]:
             assert time.monotonic() < deadline, f"not {what} after {DEADLINE_S} s: {others[:3]}"
             time.sleep(0.2)
@@ -158,7 +159,7 @@ class Scene:
     def wait_for_writes(self, without: int | None = None) -> None:
         """Return once each partition has acknowledged a new record with acks=all."""
         alive = [one.bootstrap for node, one in self.cluster.brokers.items() if node != without]
-        deadline = time.monotonic() + DEADLINE_S
+        deadline = time.monotonic() + stretched(DEADLINE_S)
         with closing(Router(",".join(alive), PROBE_TIMEOUT_S)) as router:
             for partition in range(PARTITION_COUNT):
                 while not _leader_acknowledges(router, partition, alive):

@@ -12,6 +12,7 @@ from tests.e2e.clients.sharing import ConfluentShareMember, Ledger, Place
 from tests.e2e.group_config import set_group_config
 from tests.e2e.kill.history import History, Jobs
 from tests.e2e.kill.load import client_settings
+from tests.waiting import stretched
 
 TOPIC: Final = "jobs"
 GROUP: Final = "job-workers"
@@ -55,7 +56,7 @@ class JobSharer:
     def finish(self) -> None:
         """Take what is left."""
         self._producer.flush(_DEADLINE_S)
-        deadline = time.monotonic() + _DEADLINE_S
+        deadline = time.monotonic() + stretched(_DEADLINE_S)
         while self._written - self._ledger.seen and time.monotonic() < deadline:
             self._ledger.take(self._member)
         self._member.close()

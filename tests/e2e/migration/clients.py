@@ -24,6 +24,7 @@ from tests.e2e.exactly_once.rounds import DEADLINE_S, PARTITION_COUNT, Feeder, N
 from tests.e2e.kill.history import History
 from tests.e2e.kill.load import client_settings, running
 from tests.e2e.kill.sharing import JobSharer
+from tests.waiting import stretched
 
 from .nodes import MigratingCluster, say
 
@@ -107,7 +108,7 @@ class Clients:
 
     def catch_up(self, more: int = 2 * RECORDS_A_STEP) -> None:
         """Return once both groups have read what is written now, and `more` records."""
-        wanted, deadline = self._feeder.count + more, time.monotonic() + DEADLINE_S
+        wanted, deadline = self._feeder.count + more, time.monotonic() + stretched(DEADLINE_S)
         with closing(self._consumer("resumed")) as reader:
             while min(counts := (_count(self._read_live), _count(self._read_resumed))) < wanted:
                 if time.monotonic() > deadline:

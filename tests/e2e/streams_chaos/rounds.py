@@ -16,12 +16,14 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import end_offsets, last_stable_offsets, partitions_of
 from flowlog.client.settings import ClientSettings
 from tests.e2e.kill.brokers import KillableBroker
+from tests.e2e.running_worker import counting_committed
 from tests.e2e.streams_chaos.app import ASKS_EVERY, CUSTOMERS, PARTITIONS
 from tests.e2e.streams_chaos.checker import differences
 from tests.e2e.streams_chaos.history import Count, Results, batch_answer
 from tests.e2e.streams_chaos.load import OrderLoad, region_of
 from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.waiting import stretched
 
 APP = "tests.e2e.streams_chaos.app:app"
 BROKER = {
@@ -122,6 +124,9 @@ def compare(
         if order.number % ASKS_EVERY == 0
     ]
     _wait_for_totals(workers, expected)
+    # Windows close after the totals are complete, and other tasks write the answers.
+    _wait_for_records(bootstrap, "closed", len(expected.closed), workers)
+    _wait_for_records(bootstrap, "asked", len(expected.asked), workers)
     found = Results(totals={"the workers": _totals(workers)})
     # A restarted worker may still be starting, and SIGTERM would then kill it.
     _wait(lambda: all(one.ask("/v1/tasks") is not None for one in workers), "up", workers)
@@ -166,6 +171,11 @@ def _wait_for_totals(workers: list[WorkerProcess], expected: Results) -> None:
         return sum(count for count, _ in _totals(workers).values()) >= wanted
 
     _wait(is_counted, f"{wanted} counted", workers)
+
+
+def _wait_for_records(bootstrap: str, topic: str, count: int, workers: list[WorkerProcess]) -> None:
+    with counting_committed(bootstrap, topic, PARTITIONS) as committed_count:
+        _wait(lambda: committed_count() >= count, f"{count} records in {topic}", workers)
 
 
 def _task_count(worker: WorkerProcess) -> int:
@@ -230,7 +240,7 @@ def _read(bootstrap: str, topic: str) -> Iterator[tuple[bytes, Any]]:
     consumer = Consumer({**_consumer(bootstrap), "enable.partition.eof": True})
     left = set(range(PARTITIONS))
     consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in left])
-    deadline = time.monotonic() + DEADLINE_S
+    deadline = time.monotonic() + stretched(DEADLINE_S)
     try:
         while left:
             assert time.monotonic() < deadline, f"{topic}: the end is not reached"
@@ -249,12 +259,13 @@ def _consumer(bootstrap: str) -> dict[str, Any]:
 
 
 def _wait(reached: Callable[[], bool], what: str, workers: list[WorkerProcess]) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while not reached():
+    def check_workers() -> None:
         for worker in workers:
             worker.start_again_if_it_found_no_broker()
             worker.running()
-        if time.monotonic() > deadline:
-            logs = "\n".join(f"{worker.name}:\n{worker.log()}" for worker in workers)
-            raise TimeoutError(f"not {what} within {DEADLINE_S} s\n{logs}")
         time.sleep(0.1)
+
+    def logs() -> str:
+        return "\n".join(f"{worker.name}:\n{worker.log()}" for worker in workers)
+
+    wait_until(reached, what, deadline_s=DEADLINE_S, step=check_workers, explain=logs)

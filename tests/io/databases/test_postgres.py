@@ -437,6 +437,7 @@ def _check_kills(pg, server, **sizes):
 
 
 @servers
+@pytest.mark.real_starts
 def test_kills_leave_each_row_once(pg, server):
     _check_kills(pg, server, records=2_000, kills=3)
 

@@ -329,6 +329,7 @@ def _check_kills(db, target, *, table, **sizes):
 
 
 @pytest.mark.thorough
+@pytest.mark.real_starts
 def test_kills_leave_each_row_once_in_sqlite(lite):
     _check_kills(lite, None, table=True, records=1_000, kills=2)
 

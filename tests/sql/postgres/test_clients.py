@@ -21,11 +21,12 @@ from flowlog.client.topics import NewTopic, create_topic
 from flowlog.frames.table_finding import find_tables
 from tests.e2e.clients import cache
 from tests.e2e.worker_process import WorkerProcess
-from tests.frames.logs import cluster_of, wait_until, write
+from tests.frames.logs import cluster_of, write
 from tests.own_broker import flowlog_broker as flowlog_broker
 from tests.servers.postgres import newest_programs_folder, programs_folder
 from tests.sql.asking import asking
 from tests.sql.postgres.serving import WAIT_S, connect
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.servers
 

@@ -8,8 +8,8 @@ from flowlog.acls import Operation, Resource
 from flowlog.sql.postgres.admission import ClientAdmission
 from tests.broker.gate.users import allow
 from tests.console.guarded import SCRAM, guarded_shop
-from tests.frames.logs import wait_until
 from tests.sql.postgres.serving import connect, serving
+from tests.waiting import wait_until
 
 
 def is_refused(connection, text, error=InsufficientPrivilege):

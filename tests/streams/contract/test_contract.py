@@ -69,6 +69,7 @@ def matrix():
 
 
 @pytest.mark.parametrize(("case", "disturbance", "arrival", "seed"), list(matrix()))
+@pytest.mark.matrix
 def test_results_equal_those_of_an_undisturbed_run(case, disturbance, arrival, seed):
     with Scenario(case, seed, is_backlog=arrival == "backlog", disturbance=disturbance) as scenario:
         if refusal := case.refuses.get(disturbance.__name__):
@@ -112,6 +113,7 @@ def endings():
 
 
 @pytest.mark.parametrize(("case", "dies", "seed"), list(endings()))
+@pytest.mark.matrix
 def test_the_end_of_the_input_equals_a_closing_record_and_keeps_the_rows(case, dies, seed):
     with Scenario(case, seed, disturbance=tiny_cache if dies else None) as scenario:
         tables = scenario.run_input()

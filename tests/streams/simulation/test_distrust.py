@@ -95,6 +95,7 @@ def pair(request, monkeypatch):
 
 @pytest.mark.parametrize("new_count", [0, 5, 20, 30], ids=["none", "fewer", "as many", "more"])
 @pytest.mark.parametrize("meanwhile", ["runs", "is frozen", "is stopped"])
+@pytest.mark.matrix
 def test_a_copy_gives_up_the_commits_that_the_broker_has_lost(pair, meanwhile, new_count):
     simulation, before = pair.simulation, MemoryBackup(pair.cluster)
     pair.write("lost", 20)

@@ -1,7 +1,6 @@
 """What `ports` promises. Both clients on a broker, and the cluster in memory, pass the same tests."""
 
 import threading
-import time
 from contextlib import ExitStack, closing
 from uuid import uuid4
 
@@ -22,16 +21,10 @@ from flowlog.streams.transports.direct.transport import DirectTransport
 from flowlog.streams.transports.kafka.transport import KafkaTransport
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 from flowlog.streams.transports.memory.transport import MemoryTransport
+from tests.waiting import wait_until
 
 PATIENCE_S = 60
 POLL_S = 0.02
-
-
-def eventually(condition):
-    """Each try must itself wait for a moment, as a poll or a request does."""
-    end_s = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < end_s, "it never happened"
 
 
 def row(value, key=b"k"):
@@ -53,7 +46,7 @@ class Received:
         self.ends.update(polled.ends)
 
     def until(self, condition):
-        eventually(lambda: condition() or self.poll())
+        wait_until(condition, step=self.poll, deadline_s=PATIENCE_S)
 
     def read_to(self, part, end):
         """Poll until this end is reported; return offset and value of the new messages."""
@@ -135,7 +128,7 @@ class Site:
         return self.view.stable_offsets([one])[one], self.view.end_offsets([one])[one]
 
     def wait_for_ends(self, part, stable_offset, end_offset):
-        eventually(lambda: self.ends(part) == (stable_offset, end_offset))
+        wait_until(lambda: self.ends(part) == (stable_offset, end_offset))
 
     def _closing(self, client):
         return self._stack.enter_context(closing(client))
@@ -441,9 +434,9 @@ def test_a_control_log_is_followed_and_starts_over_when_it_is_replaced(site):
     with closing(second):
         assert second.read().entries == [1]
         first.append(2)
-        eventually(lambda: second.poll() or second.entries == [1, 2])
+        wait_until(lambda: second.poll() or second.entries == [1, 2])
         site.view.delete_topic(first.part.topic)
-        eventually(lambda: first.part.topic not in site.view.partition_counts())
+        wait_until(lambda: first.part.topic not in site.view.partition_counts())
         first.append(3, 4, 5, 6)
         assert second.read().entries == [3, 4, 5, 6]
 
@@ -455,7 +448,7 @@ def test_only_a_group_without_members_is_changed(site):
         admin.delete_group(site.name)
     assert caught.value.code == "GROUP_NOT_EMPTY"
     member.reader.close()
-    eventually(lambda: not admin.members(site.name))
+    wait_until(lambda: not admin.members(site.name))
     admin.set_offsets(site.name, {part: 0}, {part: "note"})
     assert admin.commits(site.name) == [Committed(*site.first, 0, "note")]
     admin.delete_group(site.name)

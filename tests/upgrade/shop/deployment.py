@@ -17,6 +17,7 @@ from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.login_node import LOGIN
 from tests.upgrade import releases
 from tests.upgrade.shop.orders import OrderTraffic, batch_answer
+from tests.waiting import stretched
 
 PROGRAM = str(Path(__file__).with_name("program.py"))
 AS_SHOP = [f"-X{name}={value}" for name, value in LOGIN.items()]
@@ -124,7 +125,7 @@ class ShopDeployment:
 
     def wait_until(self, reached, what, *commands, interval_s=0.02):
         """Fails as soon as a worker or one of the commands has ended."""
-        deadline = time.monotonic() + WAIT_S
+        deadline = time.monotonic() + stretched(WAIT_S)
         watched = *self.workers.values(), *commands
         while True:
             ended = [one for one in watched if one.process.poll() is not None]

@@ -262,6 +262,7 @@ def test_a_job_is_killed_at_every_commit(job, monkeypatch):
 @pytest.mark.parametrize("kills", [False, True])
 @pytest.mark.parametrize("pair", list(combinations(KINDS, 2)), ids="-".join)
 @pytest.mark.thorough
+@pytest.mark.matrix
 def test_two_jobs_overlap(pair, kills, monkeypatch):
     tell(set(pair), monkeypatch, kills=kills)
 

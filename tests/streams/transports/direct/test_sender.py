@@ -36,6 +36,7 @@ from tests.e2e.broker_proxy import API_VERSIONS, BrokerProxy
 from tests.e2e.running_worker import read_committed
 from tests.e2e.waiting import wait_until
 from tests.own_broker import flowlog_broker as flowlog_broker
+from tests.waiting import stretched
 
 pytestmark = [pytest.mark.e2e, pytest.mark.skipif(codec is None, reason="needs the native codec")]
 
@@ -109,7 +110,7 @@ class Site:
 
     def commit(self, sender, offset=None, metadata="m"):
         offsets = [] if offset is None else [Committed(self.name, 0, offset, metadata)]
-        deadline_s = time.monotonic() + PATIENCE_S
+        deadline_s = time.monotonic() + stretched(PATIENCE_S)
         assert sender.commit(offsets, self, lambda: time.monotonic() > deadline_s)
 
     def messages(self, topic=None):
