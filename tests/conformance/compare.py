@@ -6,7 +6,7 @@
     --api KEY             only the cases of this API; may be repeated
 
 Prints each field that differs and is not in `accepted.py`; exits with 1 when there is one. The
-Kafka should have no authorizer; `CONTRIBUTING.md` has the settings of the one that was recorded.
+Kafka should have no authorizer; `tests/README.md` has the settings of the one that was recorded.
 """
 
 from __future__ import annotations

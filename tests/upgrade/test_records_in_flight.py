@@ -143,8 +143,8 @@ def test_waiting_and_unread_records_give_their_results_once(release, state, tmp_
                 held_file.with_suffix(".new").write_text(" ".join(held))
                 held_file.with_suffix(".new").replace(held_file)
                 market.send(second, second - 10)
-                running.wait_until(lambda: market.unread(topics) >= held)
-                running.wait_until(lambda: market.unread(INPUTS), set())
+                # These records must pass the earlier topics before those are held too.
+                running.wait_until(lambda: market.unread(topics), held)
         assert market.unread(topics) >= held
         old.kill()
     if state == "deleted":
