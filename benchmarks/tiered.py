@@ -47,8 +47,8 @@ from benchmarks.servers import FlowlogServer, cpu_seconds, peak_resident_mb, res
 from flowlog.base.object_store.places import open_store
 from flowlog.broker.storage.log_directory import METADATA_TOPIC_ID
 from flowlog.testing.cluster_process import ClusterProcess
-from tests.e2e.waiting import wait_until
 from tests.servers.s3 import BUCKET, S3Server
+from tests.waiting import wait_until
 
 MB = 10**6
 GB = 10**9

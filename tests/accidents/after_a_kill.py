@@ -8,7 +8,7 @@ from flowlog.broker.storage.written_logs import WRITTEN_LOGS
 from tests.accidents.accident import Remedy, accident
 from tests.accidents.disks import put_back, restore, take_away
 from tests.accidents.site import Site
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 def kill_later(site: Site) -> None:

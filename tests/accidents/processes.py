@@ -16,7 +16,7 @@ from flowlog.errors import FlowlogError
 from tests.accidents.accident import Remedy, accident
 from tests.accidents.promises import Partition
 from tests.accidents.site import Site
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 ORDERS = Partition("orders", 0)
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from tests.accidents.promises import COMPACTED, Partition, Promises
 from tests.accidents.site import Site, Snapshot
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 SEGMENT: Final = {"segment.bytes": "8192"}
 TOPICS: Final = {

@@ -18,7 +18,7 @@ from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.wire import messages
 from tests.backup.site import committed, read
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 PARTITIONS = 3
 Load = Callable[[str], Iterator[None]]

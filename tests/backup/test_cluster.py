@@ -24,7 +24,7 @@ from flowlog.testing.cluster_process import ClusterProcess
 from tests.backup import loads
 from tests.backup.site import Site, after_next_cut, read
 from tests.e2e.test_examples import BROKER, Example, _bank
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -14,7 +14,7 @@ from flowlog.base.clock import SystemClock
 from flowlog.broker.embedded import Broker
 from flowlog.cli.main import main
 from tests.backup.site import Site, numbered, read
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 DAY_MS = 86_400_000
 

@@ -18,7 +18,7 @@ from flowlog.records.record import Record
 from flowlog.streams.api.connectors import _SINK_TOPIC_CONFIG
 from flowlog.streams.topology.graph.names import definition_topic
 from tests.backup.site import Site, after_next_cut, numbered, read, table
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 

@@ -22,7 +22,7 @@ from tests.broker.tiering.operating import (
     tiers,
     wait_offloaded,
 )
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 

@@ -14,8 +14,8 @@ from flowlog.cli.common.exits import ExitCode
 from flowlog.cli.main import main
 from flowlog.security.authority import Authority
 from tests.broker.tiering.operating import CREATE, problems, tiered_broker, wait_offloaded
-from tests.e2e.waiting import wait_until
 from tests.servers.s3_mock import EXPIRED, KEYS, VALID, S3Mock
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 

@@ -11,7 +11,7 @@ import flowlog
 from flowlog.base.processes import ChildProcess, python_command, run_program
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import producing, read_committed
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 def test_all_lines_have_arrived_when_a_child_is_finished():

@@ -26,7 +26,7 @@ from flowlog.streams.control.startup.starting import check_start
 from flowlog.streams.runtime.worker import Worker
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.streams.transports.kafka.admin import KafkaAdmin
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 

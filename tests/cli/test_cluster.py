@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from flowlog.testing.cluster_process import ClusterProcess
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -16,7 +16,7 @@ from flowlog.security.authority import Authority
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.cli.test_init import shake_hands
 from tests.deploy.local import Deployment
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 CONFIG, SECRETS = Path("flowlog.toml"), Path("secrets")
 

@@ -33,8 +33,9 @@ from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
-from tests.e2e.waiting import DEADLINE_S, wait_until
+from tests.e2e.waiting import DEADLINE_S
 from tests.fakes.files import MemoryFiles
+from tests.waiting import wait_until
 
 Run = Callable[..., tuple[int, str, str]]
 

@@ -17,7 +17,7 @@ from flowlog.cli.processes.children import Events, FilesChanged
 from flowlog.cli.processes.session import DevSession, address_in, broker_failed
 from flowlog.cli.processes.watching import Watcher, watch_folders
 from flowlog.web.server import ALLOW_HOSTS
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 Run = Callable[..., tuple[int, str, str]]
 

@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka import Producer
 
 from tests.cli.test_app import Shop, holds
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -14,7 +14,7 @@ from flowlog.records.batch import Codec
 from flowlog.records.builder import build_batch
 from flowlog.records.record import Record
 from flowlog.testing.cluster_process import ClusterProcess
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 Run = Callable[..., tuple[int, str, str]]
 

@@ -7,7 +7,7 @@ import json
 import pytest
 
 import flowlog as fl
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 def set_list_and_remove(run, bootstrap):

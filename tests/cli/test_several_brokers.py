@@ -22,7 +22,7 @@ from flowlog.client.cluster_admin import ClusterAdmin, ClusterState
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.testing.broker_process import BrokerProcess
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 from .test_dev_process import Dev
 

@@ -21,7 +21,7 @@ from tests.broker.tiering.operating import (
     wait_offloaded,
 )
 from tests.console.api import Api
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 def fill(bootstrap, tmp_path, *options):

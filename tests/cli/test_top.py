@@ -26,7 +26,7 @@ from flowlog.streams.activity.report import WorkerReport
 from flowlog.streams.activity.summary import AppActivity, WorkerActivity
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import RunningWorker, producing
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

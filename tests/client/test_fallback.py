@@ -16,7 +16,7 @@ from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from tests.e2e.running_worker import producing
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 ONLY_LIBRDKAFKA = {"sasl.kerberos.service.name": "kafka"}
 

@@ -26,7 +26,7 @@ from flowlog.streams.control.resources.app_acls import app_acls, table_acls
 from tests.broker.gate.users import GUARDED, allow
 from tests.broker.security.secured import Keys
 from tests.console.world import write
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 SCRAM = "SCRAM-SHA-512"
 METRICS_TOKEN = "only-for-metrics-0123456789"

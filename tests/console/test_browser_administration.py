@@ -19,8 +19,8 @@ from tests.console.api import Api
 from tests.console.tabs import PHONE, WAIT_MS, WIDE, answer_with, new_tab
 from tests.console.world import MARKUP, ODD_NAME, PROPERTIES, register_schemas, write
 from tests.e2e.clients.sharing import ConfluentShareMember, Verdict
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.waiting import wait_until
 from tools.chromium import chromium
 
 pytestmark = [pytest.mark.e2e, pytest.mark.browser]

@@ -22,7 +22,7 @@ from tests.broker.gate.users import GUARDED, allow
 from tests.broker.security.secured import Keys
 from tests.console.api import Api
 from tests.console.world import ENDLESS, write
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 @pytest.fixture

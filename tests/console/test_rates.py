@@ -16,8 +16,8 @@ from flowlog.console.markers import Advance, MarkerCounter
 from flowlog.console.sample import take_sample
 from flowlog.console.sampler import _numbers
 from tests.console.world import commit, write
-from tests.e2e.waiting import wait_until
 from tests.e2e.zombies.raw_producer import RawProducer
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -27,7 +27,7 @@ from flowlog.streams.runtime.serving.http_routes import build_asgi
 from tests.broker.gate.users import allow
 from tests.console.guarded import FAILED, SCHEMA, SCRAM, guarded_shop
 from tests.console.world import write
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 thorough = pytest.mark.thorough
 

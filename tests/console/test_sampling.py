@@ -13,7 +13,7 @@ from flowlog.console.history import KEPT_MS, History
 from flowlog.console.sample import Lag
 from flowlog.console.sampler import Sampler
 from tests.console.world import commit, write
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 A, B = ("lag", "a"), ("lag", "b")
 

@@ -21,8 +21,8 @@ from tests.cli.conftest import run as run
 from tests.console.api import Api
 from tests.console.test_browser import WAIT_MS, WIDE, new_tab
 from tests.console.world import MARKUP, PROPERTIES, write
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.waiting import wait_until
 from tools.chromium import chromium
 
 pytestmark = [pytest.mark.e2e, pytest.mark.browser]

@@ -22,9 +22,9 @@ from flowlog.registry.server.decisions import register
 from flowlog.registry.server.store import Store
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.pytest_plugin import BROKER_PROPERTIES
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 from tests.e2e.zombies.raw_producer import RawProducer
+from tests.waiting import wait_until
 
 MARKUP = "<img src=x onerror=alert(1)>"
 ODD_NAME = f"../a/b.c%2F?#' \"{MARKUP}"

@@ -16,7 +16,7 @@ import httpx
 
 from flowlog.base.ports import free_port
 from flowlog.cli.getting_started.init import NODE_PORT_OFFSET
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"

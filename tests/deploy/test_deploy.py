@@ -30,7 +30,7 @@ from tests.deploy.local import (
     rooted,
     status_of,
 )
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.servers
 

@@ -16,7 +16,8 @@ import pytest
 
 from flowlog.base.ports import free_port
 from tests.docs.blocks import DOCS, blocks
-from tests.e2e.waiting import DEADLINE_S, wait_until
+from tests.e2e.waiting import DEADLINE_S
+from tests.waiting import wait_until
 
 INSTALLATION = Path(os.environ.get("FLOWLOG_TEST_INSTALLATION", sys.prefix))
 """The virtual environment whose `flowlog` and `python` the commands use."""

@@ -13,7 +13,7 @@ from tests.docs.blocks import DOCS, ROOT, blocks, commands
 from tests.docs.terminal import INSTALLATION
 from tests.docs.terminal import terminal as terminal
 from tests.docs.walkthrough import Walkthrough, output_pattern
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 README = ROOT / "README.md"
 

@@ -24,7 +24,8 @@ from pathlib import Path
 
 from tests.docs.blocks import Block, blocks
 from tests.docs.terminal import Terminal
-from tests.e2e.waiting import DEADLINE_S, wait_until
+from tests.e2e.waiting import DEADLINE_S
+from tests.waiting import wait_until
 
 FILE = re.compile(r"(Save this as|Add this to)\s+`([^`]+)`:$")
 SERVER = re.compile(r"flowlog (dev|broker|worker|console)\b")

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from tests.docs.terminal import Terminal
 from tests.docs.walkthrough import RunningServer
-from tests.e2e.waiting import wait_until
 from tests.upgrade import releases
+from tests.waiting import wait_until
 
 PATIENCE_S = 240
 REQUEST_S = 60

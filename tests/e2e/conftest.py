@@ -25,8 +25,8 @@ from tests.e2e.clients.kafka_python import KafkaPythonClient
 from tests.e2e.clients.kafkajs import KafkaJsClient
 from tests.e2e.clients.model import Client, ClientError
 from tests.e2e.clients.node import node_environment
-from tests.e2e.waiting import wait_until
 from tests.own_broker import ExternalBroker
+from tests.waiting import wait_until
 
 END_TXN = 26
 CONSUMER_GROUP_HEARTBEAT = 68

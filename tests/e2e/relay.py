@@ -9,7 +9,7 @@ import threading
 import time
 from contextlib import suppress
 
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 ANSWERS_MIN = 10
 """More than a server sends while it closes a connection."""

@@ -38,7 +38,7 @@ from tests.e2e.failover_connection import FailoverConnection
 from tests.e2e.kill.load import client_settings, create_topic
 from tests.e2e.kill.scene import PROBES, Scene
 from tests.e2e.routing import Coordinator, Router
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 CLIENT_SUITES: Final = ("groups", "new_groups", "transactions", "share_groups")
 CASE_MODULES: Final = (*CLIENT_SUITES, "fencing", "share_states", "sharing")

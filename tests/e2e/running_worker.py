@@ -19,7 +19,7 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.runtime.worker import Worker
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 class RunningWorker:

@@ -25,8 +25,8 @@ from confluent_kafka import OFFSET_END, Consumer, Producer, TopicPartition
 import flowlog as fl
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kill.brokers import ApacheKafka, KillableBroker
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.waiting import wait_until
 
 APP: Final = "tests.e2e.takeover:app"
 PARTITIONS: Final = 6

@@ -15,7 +15,8 @@ from tests.e2e.clients.model import (
     ClientError,
     Outgoing,
 )
-from tests.e2e.waiting import poll_records, wait_until
+from tests.e2e.waiting import poll_records
+from tests.waiting import wait_until
 
 TopicFactory = Callable[..., str]
 

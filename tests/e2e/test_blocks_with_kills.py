@@ -17,8 +17,8 @@ from flowlog.client.topics import NewTopic, create_topic, with_new_topic
 from tests.e2e.running_worker import producing, read_committed
 from tests.e2e.streams_chaos.rounds import DEADLINE_S, WORKER
 from tests.e2e.test_recipes_with_kills import bootstrap  # noqa: F401
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.waiting import wait_until
 
 ROUNDS = int(os.environ.get("FLOWLOG_KILL_ROUNDS", "2"))
 BURST = 10_000

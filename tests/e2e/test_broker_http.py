@@ -20,7 +20,7 @@ from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
 from tests.broker.security.secured import NODE_USER, Keys, secured_cluster
 from tests.e2e.scraping import cluster_of, get, scrape, url_of
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 

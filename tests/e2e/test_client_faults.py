@@ -35,7 +35,7 @@ from tests.e2e.test_client_settings import accept_logins, changing_rows
 from tests.e2e.test_other_systems import PROCESSING, until_it_fails
 from tests.e2e.test_other_systems import proxy as proxy
 from tests.e2e.test_other_systems import shop as shop
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 

@@ -52,7 +52,6 @@ from tests.e2e.broker_proxy import (
     PRODUCE,
     BrokerProxy,
 )
-from tests.e2e.waiting import wait_until
 from tests.streams.transports.test_transports import (
     CommitRefusedError,
     DirectTransport,
@@ -61,7 +60,7 @@ from tests.streams.transports.test_transports import (
     partition_of,
     row,
 )
-from tests.waiting import stretched
+from tests.waiting import stretched, wait_until
 
 ALTER_CONFIGS = 44
 PLAIN = {"security.protocol": "sasl_plaintext", "sasl.username": "ada", "sasl.password": "secret"}

@@ -30,8 +30,8 @@ from tests.e2e.kill.scene import PROBES
 from tests.e2e.kill.slices import LIGHT_LOAD
 from tests.e2e.kill.transactions import TRANSACTORS, Transactor
 from tests.e2e.kill.unsafe_producer import UnsafeProducer
-from tests.e2e.waiting import wait_until
 from tests.e2e.zombies.raw_producer import RawProducer
+from tests.waiting import wait_until
 
 SEED = 2
 ON_ANY_MACHINE = sorted(FAULTS.keys() - NETWORK.keys() - POWER.keys() - {"disk-full", "flooded"})

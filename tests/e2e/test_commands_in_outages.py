@@ -28,7 +28,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import with_new_topic
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.running_worker import read_committed
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -12,7 +12,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
-from tests.e2e.waiting import ask_committed, wait_until
+from tests.e2e.waiting import ask_committed
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 

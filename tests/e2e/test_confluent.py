@@ -19,7 +19,8 @@ from confluent_kafka.admin import (
 )
 
 from tests.e2e.conftest import AnyBroker
-from tests.e2e.waiting import DEADLINE_S, wait_until
+from tests.e2e.waiting import DEADLINE_S
+from tests.waiting import wait_until
 
 TopicFactory = Callable[..., str]
 

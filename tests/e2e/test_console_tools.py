@@ -16,8 +16,9 @@ from kio.schema.errors import ErrorCode
 
 from tests.e2e.clients.java import JavaClient, ToolResult
 from tests.e2e.conftest import AnyBroker
-from tests.e2e.waiting import DEADLINE_S, wait_until
+from tests.e2e.waiting import DEADLINE_S
 from tests.e2e.zombies.raw_producer import RawProducer
+from tests.waiting import wait_until
 
 TOOLS = "org.apache.kafka.tools"
 TOPICS = f"{TOOLS}.TopicCommand"

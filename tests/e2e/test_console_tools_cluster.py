@@ -12,7 +12,7 @@ import pytest
 
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.clients.java import JavaClient
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 from .test_console_tools import FEATURES, QUORUM, TOOLS, TOPICS
 

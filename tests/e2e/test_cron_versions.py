@@ -10,9 +10,9 @@ import pytest
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from tests.e2e.running_worker import read_committed
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 from tests.own_broker import flowlog_broker as flowlog_broker
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 

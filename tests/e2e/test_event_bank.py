@@ -21,8 +21,8 @@ from flowlog.client.errors import ClientError
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kafka_broker import single_node
 from tests.e2e.running_worker import read_committed
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -15,8 +15,8 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.testing.broker_process import BrokerProcess
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

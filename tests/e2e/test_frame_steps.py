@@ -15,8 +15,8 @@ from flowlog.client.topics import NewTopic, create_topic
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER, DEADLINE_S
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.waiting import wait_until
 
 APP = """
 from pathlib import Path

@@ -9,7 +9,8 @@ from uuid import uuid4
 import pytest
 
 from tests.e2e.clients.model import STATIC_MEMBERS, Client, Outgoing
-from tests.e2e.waiting import poll_records, poll_until, shared_fairly, wait_until
+from tests.e2e.waiting import poll_records, poll_until, shared_fairly
+from tests.waiting import wait_until
 
 TopicFactory = Callable[..., str]
 

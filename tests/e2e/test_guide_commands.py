@@ -12,7 +12,8 @@ from tests.docs.blocks import ROOT, commands
 from tests.docs.terminal import Terminal
 from tests.docs.terminal import terminal as terminal
 from tests.docs.test_readme import follow_the_live_app, wait_for_the_readmes_table
-from tests.e2e.waiting import DEADLINE_S, wait_until
+from tests.e2e.waiting import DEADLINE_S
+from tests.waiting import wait_until
 
 
 @pytest.mark.thorough

@@ -26,7 +26,7 @@ from tests.conformance.connection import RawConnection
 from tests.e2e.kill.faults import METADATA
 from tests.e2e.kill.load import create_topic
 from tests.e2e.kill.scene import PROBES, PRODUCE, PRODUCE_VERSION, produce_request
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 JOIN = "controller.quorum.bootstrap.servers"

@@ -32,8 +32,8 @@ from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
 from tests.e2e.login_node import LOGIN, node_with_logins
 from tests.e2e.running_worker import read_committed
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.waiting import wait_until
 
 PAGE = Path(__file__).parents[2] / "docs/operating/workers.md"
 NAMED_TOPICS = ("orders", "rates", "copies")

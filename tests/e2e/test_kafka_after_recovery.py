@@ -11,7 +11,7 @@ from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.kafka
 

@@ -19,7 +19,7 @@ from tests.cli.conftest import _as_if_alone as _as_if_alone
 from tests.cli.conftest import run as run
 from tests.cli.test_acl import add_check_list_and_remove, commands
 from tests.e2e.kafka_broker import KafkaNode, MixedCluster, fetched_distribution
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.kafka
 

@@ -19,7 +19,7 @@ from flowlog.wire import unread
 from tests.e2e.clients.sharing import ConfluentShareMember, Verdict
 from tests.e2e.group_config import set_group_config
 from tests.e2e.scraping import cluster_of
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

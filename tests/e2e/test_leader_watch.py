@@ -25,7 +25,7 @@ from flowlog.streams.transports.kafka.leader_watch import SILENT_S, LeaderWatch
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
 from tests.e2e.transports import on_both_transports
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -23,7 +23,7 @@ from flowlog.streams.transports.kafka.group_protocol import GroupProtocol
 from flowlog.streams.transports.kafka.group_reader import GroupReader
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.transports import DIRECT, on_both_transports
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 WINDOWS = 25
 CALL_S = 0.2

@@ -16,7 +16,8 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from flowlog.cli.main import main
 from tests.docs.blocks import commands
 from tests.docs.terminal import Terminal
-from tests.e2e.waiting import DEADLINE_S, wait_until
+from tests.e2e.waiting import DEADLINE_S
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 

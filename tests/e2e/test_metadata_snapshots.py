@@ -18,7 +18,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.exactly_once.reading import read_topic
 from tests.e2e.kill.load import client_settings
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 @pytest.mark.thorough

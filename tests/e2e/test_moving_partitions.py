@@ -15,8 +15,8 @@ from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.testing.cluster_process import ClusterProcess
-from tests.e2e.waiting import DEADLINE_S, wait_until
-from tests.waiting import stretched
+from tests.e2e.waiting import DEADLINE_S
+from tests.waiting import stretched, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 

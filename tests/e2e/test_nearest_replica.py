@@ -14,8 +14,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from flowlog.broker.config.broker_keys import RACK_AWARE
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kill.load import client_settings
-from tests.e2e.waiting import wait_until
-from tests.waiting import stretched
+from tests.waiting import stretched, wait_until
 
 pytestmark = pytest.mark.e2e
 

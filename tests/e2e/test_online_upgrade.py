@@ -9,7 +9,8 @@ from uuid import uuid4
 import pytest
 
 from tests.e2e.clients.model import NEW_GROUPS, Client, Member, Outgoing
-from tests.e2e.waiting import shared_fairly, wait_until
+from tests.e2e.waiting import shared_fairly
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.needs(NEW_GROUPS), pytest.mark.usefixtures("new_groups_are_served")]
 

@@ -40,7 +40,7 @@ from tests.e2e.broker_proxy import (
 )
 from tests.e2e.clients.cache import skip_unless_ci
 from tests.e2e.running_worker import RunningWorker, producing
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 

@@ -18,7 +18,7 @@ from flowlog.client.topics import NewTopic, add_partitions, create_topic, delete
 from flowlog.streams.control.logs import matches
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 class Clicks:

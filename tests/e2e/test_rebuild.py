@@ -21,9 +21,9 @@ from flowlog.client.topics import NewTopic, create_topic
 from flowlog.streams.control.logs.app_logs import VersionLog
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing, read_committed
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 from tests.own_broker import flowlog_broker as flowlog_broker
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

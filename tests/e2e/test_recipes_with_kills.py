@@ -15,9 +15,9 @@ from tests.docs import recipes as cookbook
 from tests.e2e.kafka_broker import single_node
 from tests.e2e.running_worker import producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER, WORKER
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 from tests.streams.arrivals import arranged
+from tests.waiting import wait_until
 
 PARTITIONS = 4
 SEED = 1

@@ -26,8 +26,8 @@ from starlette.responses import PlainTextResponse
 import flowlog as fl
 from flowlog.base.ports import free_ports
 from flowlog.registry.errors import RegistryError
-from tests.e2e.waiting import wait_until
 from tests.registry.serving import Gate, broker_with_registry, generated, serving
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 

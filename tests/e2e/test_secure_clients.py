@@ -31,7 +31,7 @@ from tests.cli.conftest import _as_if_alone as _as_if_alone
 from tests.cli.conftest import run as run
 from tests.client.direct.test_fetcher import Reading
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 PASSWORD = "correct-horse"
 MODULES = "org.apache.kafka.common.security"

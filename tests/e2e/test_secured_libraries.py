@@ -26,7 +26,8 @@ from tests.e2e.clients.model import ClientError, Login, Outgoing
 from tests.e2e.clients.secured_python import SecuredAioKafka, SecuredKafkaPython
 from tests.e2e.relay import Relay
 from tests.e2e.secured_nodes import MODULES, PLAIN_LINE, SCRAM_LINE, common_settings, secured_node
-from tests.e2e.waiting import poll_records, wait_until
+from tests.e2e.waiting import poll_records
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.kafka
 

@@ -17,7 +17,7 @@ from flowlog.client.users import UserAdmin
 from tests.broker.gate.users import allow
 from tests.broker.security.secured import Keys
 from tests.e2e.secured_nodes import PLAIN_LINE, SCRAM_LINE, common_settings, secured_node
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.kafka, pytest.mark.slow]
 

@@ -21,7 +21,7 @@ from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import REPLICATED
 from tests.broker.security.secured import Keys
 from tests.broker.security.test_secured_cluster import create
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

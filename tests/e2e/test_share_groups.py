@@ -21,7 +21,7 @@ from tests.e2e.clients.sharing import (
 )
 from tests.e2e.conftest import AnyBroker
 from tests.e2e.group_config import set_group_config
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 SHARE_FETCH = 78
 INVALID_RECORD_STATE = 121

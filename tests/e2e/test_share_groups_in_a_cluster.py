@@ -16,7 +16,7 @@ from tests.e2e.clients.confluent import ConfluentClient
 from tests.e2e.clients.model import Outgoing
 from tests.e2e.clients.sharing import Ledger, join_share_group
 from tests.e2e.group_config import set_group_config
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -15,7 +15,7 @@ from flowlog.wire import messages
 from tests.conformance.cases.share_groups import beat
 from tests.conformance.cases.share_states import read, write
 from tests.conformance.connection import ClosedError, RawConnection
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

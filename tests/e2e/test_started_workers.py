@@ -14,7 +14,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.groups import describe_group
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

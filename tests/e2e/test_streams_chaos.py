@@ -27,8 +27,8 @@ from tests.e2e.streams_chaos.rounds import (
     wait_until_at_work,
 )
 from tests.e2e.transports import DIRECT, on_both_transports
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.waiting import wait_until
 
 
 @pytest.fixture

@@ -13,9 +13,9 @@ import flowlog as fl
 from flowlog.cli.main import main
 from flowlog.errors import ConfigError
 from tests.broker.tiering.operating import TIERED, tiered_broker, wait_offloaded
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 from tests.upgrade.releases import TREE, flowlog
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -19,8 +19,8 @@ from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.clients.java import JavaClient
 from tests.e2e.running_worker import read_committed
 from tests.e2e.test_event_bank import Bank
-from tests.e2e.waiting import wait_until
 from tests.servers.s3 import BUCKET, S3Server
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.servers]
 

@@ -15,10 +15,10 @@ from flowlog.frames.table_finding import find_tables
 from tests.e2e.running_worker import producing, read_committed
 from tests.e2e.streams_chaos.rounds import DEADLINE_S, WORKER
 from tests.e2e.test_recipes_with_kills import bootstrap  # noqa: F401
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
 from tests.streams.arrivals import Sent, arranged
 from tests.views.in_time import GRACE_MS, batch_answer, counted
+from tests.waiting import wait_until
 
 WINDOWS = """select a.who, a.ms // 5000 * 5000 as start, count(*) as pairs, sum(b.n) as total
     from a join b on a.who = b.who and b.ms between a.ms and a.ms + 1000

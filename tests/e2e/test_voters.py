@@ -24,7 +24,8 @@ from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kill.faults import METADATA
-from tests.e2e.waiting import ask_committed, wait_until
+from tests.e2e.waiting import ask_committed
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 JOIN = "controller.quorum.bootstrap.servers"

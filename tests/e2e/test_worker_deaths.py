@@ -26,8 +26,8 @@ from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER
 from tests.e2e.transports import DIRECT, on_both_transports
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.waiting import wait_until
 
 APP = """
 import os, signal

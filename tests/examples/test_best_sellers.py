@@ -7,9 +7,9 @@ import pytest
 
 import flowlog as fl
 from flowlog.base.ports import free_port
-from tests.e2e.waiting import wait_until
 from tests.examples.test_small_examples import load
 from tests.servers.postgres import PostgresServer, programs_folder
+from tests.waiting import wait_until
 
 TABLES = """
 CREATE TABLE customers (id int PRIMARY KEY, country text NOT NULL);

@@ -6,9 +6,9 @@ import pyarrow.dataset
 import pytest
 
 import flowlog as fl
-from tests.e2e.waiting import wait_until
 from tests.examples.test_small_examples import load
 from tests.servers.postgres import PostgresServer
+from tests.waiting import wait_until
 
 TABLES = """
 CREATE TABLE shops (id int PRIMARY KEY, region text NOT NULL);

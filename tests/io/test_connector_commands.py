@@ -22,9 +22,9 @@ from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 from flowlog.testing.broker_process import BrokerProcess
 from tests.console.api import Api
-from tests.e2e.waiting import wait_until
 from tests.io.test_operating import LOGIN, answer, with_login
 from tests.io.test_repair import Database, OwnSink
+from tests.waiting import wait_until
 
 PROGRAM = """
 import json

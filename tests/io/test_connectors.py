@@ -37,8 +37,8 @@ from flowlog.streams.transports.kafka.sender import end_transaction_of
 from flowlog.streams.transports.memory.admin import MemoryAdmin
 from flowlog.streams.transports.memory.cluster import MemoryCluster
 from flowlog.streams.transports.memory.transport import MemoryTransport
-from tests.e2e.waiting import wait_until
 from tests.io.driving import Driver
+from tests.waiting import wait_until
 
 FLOWLOG = sys.executable, "-m", "flowlog"
 

@@ -13,7 +13,7 @@ import flowlog as fl
 from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from tests.broker.gate.users import GUARDED
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 

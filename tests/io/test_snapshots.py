@@ -6,7 +6,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.streams.runtime.worker import Worker
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 class Names:

@@ -19,7 +19,7 @@ from flowlog.errors import ConfigError
 from flowlog.io.webhook_source import requests as webhook_requests
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.testing import Numbered
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 BODY = b'{"number": 1}'
 DIGEST = hmac.digest(b"s3cret", BODY, "sha256")

@@ -13,7 +13,7 @@ from pymysql.constants import CLIENT
 from flowlog.base.ports import free_ports
 from tests.broker.security.secured import Keys
 from tests.e2e.clients.cache import UnavailableError
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 WAIT_S = 120.0
 _CARELESS_DEFAULTS = (

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from flowlog.base.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 class Mosquitto:

@@ -14,7 +14,7 @@ from typing import Any, Final, Literal, Self
 
 from flowlog.base.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 WAIT_S: Final = 120.0
 

@@ -8,7 +8,7 @@ import httpx
 
 from flowlog.base.ports import free_port
 from tests.e2e.scraping import get
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 OF_THE_MACHINE = {"FlowlogDiskFilling", "FlowlogSlowDisk", "FlowlogBrokerOverloaded"}
 

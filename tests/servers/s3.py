@@ -13,7 +13,7 @@ from typing import Any, Final, Self
 
 from flowlog.base.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"  # As in conftest.py, for use without pytest.
 

@@ -14,7 +14,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.errors import FlowlogError
 from tests.broker.gate.users import GUARDED, allow
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 from .releases import SECOND, TREE, WAIT_S, broker, earlier_release
 

@@ -18,8 +18,8 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic, topic_ids
 from flowlog.streams.transports.direct.transport import admin_of
 from flowlog.testing.cluster_process import REPLICATED
-from tests.e2e.waiting import wait_until
 from tests.upgrade.releases import FIFTH, FIRST, SECOND, TREE, WAIT_S, broker, since, variants
+from tests.waiting import wait_until
 
 SETTINGS = {"retention.ms": "-1", "max.message.bytes": "2000000"}
 LOG = Partition("log", 0)

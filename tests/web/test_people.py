@@ -33,7 +33,7 @@ from flowlog.web.server import WebServer
 from tests.broker.gate.users import GUARDED, allow, deny
 from tests.broker.security.secured import PASSWORDS, Keys
 from tests.e2e.secured_nodes import PLAIN_LINE, SCRAM_LINE, common_settings, secured_node
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 TOKEN, METRICS = "shared-token-0123456789", "metrics-token-0123456789"
 ACCESS = HttpSettings(token=TOKEN, metrics_token=METRICS, logins="cluster")

@@ -81,16 +81,19 @@ def run_seeds(
         run(seed, machine)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", seeds(60))
 def test_a_quorum_has_one_history_whatever_happens(seed: int) -> None:
     run_seed(seed)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", seeds(30))
 def test_voters_come_and_go_whatever_happens(seed: int) -> None:
     assert run_seed_with_changes(seed).changes
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", seeds(20))
 def test_old_copies_of_folders_change_no_history(seed: int) -> None:
     run_seed_with_backups(seed)

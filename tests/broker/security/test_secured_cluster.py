@@ -18,7 +18,7 @@ from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.broker.gate.users import allow
 from tests.broker.security.secured import secured_cluster
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
 

@@ -15,8 +15,8 @@ import pytest
 from flowlog.broker.storage.files.file_system import FileSystem, write_file
 from flowlog.broker.storage.files.os_file_system import OsFiles
 from flowlog.broker.storage.folder_stamp import FolderStamp
-from tests.e2e.waiting import wait_until
 from tests.fakes.files import MemoryFiles
+from tests.waiting import wait_until
 
 
 def stamp_of(folder: Path) -> FolderStamp:

@@ -8,7 +8,7 @@ from flowlog.client.log_dirs import broker_tiers
 from flowlog.client.settings import ClientSettings
 from flowlog.client.wire_client import WireClient
 from tests.backup.site import FEW_SHARDS
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 QUICK = {
     **FEW_SHARDS,

@@ -12,7 +12,7 @@ from flowlog.client.direct.groups.consumer import ConsumerMember
 from flowlog.client.direct.groups.member import Assign, Lost
 from flowlog.wire import messages
 from tests.client.direct.scripted import DEADLINE_S, FIND_COORDINATOR, topic_row
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 HEARTBEAT = 68
 

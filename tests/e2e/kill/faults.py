@@ -31,8 +31,8 @@ from tests.e2e.kill.network import DELAY_S
 from tests.e2e.kill.power import drop_unsynced, forget_written_logs
 from tests.e2e.kill.scene import DEADLINE_S, FIRST_WRITE, PROBES, Scene
 from tests.e2e.kill.transactions import succeed
-from tests.e2e.waiting import wait_until
 from tests.e2e.zombies.raw_producer import RawProducer
+from tests.waiting import wait_until
 
 FROZEN_S: Final = 15.0
 """Longer than a broker's session: others have taken over when it wakes up."""

@@ -21,7 +21,7 @@ from tests.e2e.kill.checker import broken_promises
 from tests.e2e.kill.history import History, Outcome
 from tests.e2e.kill.load import PARTITION_COUNT, create_topic
 from tests.e2e.kill.rounds import read_log
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 DEADLINE_S: Final = 420.0
 TOOLS: Final = "org.apache.kafka.tools"

@@ -29,8 +29,7 @@ from tests.e2e.kill.load import (
 )
 from tests.e2e.kill.sharing import JobSharer
 from tests.e2e.kill.side_topics import SideTopics, UncertainError, topic_facts, topic_id
-from tests.e2e.waiting import wait_until
-from tests.waiting import stretched
+from tests.waiting import stretched, wait_until
 
 _DEADLINE_S = 60.0
 LIGHT_PAUSE_S = 0.5

@@ -22,8 +22,7 @@ from tests.conformance.connection import ClosedError, RawConnection
 from tests.e2e.kill.load import PARTITION_COUNT
 from tests.e2e.kill.network import Network
 from tests.e2e.routing import Leader, Router
-from tests.e2e.waiting import wait_until
-from tests.waiting import stretched
+from tests.waiting import stretched, wait_until
 
 R = TypeVar("R")
 

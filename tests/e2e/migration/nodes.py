@@ -22,7 +22,7 @@ from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import REPLICATED, ClusterProcess
 from tests.e2e.exactly_once.rounds import PROPERTIES
 from tests.e2e.kafka_broker import CLUSTER_ID, QUICK_START, KafkaNode
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 COMMAND_S: Final = 300
 

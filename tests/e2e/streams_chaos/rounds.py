@@ -21,9 +21,8 @@ from tests.e2e.streams_chaos.app import ASKS_EVERY, CUSTOMERS, PARTITIONS
 from tests.e2e.streams_chaos.checker import differences
 from tests.e2e.streams_chaos.history import Count, Results, batch_answer
 from tests.e2e.streams_chaos.load import OrderLoad, region_of
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
-from tests.waiting import stretched
+from tests.waiting import stretched, wait_until
 
 APP = "tests.e2e.streams_chaos.app:app"
 BROKER = {

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 import flowlog as fl
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 SLOT = "flowlog_shop_my_rows"
 

@@ -7,10 +7,10 @@ import pytest
 
 import flowlog as fl
 from flowlog.io.postgres_source import connection, reading
-from tests.e2e.waiting import wait_until
 from tests.io.databases.database import Database
 from tests.io.databases.reader import SLOT, Item, Reader
 from tests.servers.postgres import PostgresServer
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.servers
 

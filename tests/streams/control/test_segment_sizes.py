@@ -12,7 +12,7 @@ from flowlog.client.topics import NewTopic
 from flowlog.streams.control.checks.topics import prepare_topics, wait_for_partitions
 from flowlog.streams.control.segment_sizes import SIZES, fit_segment_sizes
 from flowlog.streams.transports.kafka.admin import KafkaAdmin
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 GIB, LARGE = str(2**30), {"max.message.bytes": "20000000"}
 CASES = [

@@ -16,9 +16,9 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.queries import event_history, event_index
 from flowlog.streams.runtime.restoring.event_indexer import EventIndexer
 from flowlog.streams.runtime.serving.http_server import HttpServer
-from tests.e2e.waiting import wait_until
 from tests.streams.runtime.serving.test_http_routes import request
 from tests.streams.test_erasable_aggregates import Say, diary, texts
+from tests.waiting import wait_until
 
 PART = Partition("diary-notes-events", 0)
 KEYS = "a", "b", "c"

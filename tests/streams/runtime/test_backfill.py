@@ -171,6 +171,7 @@ def seeds(count):
     return [pytest.param(n, marks=pytest.mark.slow if n >= 12 else ()) for n in range(count)]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", seeds(40))
 def test_new_tables_get_each_record_once_through_faults_and_nothing_else_does(seed):
     world = Shop(seed, is_incremental=seed % 2 == 0)
@@ -488,6 +489,7 @@ def sums(*, is_later, has_sink=False):
     return app
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", seeds(40))
 def test_a_projection_gets_each_event_once_and_before_any_new_command(seed):
     world, added = World(seed, is_incremental=seed % 2 == 0), []
@@ -674,6 +676,7 @@ WINDOWS = (
 )
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", seeds(20))
 def test_backfilled_windows_equal_those_of_an_app_that_always_had_them(seed):
     kind, is_rekeyed, chosen = WINDOWS[seed % 5], seed % 4 >= 2, random.Random(seed)
@@ -710,6 +713,7 @@ def with_sink(*, backfill=True):
     return app
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", seeds(8))
 def test_a_new_sink_gets_each_earlier_result_once(seed):
     world = Shop(seed)

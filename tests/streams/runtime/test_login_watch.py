@@ -18,7 +18,7 @@ from flowlog.streams.transports.kafka import login_watch
 from flowlog.testing.broker_process import BrokerProcess
 from tests.broker.gate.users import GUARDED
 from tests.broker.security.secured import Keys
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 REFUSED, AWAY, OK = "AUTH_FAILED", "CANNOT_CONNECT", None
 

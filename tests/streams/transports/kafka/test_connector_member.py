@@ -17,7 +17,7 @@ from flowlog.streams.ports import GroupTerms
 from flowlog.streams.runtime.connectors.turn import Seat
 from flowlog.streams.transports.direct.transport import DirectTransport
 from flowlog.streams.transports.kafka import transport
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 @pytest.fixture(autouse=True)
