@@ -11,7 +11,7 @@ import flowlog
 from flowlog.base.processes import ChildProcess, python_command, run_program
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import producing, read_committed
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 def test_all_lines_have_arrived_when_a_child_is_finished():
@@ -41,6 +41,7 @@ def test_no_other_file_starts_a_process_or_opens_a_url():
 
 @pytest.mark.e2e
 @pytest.mark.thorough
+@pytest.mark.real_starts
 def test_broker_cleaner_and_workers_ignore_a_queue_module_but_find_the_app(tmp_path, monkeypatch):
     (tmp_path / "queue.py").write_text("raise SystemExit('the wrong queue')")
     (tmp_path / "steps_beside_queue.py").write_text(

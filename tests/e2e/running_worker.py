@@ -19,7 +19,7 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.runtime.worker import Worker
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 
 class RunningWorker:
@@ -60,6 +60,9 @@ class RunningWorker:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        self.stop()
+
+    def stop(self) -> None:
         self._stop.set()
         self.thread.join()
 

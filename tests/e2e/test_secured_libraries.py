@@ -26,7 +26,8 @@ from tests.e2e.clients.model import ClientError, Login, Outgoing
 from tests.e2e.clients.secured_python import SecuredAioKafka, SecuredKafkaPython
 from tests.e2e.relay import Relay
 from tests.e2e.secured_nodes import MODULES, PLAIN_LINE, SCRAM_LINE, common_settings, secured_node
-from tests.e2e.waiting import poll_records, wait_until
+from tests.e2e.waiting import poll_records
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.kafka
 
@@ -138,6 +139,7 @@ def settle(client, principal, acls):
 
 @pytest.mark.parametrize("mechanism", [*MECHANISMS, pytest.param("", id="certificate")])
 @pytest.mark.parametrize("library", DRIVERS)
+@pytest.mark.matrix
 def test_a_user_logs_in_then_produces_and_consumes(node, libraries, library, mechanism):
     client, topic = libraries(library), node.new_topic()
     client.log_in(node.login("admin", mechanism))

@@ -15,7 +15,7 @@ from flowlog.wire import messages
 from tests.conformance.cases.share_groups import beat
 from tests.conformance.cases.share_states import read, write
 from tests.conformance.connection import ClosedError, RawConnection
-from tests.e2e.waiting import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -94,6 +94,7 @@ def advance(connection: RawConnection, topic_id: UUID, offset: int) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.real_starts
 def test_acknowledged_progress_survives_a_kill(broker: BrokerProcess) -> None:
     with RawConnection(broker.bootstrap) as connection:
         topic_id = make_topic(connection)

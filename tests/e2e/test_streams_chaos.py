@@ -27,8 +27,8 @@ from tests.e2e.streams_chaos.rounds import (
     wait_until_at_work,
 )
 from tests.e2e.transports import DIRECT, on_both_transports
-from tests.e2e.waiting import wait_until
 from tests.e2e.worker_process import WorkerProcess
+from tests.waiting import wait_until
 
 
 @pytest.fixture
@@ -43,6 +43,7 @@ def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
 
 @pytest.mark.thorough
 @on_both_transports()
+@pytest.mark.real_starts
 def test_nothing_is_missing_or_twice_when_workers_and_broker_are_killed(
     broker: BrokerProcess, tmp_path: Path
 ) -> None:

@@ -24,7 +24,8 @@ from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kill.faults import METADATA
-from tests.e2e.waiting import ask_committed, wait_until
+from tests.e2e.waiting import ask_committed
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 JOIN = "controller.quorum.bootstrap.servers"
@@ -107,6 +108,7 @@ def voters(broker: BrokerProcess) -> set[int]:
 
 
 @pytest.mark.thorough
+@pytest.mark.real_starts
 def test_one_broker_becomes_three_and_dies_and_is_replaced(tmp_path: Path) -> None:
     [port] = free_ports(1)
     common = {JOIN: f"127.0.0.1:{port}", "offsets.topic.num.partitions": "4"}

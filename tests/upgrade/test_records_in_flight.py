@@ -135,7 +135,7 @@ def test_waiting_and_unread_records_give_their_results_once(release, state, tmp_
         env = {"MARKET_HELD": str(held_file)}
         with worker(release, PROGRAM, old.bootstrap, folder, env) as running:
             market.send(0, 3, 20)
-            running.wait_until(lambda: LAYOUT_FORMAT in market.formats())
+            running.wait_until(lambda: max(market.formats(), default=0) >= LAYOUT_FORMAT)
             market.send(70, 66, 90)  # The first records get their results, and these ones wait.
             running.wait_until(lambda: market.unread(INPUTS), set())
             for second, level in enumerate(reversed(levels), 92):
@@ -143,8 +143,8 @@ def test_waiting_and_unread_records_give_their_results_once(release, state, tmp_
                 held_file.with_suffix(".new").write_text(" ".join(held))
                 held_file.with_suffix(".new").replace(held_file)
                 market.send(second, second - 10)
-                running.wait_until(lambda: market.unread(topics) >= held)
-                running.wait_until(lambda: market.unread(INPUTS), set())
+                # These records must pass the earlier topics before those are held too.
+                running.wait_until(lambda: market.unread(topics), held)
         assert market.unread(topics) >= held
         old.kill()
     if state == "deleted":
