@@ -465,4 +465,4 @@ def test_offsets_that_exceed_a_brokers_largest_batch_are_committed(site, is_tran
         for offset in range(1, 151)
     ]
     member.commit(site.output(is_transactional=is_transactional), *offsets)
-    eventually(lambda: [entry.offset for entry in site.view.commits(site.name)] == [150, 150])
+    wait_until(lambda: [entry.offset for entry in site.view.commits(site.name)] == [150, 150])
