@@ -132,8 +132,10 @@ class Membership:
             task.progress.note_start(self._links.clock.monotonic_s())
 
     def _has_commit(self, task_id: TaskId, topics: Collection[str]) -> bool:
+        """Whether a worker has committed the task. An open transaction must not hide that."""
+        parts = [(topic, task_id.partition) for topic in topics]
         try:
-            found = self._links.input.committed([(topic, task_id.partition) for topic in topics])
+            found = self._links.quick_admin.commits(self._links.app, parts) if parts else ()
         except ClientError:
             return False
         return any(decode_position(part.metadata, part.offset) for part in found)

@@ -61,3 +61,8 @@ def test_a_planted_bug_is_found(name):
     assert found, f"choose another seed: python -m tests.streams.simulation --refresh {name!r}"
     assert not found.partition(": ")[2].startswith(("AttributeError", "NameError", "TypeError"))
     assert not trial(), "this run goes wrong without the planted bug too"
+
+
+@pytest.mark.thorough
+def test_a_frozen_worker_goes_on_if_its_successor_has_died_within_a_commit():
+    assert not lagging.problem(1724)
