@@ -2,6 +2,7 @@
 
 import os
 import random
+import threading
 from contextlib import ExitStack
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
@@ -115,6 +116,8 @@ def game(flowlog_broker):
             connectors=SimpleNamespace(endpoints=()),
             query_refusal_reason=lambda: None,
         )
+        worker.has_all_rows = threading.Event()
+        worker.has_all_rows.set()
         server = HttpServer(worker, box.tables, "127.0.0.1:0", cluster.settings)
         address = server.start()
         found = {("game", node.name): ("game", address) for _, node in box.topology.tables()}

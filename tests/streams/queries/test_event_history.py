@@ -2,6 +2,7 @@
 
 import json
 import random
+import threading
 from contextlib import contextmanager
 from types import SimpleNamespace
 from uuid import uuid4
@@ -137,6 +138,8 @@ def test_http_and_the_command_line_give_the_same_history(capsys):
             connectors=SimpleNamespace(endpoints=()),
             query_refusal_reason=lambda: None,
         )
+        worker.has_all_rows = threading.Event()
+        worker.has_all_rows.set()
         server = HttpServer(worker, box.tables, "127.0.0.1:0", resolve_settings())
         try:
             address = server.start()

@@ -3,6 +3,7 @@
 import csv
 import io
 import json
+import threading
 from contextlib import contextmanager
 from http.client import HTTPConnection
 from types import SimpleNamespace
@@ -38,6 +39,8 @@ def serving():
             partition_count=box.partition_count,
             query_refusal_reason=lambda: None,
         )
+        worker.has_all_rows = threading.Event()
+        worker.has_all_rows.set()
         server = HttpServer(worker, box.tables, "127.0.0.1:0", resolve_settings())
         try:
             yield server.start()
