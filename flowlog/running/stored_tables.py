@@ -127,6 +127,9 @@ class _StoredApp:
         self._folders = StoreFolders(folder.state_dir / app.app, StateMemory(), neighbors)
         self._stores: dict[str, list[Store]] = {}
         self._opening = threading.Lock()
+        self.has_all_rows = threading.Event()
+        """Always set, because no worker is there to wait for."""
+        self.has_all_rows.set()
 
     def running(self) -> Mapping[TaskId, Any]:
         return self._tasks
