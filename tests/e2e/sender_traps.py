@@ -6,7 +6,11 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from flowlog.streams.transports.direct.sender import DirectSender, DirectTransactionalSender
-from flowlog.streams.transports.kafka.sender import KafkaSender, TransactionalSender
+from flowlog.streams.transports.kafka.sender import (
+    KafkaSender,
+    TransactionalSender,
+    commit_requests,
+)
 
 
 def wrap(*methods: tuple[type, str]) -> Callable[[Callable[..., Any]], None]:
@@ -42,5 +46,5 @@ def flush(sender: Any, offsets: Sequence[Any] = (), member: Any = None) -> None:
                 sender._commit_offsets(rows, member, bool)
     else:
         sender._producer.flush()
-        if offsets:
-            sender._send_offsets(offsets, member)
+        for entries in commit_requests(offsets or ()):
+            sender._send_offsets(entries, member)

@@ -122,11 +122,10 @@ def compare(
         for order in load.orders
         if order.number % ASKS_EVERY == 0
     ]
-    _wait_for_totals(workers, expected)
     # Windows close after the totals are complete, and other tasks write the answers.
     _wait_for_records(bootstrap, "closed", len(expected.closed), workers)
     _wait_for_records(bootstrap, "asked", len(expected.asked), workers)
-    found = Results(totals={"the workers": _totals(workers)})
+    found = Results(totals={"the workers": _wait_for_totals(workers, expected)})
     # A restarted worker may still be starting, and SIGTERM would then kill it.
     _wait(lambda: all(one.ask("/v1/tasks") is not None for one in workers), "up", workers)
     for worker in workers:
@@ -162,14 +161,21 @@ def send_customers(load: OrderLoad, workers: list[WorkerProcess]) -> None:
     _wait(lambda: len(_entries(workers, "customers")) == CUSTOMERS, "known", workers)
 
 
-def _wait_for_totals(workers: list[WorkerProcess], expected: Results) -> None:
-    """Wait until as much is counted as was sent; whether it is right is for the checker."""
+def _wait_for_totals(workers: list[WorkerProcess], expected: Results) -> dict[str, Count]:
+    """The first totals that count as much as was sent; whether they are right is for the checker.
+
+    A second reading could lack the partitions that are just moving to a restarted worker.
+    """
+    totals: dict[str, Count] = {}
     wanted = sum(count for count, _ in expected.totals["batch"].values())
 
     def is_counted() -> bool:
-        return sum(count for count, _ in _totals(workers).values()) >= wanted
+        nonlocal totals
+        totals = _totals(workers)
+        return sum(count for count, _ in totals.values()) >= wanted
 
     _wait(is_counted, f"{wanted} counted", workers)
+    return totals
 
 
 def _wait_for_records(bootstrap: str, topic: str, count: int, workers: list[WorkerProcess]) -> None:
