@@ -90,6 +90,12 @@ def _confluent_errors() -> Iterator[None]:
     except ck.KafkaException as failure:
         error = failure.args[0]
         raise ClientError(error.str(), code=error.code()) from failure
+    except SystemError as error:
+        # confluent-kafka may call a delivery callback while its fatal error is already raised.
+        if not isinstance(error.__cause__, ck.KafkaException):
+            raise
+        with _confluent_errors():
+            raise error.__cause__ from None
 
 
 class AioTransactional:
