@@ -84,7 +84,7 @@ SECTIONS: Final = {
             "flowlog.cli.cluster.groups",
             "Inspect consumer and share groups and their lag, and reset offsets.",
         ),
-        "txn": ("flowlog.cli.cluster.txn", "Inspect transactions; find and abort hanging ones."),
+        "txn": ("flowlog.cli.cluster.txn", "Inspect transactions; find and end hanging ones."),
         "cluster": (
             "flowlog.cli.cluster.cluster",
             "Inspect brokers, and move leaders and partitions between them.",
