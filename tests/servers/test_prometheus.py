@@ -262,3 +262,20 @@ def test_alerts_fire_for_a_stopped_worker_and_a_dead_broker(tmp_path):
         prometheus.wait_for_alerts("FlowlogWorkerDown", "FlowlogAppStopped", "FlowlogGroupLagging")
         broker.kill()
         prometheus.wait_for_alerts("FlowlogWorkerDown", "FlowlogAppStopped", "FlowlogBrokerDown")
+
+
+def test_time_that_is_held_far_behind_raises_an_alert(tmp_path):
+    series = [
+        {"series": f'flowlog_stream_time_held_seconds{{app="{app}"}}', "values": "0+60x30"}
+        for app in ("far", "near", "unknown")
+    ]
+    series += [
+        {"series": f'flowlog_stream_time_behind_seconds{{app="{app}"}}', "values": f"{seconds}x30"}
+        for app, seconds in (("far", 3_600), ("near", 5))
+    ]
+    firing = {
+        "expr": 'count by (app) (ALERTS{alertstate="firing"})',
+        "eval_time": "30m",
+        "exp_samples": [{"labels": f'{{app="{app}"}}', "value": 1} for app in ("far", "unknown")],
+    }
+    check_rules(tmp_path, series, firing)
