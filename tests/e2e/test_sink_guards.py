@@ -108,7 +108,7 @@ def test_the_hint_for_reading_a_source_anew_on_a_cluster_doubles_no_row(run, cap
         hint = " ".join(capsys.readouterr().err.split())
         for step in re.findall(r"flowlog (?:app reset \S+|sink resync \S+ SINK)", hint):
             assert command(bootstrap, step.replace("SINK", "amounts-sql")) == 0
-        for topic in re.search(r"Then delete the topics (\S+) and (\S+)", hint).groups():
+        for topic in re.search(r"then delete the topics (\S+) and (\S+)", hint).groups():
             assert command(bootstrap, f"flowlog topics delete {topic}") == 0
         work(bootstrap)
     assert amounts() == [1, 90]

@@ -124,9 +124,10 @@ def plan_source_repair(
             f"source {source.name} cannot take a snapshot",
             "add --accept-gap to go on without what it has missed"
             if facts.is_removed
-            else "to compute the results from only what it gives now, stop the workers, and run"
-            " flowlog app reset APP and, for each sink of a stream, flowlog sink resync APP SINK."
-            f" Then delete the topics {source.name} and {source.positions_topic}",
+            else "for files under flowlog dev or flowlog run, name the data folder with --data."
+            " Otherwise, to compute the results from only what it gives now, stop the workers, and run"
+            " flowlog app reset APP and, for each sink of a stream, flowlog sink resync APP SINK,"
+            f" and then delete the topics {source.name} and {source.positions_topic}",
         )
     if accepts_gap:
         raise _cannot_resync(
