@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import cache, lru_cache
-from pkgutil import resolve_name
+from importlib import import_module
 from types import NoneType, UnionType
 from typing import Any, Final, Literal, get_args, get_origin
 
@@ -80,7 +80,11 @@ def directions(name: str) -> tuple[Direction, ...]:
 
 def kio_class(name: str, version: int, direction: Direction) -> Any:
     """Import kio's class; raises `KeyError` when there is no such message or version."""
-    return resolve_name(schema_name_map[name][version][EntityType[direction]])
+    module, class_name = schema_name_map[name][version][EntityType[direction]].split(":")
+    # The package imports both the request's module and the response's. Two threads that began
+    # with one of those each would wait for each other, and Python would fail one of them.
+    package = import_module(module.rpartition(".")[0])
+    return getattr(package, class_name)
 
 
 @cache
