@@ -11,22 +11,41 @@ from tests.waiting import DEADLINE_S, stretched, wait_until
 T = TypeVar("T")
 
 
-class Process(subprocess.Popen[bytes]):
-    """A child whose output is appended to a file. The end of a `with` block kills it."""
+class Process(subprocess.Popen):
+    """A child process. With a `log_path`, its output is appended to that file.
 
-    def __init__(self, command: Sequence[object], log_path: Path, **options: Any) -> None:
+    The end of a `with` block waits for a child that was asked to end, and kills any other.
+    """
+
+    def __init__(
+        self, command: Sequence[object], log_path: Path | None = None, **options: Any
+    ) -> None:
         self.log_path = log_path
+        self._is_asked_to_end = False
+        words = [str(word) for word in command]
+        if log_path is None:
+            super().__init__(words, **options)
+            return
         with log_path.open("ab") as log:
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
-            super().__init__([str(word) for word in command], **streams | options)
+            super().__init__(words, **streams | options)
 
     def __exit__(self, *error: Any) -> None:
-        self.kill()
-        super().__exit__(*error)
+        if not self._is_asked_to_end:
+            self.kill()
+        try:
+            super().__exit__(*error)
+        finally:
+            self.kill()
 
     @property
     def log(self) -> str:
-        return self.log_path.read_text(errors="replace")
+        return self.log_path.read_text(errors="replace") if self.log_path else ""
+
+    def send_signal(self, number: int) -> None:
+        if number in (signal.SIGINT, signal.SIGTERM):
+            self._is_asked_to_end = True
+        super().send_signal(number)
 
     def wait(self, timeout: float | None = DEADLINE_S) -> int:
         return super().wait(None if timeout is None else stretched(timeout))
@@ -49,7 +68,7 @@ class Process(subprocess.Popen[bytes]):
         self.send_signal(signal.SIGCONT)
 
     def check_running(self) -> None:
-        assert self.poll() is None, f"{self.log_path.stem} ended by itself:\n{self.log[-8000:]}"
+        assert self.poll() is None, f"{self.args} ended by itself:\n{self.log[-8000:]}"
 
     def wait_until(self, reached: Callable[[], T], what: str, deadline_s: float = DEADLINE_S) -> T:
         """Wait for a condition, but fail at once if the process ends first."""

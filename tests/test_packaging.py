@@ -13,6 +13,8 @@ from pathlib import Path
 import click
 import pytest
 
+from tests.waiting import stretched
+
 pytestmark = pytest.mark.thorough
 
 ROOT = Path(__file__).parents[1]
@@ -38,7 +40,7 @@ def run(*command: object, cwd: Path, **variables: str) -> str:
         env=os.environ | variables,
         capture_output=True,
         text=True,
-        timeout=600,
+        timeout=stretched(600),
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout + done.stderr

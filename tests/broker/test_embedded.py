@@ -22,6 +22,7 @@ import flowlog as fl
 from flowlog.broker.maintenance.housekeeping import Housekeeping
 from flowlog.broker.storage.directory_files import CLEAN_MARKER
 from flowlog.errors import ConfigError, FlowlogError
+from tests.process import Process
 
 END_SECONDS = 60
 
@@ -216,7 +217,7 @@ def test_every_line_of_pythons_asyncio_prompt_is_a_task_of_its_own() -> None:
 )
 def test_ctrl_c_ends_the_program_and_deletes_temporary_data(program: str) -> None:
     text = "import flowlog as fl, time\n" + textwrap.dedent(program)
-    process = subprocess.Popen(
+    process = Process(
         [sys.executable, "-c", text], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     )
     with process:

@@ -10,6 +10,7 @@ from urllib.request import urlopen
 
 from tests.docs.blocks import DOCS, blocks
 from tests.docs.walkthrough import FILE
+from tests.waiting import stretched
 
 PRICES = """
 FACTOR = 1
@@ -96,7 +97,7 @@ def results(folder: Path, http: str) -> dict[str, object]:
     """The rows of all tables, and the columns and rows of the sink's target."""
 
     def get(path: str) -> dict:
-        with urlopen(f"http://{http}/v1/tables{path}", timeout=10) as response:
+        with urlopen(f"http://{http}/v1/tables{path}", timeout=stretched(10)) as response:
             return json.load(response)
 
     found: dict[str, object] = {}

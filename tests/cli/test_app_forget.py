@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.test_app import Shop
+from tests.waiting import stretched
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 
@@ -43,7 +44,7 @@ def test_a_key_is_erased_and_a_reset_does_not_bring_it_back(each_broker, tmp_pat
         assert known("ada") == (11, ["old"])
         assert "CONFIRMATION_NEEDED" in run(*command)[2]
         out = subprocess.check_output(
-            [sys.executable, "-m", "flowlog", *command, "-y", "-o", "json"], timeout=60
+            [sys.executable, "-m", "flowlog", *command, "-y", "-o", "json"], timeout=stretched(60)
         )
         plan = json.loads(out)
         assert {x["name"] for x in plan if x["action"] == "erase"} == {"notes", "counts", "spent"}

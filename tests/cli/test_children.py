@@ -21,6 +21,7 @@ from flowlog.cli.processes.children import (
     stop_signals,
 )
 from flowlog.cli.processes.session import wait_event
+from tests.process import Process
 
 WAIT_S = 20.0
 
@@ -63,7 +64,7 @@ def test_an_orphan_ends_and_deletes_the_folder_after_the_parent_was_killed(tmp_p
         time.sleep(60)
         """
     )
-    with subprocess.Popen([sys.executable, "-c", parent], stdout=subprocess.PIPE) as process:
+    with Process([sys.executable, "-c", parent], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         int(process.stdout.readline())  # the child holds on to its lifeline
         assert data.exists()

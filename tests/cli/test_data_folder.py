@@ -25,6 +25,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.running import data_folder, table_records
 from flowlog.running.data_folder import UNFINISHED_RUN, DataFolder, FolderLock, Holder
+from tests.process import Process
 
 pytestmark = pytest.mark.e2e
 
@@ -296,7 +297,7 @@ def test_commands_reach_flowlog_dev_and_read_its_folder_afterwards(code, ok):
     deliver("3.csv", (5, "east", 2))
     command = [sys.executable, "-m", "flowlog", "dev", code, *DATA, "--port", "0", "--no-reload"]
     env = {name: value for name, value in os.environ.items() if not name.startswith("FLOWLOG_")}
-    with subprocess.Popen(
+    with Process(
         [*command, "--http", "127.0.0.1:0"],
         env=env,
         stdout=subprocess.PIPE,

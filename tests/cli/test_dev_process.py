@@ -17,6 +17,9 @@ from typing import IO
 
 import pytest
 
+from tests.process import Process
+from tests.waiting import stretched
+
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.skipif(sys.platform == "win32", reason="stops by signals"),
@@ -43,7 +46,7 @@ class Dev:
     def __init__(self, *arguments: str, cwd: Path, stdin: int = subprocess.DEVNULL) -> None:
         self.seen: list[str] = []
         self._lines: SimpleQueue[str] = SimpleQueue()
-        self.process = subprocess.Popen(
+        self.process = Process(
             [sys.executable, "-m", "flowlog", "dev", "--port", "0", *arguments],
             stdin=stdin,
             stdout=subprocess.PIPE,
@@ -62,7 +65,7 @@ class Dev:
 
     def wait_line(self, pattern: str) -> re.Match[str]:
         """The next line that matches."""
-        deadline = time.monotonic() + WAIT_S
+        deadline = time.monotonic() + stretched(WAIT_S)
         while (left_s := deadline - time.monotonic()) > 0:
             try:
                 line = self._lines.get(timeout=left_s)
@@ -115,7 +118,7 @@ def accepts(bootstrap: str) -> bool:
 
 
 def wait_until(condition: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + WAIT_S
+    deadline = time.monotonic() + stretched(WAIT_S)
     while not condition():
         assert time.monotonic() < deadline, f"still not: {what}"
         time.sleep(0.05)
@@ -275,7 +278,7 @@ def test_without_reloading_it_goes_on_after_the_switch_of_a_rebuild(
     add(1, total=1)
     (tmp_path / rebuilt).write_text(COUNTER.format(version=20))
     command = sys.executable, "-m", "flowlog", "app", "rebuild", rebuilt, "--yes", "-b", bootstrap
-    with subprocess.Popen(command, cwd=tmp_path) as rebuild:
+    with Process(command, cwd=tmp_path) as rebuild:
         try:
             running.wait_line("another version of the app is live now")
             if rebuilt == "counter.py":

@@ -16,6 +16,7 @@ import pytest
 from tests.cli.dev_edits import EDITS, FOLD, edit, results, write_tutorial
 from tests.cli.test_dev_process import WAIT_S, Dev, accepts, wait_until
 from tests.cli.test_dev_process import dev as dev
+from tests.process import Process
 
 pytestmark = [
     pytest.mark.e2e,
@@ -179,7 +180,7 @@ def test_keep_state_only_restarts_and_a_later_start_and_a_worker_get_the_right_r
     plan = *command, "app", "plan", "cafe.py", "--strict"
     subprocess.run(plan, cwd=cafe.folder, check=True, timeout=WAIT_S)
     worker = *command, "worker", "cafe.py", "--http", cafe.http
-    with subprocess.Popen(worker, cwd=cafe.folder) as process:
+    with Process(worker, cwd=cafe.folder) as process:
         try:
             wait_until(lambda: accepts(cafe.http), "the worker serves")
             catch_up = sys.executable, "-c", CATCH_UP, bootstrap

@@ -1,7 +1,6 @@
 """`flowlog dlq` with a real broker and real workers."""
 
 import json
-import subprocess
 import sys
 from pathlib import Path
 
@@ -9,6 +8,7 @@ import pytest
 from confluent_kafka import Producer
 
 from tests.cli.test_app import Shop, holds
+from tests.process import Process
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
@@ -56,7 +56,7 @@ def test_letters_are_replayed_once_by_two_commands_and_across_restarts(shop, ask
         assert "4 letters to replay (4 of spent)" in err
         assert "CONFIRMATION_NEEDED" in err
         command = [sys.executable, "-m", "flowlog", "dlq", "replay", shop.name, ids["200"], "-y"]
-        both = [subprocess.Popen([*command, "-b", shop.bootstrap]) for _ in range(2)]
+        both = [Process([*command, "-b", shop.bootstrap]) for _ in range(2)]
         assert [one.wait() for one in both] == [0, 0]
         wait_until(holds(module.spent, "all", 201), what="replayed")
         assert "dropped" in ask("dlq", "drop", shop.name, ids["40000"], "-y")

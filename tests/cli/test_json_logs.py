@@ -14,6 +14,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flowlog.base.logs import FORMAT_VARIABLE, JsonFormatter, relay, text_lines
+from tests.process import Process
+from tests.waiting import stretched
 
 APP = """
 import logging, threading, warnings
@@ -81,12 +83,12 @@ def started(folder, *arguments):
         return entries
 
     # Without a buffer, since `communicate` would skip what `readline` has read ahead.
-    with subprocess.Popen(command, cwd=folder, bufsize=0, **pipes) as process:
+    with Process(command, cwd=folder, bufsize=0, **pipes) as process:
         try:
             yield until
         finally:
             process.send_signal(signal.SIGTERM)
-            rest = process.communicate(timeout=60)[0]
+            rest = process.communicate(timeout=stretched(60))[0]
     assert all("message" in json.loads(line) for line in rest.splitlines())
 
 

@@ -41,6 +41,7 @@ from flowlog.records import native
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.wire import messages
 from tests.conformance.connection import RawConnection
+from tests.process import Process
 from tests.records.malformed import MANY_CUT_SHORT
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
@@ -402,7 +403,7 @@ def test_a_member_commits_on_sigterm(ask: Ask, topic: str, flowlog_broker: Broke
         "-g",
         topic,
     ]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as member:
+    with Process(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as member:
         try:
             assert member.stdout is not None
             assert member.stdout.readline() == b"a\n"
@@ -466,7 +467,7 @@ def test_a_group_and_a_position_do_not_go_together(run: Run) -> None:
 
 def test_a_closed_pipe_ends_it_quietly(ask: Ask, flowlog_broker: Broker, topic: str) -> None:
     ask("produce", topic, stdin="line\n" * 20_000)
-    with subprocess.Popen(
+    with Process(
         [sys.executable, "-m", "flowlog", "consume", topic, "--from", "start", "-b", flowlog_broker.bootstrap],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -481,7 +482,7 @@ def test_a_closed_pipe_ends_it_quietly(ask: Ask, flowlog_broker: Broker, topic: 
 
 def test_ctrl_c_ends_a_tail_with_a_count(ask: Ask, flowlog_broker: Broker, topic: str) -> None:
     ask("produce", topic, stdin="a\nb\n")
-    with subprocess.Popen(
+    with Process(
         [sys.executable, "-m", "flowlog", "consume", topic, "--from", "start", "-b", flowlog_broker.bootstrap],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

@@ -13,6 +13,7 @@ from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.cli.run.broker import broker_properties, read_file, refuse_open_listener
 from flowlog.cli.run.java_properties import parse_properties
 from flowlog.errors import ConfigError, FlowlogError
+from tests.process import Process
 
 # The settings of Kafka 4's config/server.properties.
 SERVER = """
@@ -220,7 +221,7 @@ def test_a_broker_starts_from_the_shipped_file(tmp_path: Path) -> None:
     file.write_text(SERVER.replace(":9092", ":0").replace(":9093", ":0"))
     command = [sys.executable, "-m", "flowlog", "broker", "--config", str(file)]
     command += ["--data-dir", str(tmp_path / "data"), "-X", "super.users=User:admin"]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+    with Process(command, stderr=subprocess.PIPE, text=True) as process:
         log = ""
         try:
             for line in process.stderr:

@@ -22,8 +22,9 @@ from flowlog.sql.catalog import Decoding
 from flowlog.sql.session import Session
 from tests.e2e.worker_process import WorkerProcess
 from tests.frames.logs import cluster_of, write
+from tests.process import Process
 from tests.registry.serving import serving
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 pytestmark = pytest.mark.thorough
 
@@ -169,11 +170,11 @@ def test_topics_columns_and_keywords_are_completed(cluster):
 def test_ctrl_c_ends_it_without_a_trace(flowlog_broker, tmp_path, monkeypatch, arguments):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     command = [sys.executable, "-m", "flowlog", "sql", "-b", flowlog_broker.bootstrap, *arguments]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+    with Process(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         try:
             assert process.stdout.readline()
             process.send_signal(signal.SIGINT)
-            errors = process.communicate(timeout=120)[1]
+            errors = process.communicate(timeout=stretched(120))[1]
         finally:
             process.kill()
     assert (process.returncode, errors.strip(), list(tmp_path.iterdir())) == (130, b"", [])

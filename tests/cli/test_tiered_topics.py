@@ -21,7 +21,7 @@ from tests.broker.tiering.operating import (
     wait_offloaded,
 )
 from tests.console.api import Api
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 
 def fill(bootstrap, tmp_path, *options):
@@ -43,7 +43,7 @@ def test_describe_and_the_console_show_both_tiers(run, tmp_path):
         assert row["pending_bytes"] == 0 < row["local_bytes"] <= 1000
         with (
             serving(ClientSettings(broker.bootstrap), "127.0.0.1:0", mode="auto") as url,
-            httpx.Client(base_url=url, trust_env=False, timeout=60) as http,
+            httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http,
         ):
             assert Api(http).get("topic", name="events")["tiers"] == [row]
 
@@ -59,9 +59,9 @@ def test_an_absent_store_shows_in_describe_health_doctor_and_metrics(run, tmp_pa
         (tmp_path / "link").rename(mount)
 
     def metric(name):
-        lines = httpx.get(f"{broker.http_url}/metrics", trust_env=False, timeout=60).text.split(
-            "\n"
-        )
+        lines = httpx.get(
+            f"{broker.http_url}/metrics", trust_env=False, timeout=stretched(60)
+        ).text.split("\n")
         return sum(float(x.split()[-1]) for x in lines if x.startswith(f"flowlog_remote_{name}"))
 
     point_at(store)

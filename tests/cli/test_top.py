@@ -2,7 +2,6 @@
 
 import json
 import socket
-import subprocess
 import sys
 import threading
 import time
@@ -26,6 +25,7 @@ from flowlog.streams.activity.report import WorkerReport
 from flowlog.streams.activity.summary import AppActivity, WorkerActivity
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import RunningWorker, producing
+from tests.process import Process
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
@@ -158,7 +158,7 @@ def test_each_of_several_processes_is_found_and_scraped(flowlog_broker, tmp_path
     def found():
         return {one.address for one in read_app(admin_of(cluster), name).workers if one.report}
 
-    with subprocess.Popen(command, cwd=tmp_path) as process:
+    with Process(command, cwd=tmp_path) as process:
         try:
             wait_until(lambda: found() == addresses, what="found")
             scrapes = [scrape(address) for address in addresses]

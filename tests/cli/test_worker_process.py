@@ -16,6 +16,7 @@ from uuid import uuid4
 import pytest
 
 from flowlog.base.ports import free_range
+from tests.process import Process
 from tests.waiting import stretched
 
 pytestmark = [
@@ -63,12 +64,12 @@ counts = lower.group_by(lambda word: word, name="by-word").count(name="counts")
 
 
 @pytest.fixture
-def worker(flowlog_broker: Broker, app: Path) -> Iterator[Callable[..., subprocess.Popen[str]]]:
+def worker(flowlog_broker: Broker, app: Path) -> Iterator[Callable[..., Process]]:
     """Start `flowlog worker` on the app; whatever is left is killed at the end."""
-    started: list[subprocess.Popen[str]] = []
+    started: list[Process] = []
 
-    def start(*arguments: str) -> subprocess.Popen[str]:
-        process = subprocess.Popen(
+    def start(*arguments: str) -> Process:
+        process = Process(
             [sys.executable, "-m", "flowlog", "worker", str(app), "-b", flowlog_broker.bootstrap, *arguments],
             cwd=app.parent,
             stderr=subprocess.PIPE,
@@ -98,7 +99,7 @@ def wait_count(run: Run, http: str, word: str, count: int) -> None:
 def test_a_worker_answers_stops_and_goes_on_where_it_stood(
     run: Run,
     ask: Ask,
-    worker: Callable[..., subprocess.Popen[str]],
+    worker: Callable[..., Process],
     name: str,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -117,7 +118,7 @@ def test_a_worker_answers_stops_and_goes_on_where_it_stood(
 
 @pytest.mark.thorough
 def test_several_processes_share_the_work_and_stop_together(
-    run: Run, ask: Ask, worker: Callable[..., subprocess.Popen[str]], name: str
+    run: Run, ask: Ask, worker: Callable[..., Process], name: str
 ) -> None:
     ask("topics", "create", name, "-p", "4")
     port = free_range(2)
@@ -135,7 +136,7 @@ def test_several_processes_share_the_work_and_stop_together(
 
 @pytest.mark.thorough
 def test_an_app_that_cannot_be_loaded_is_not_tried_again(
-    worker: Callable[..., subprocess.Popen[str]], app: Path
+    worker: Callable[..., Process], app: Path
 ) -> None:
     app.write_text("x = 1\n")
     process = worker("--processes", "2")

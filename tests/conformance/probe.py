@@ -12,6 +12,7 @@ from uuid import UUID, uuid4
 from flowlog.wire import messages
 from tests.conformance.answers import Answer, flatten
 from tests.conformance.connection import API_VERSIONS, ClosedError, RawConnection
+from tests.waiting import stretched
 
 LIST_OFFSETS: Final = 2
 METADATA: Final = 3
@@ -109,7 +110,7 @@ class Probe:
 
     def ask_until(self, request: Any, done: Callable[[Any], bool], **how: int) -> Any:
         """As `ask`, again until `done` or for some seconds; only the last answer is kept."""
-        deadline = time.monotonic() + SETTLE_S
+        deadline = time.monotonic() + stretched(SETTLE_S)
         while True:
             answer = self.ask(request, **how)
             if answer is None or done(answer) or time.monotonic() > deadline:
@@ -129,7 +130,7 @@ class Probe:
         self, api_key: int, version: int, request: Any, done: Callable[[Any], bool]
     ) -> Any:
         """As `call`, again until `done` or for some seconds; the last answer."""
-        deadline = time.monotonic() + SETTLE_S
+        deadline = time.monotonic() + stretched(SETTLE_S)
         while not done(answer := self.call(api_key, version, request)):
             if time.monotonic() > deadline:
                 break
@@ -179,7 +180,7 @@ class Probe:
         )
         wanted = m.ListOffsetsTopic(name=name, partitions=rows)
         request = m.ListOffsetsRequest(replica_id=-1, topics=(wanted,))
-        deadline = time.monotonic() + SETTLE_S
+        deadline = time.monotonic() + stretched(SETTLE_S)
         while any(
             row.error_code for row in self.call(LIST_OFFSETS, 1, request).topics[0].partitions
         ):
@@ -192,7 +193,7 @@ class Probe:
         request = m.MetadataRequest(
             topics=(m.MetadataRequestTopic(name=name),), allow_auto_topic_creation=False
         )
-        deadline = time.monotonic() + SETTLE_S
+        deadline = time.monotonic() + stretched(SETTLE_S)
         while True:
             (row,) = self.call(METADATA, 12, request).topics
             if row.partitions and all(p.leader_id >= 0 for p in row.partitions):

@@ -8,6 +8,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.console import catalog, sampler
 from flowlog.console.mount import serving
 from tests.console.api import Api
+from tests.waiting import stretched
 
 
 @pytest.fixture(scope="module")
@@ -23,6 +24,6 @@ def api(cluster):
         patch.setattr(sampler, "REST", 1)
         with (
             serving(cluster.settings, "127.0.0.1:0", mode="auto") as url,
-            httpx.Client(base_url=url, trust_env=False, timeout=60) as http,
+            httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http,
         ):
             yield Api(http)

@@ -26,7 +26,8 @@ from flowlog.streams.control.resources.app_acls import app_acls, table_acls
 from tests.broker.gate.users import GUARDED, allow
 from tests.broker.security.secured import Keys
 from tests.console.world import write
-from tests.waiting import wait_until
+from tests.process import Process
+from tests.waiting import stretched, wait_until
 
 SCRAM = "SCRAM-SHA-512"
 METRICS_TOKEN = "only-for-metrics-0123456789"
@@ -54,7 +55,7 @@ class GuardedShop:
         trusted = ssl.create_default_context(cafile=folder / "secrets/ca.pem")
         once = httpx.Limits(max_keepalive_connections=0)
         self.http = stack.enter_context(
-            httpx.Client(verify=trusted, trust_env=False, timeout=90, limits=once)
+            httpx.Client(verify=trusted, trust_env=False, timeout=stretched(90), limits=once)
         )
         self._start_node(node_http)
         self._add_people()
@@ -130,9 +131,7 @@ class GuardedShop:
 
     def _start(self, *arguments, **variables):
         with (self.folder / "log").open("a") as log:
-            process = subprocess.Popen(
-                **self._command(arguments, variables), stdout=log, stderr=log
-            )
+            process = Process(**self._command(arguments, variables), stdout=log, stderr=log)
         self._processes.append(process)
         self._stack.callback(process.wait)
         self._stack.callback(process.kill)

@@ -12,6 +12,7 @@ from flowlog.console import assets
 from flowlog.console.mount import MODE_VARIABLE, MountedConsole, chosen_mode, serving
 from flowlog.errors import ConfigError
 from flowlog.web.server import WebServer
+from tests.waiting import stretched
 
 pytestmark = pytest.mark.e2e
 
@@ -27,7 +28,7 @@ def port():
         await app.console(*call)
 
     server.start(app)
-    with httpx.Client(base_url=server.url, trust_env=False, timeout=60) as app.http:
+    with httpx.Client(base_url=server.url, trust_env=False, timeout=stretched(60)) as app.http:
         yield app
     server.stop()
 
@@ -103,7 +104,7 @@ def test_the_assets_are_small_and_name_no_other_host():
 def test_without_a_cluster_the_page_loads_and_says_so():
     with (
         serving(ClientSettings(f"127.0.0.1:{free_port()}"), "127.0.0.1:0", mode="auto") as url,
-        httpx.Client(base_url=url, trust_env=False, timeout=60) as http,
+        httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http,
     ):
         assert http.get("/").status_code == 200
         for path in ("home", "topics", "groups", "transactions"):

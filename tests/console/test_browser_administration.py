@@ -20,7 +20,7 @@ from tests.console.tabs import PHONE, WAIT_MS, WIDE, answer_with, new_tab
 from tests.console.world import MARKUP, ODD_NAME, PROPERTIES, register_schemas, write
 from tests.e2e.clients.sharing import ConfluentShareMember, Verdict
 from tests.e2e.worker_process import WorkerProcess
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 from tools.chromium import chromium
 
 pytestmark = [pytest.mark.e2e, pytest.mark.browser]
@@ -177,7 +177,7 @@ def test_a_share_group_shows_its_members_and_lag_and_is_deleted(tab, cluster):
 
 
 def test_connectors_are_joined_to_the_graph_and_names_stay_on_one_line(tab, url):
-    with httpx.Client(base_url=url, trust_env=False, timeout=60) as http:
+    with httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http:
         app = Api(http).get_when(
             lambda app: len(app["activity"]["connectors"]) == 4, "app", name="depot"
         )

@@ -8,6 +8,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, describe_topic, with_new_topic
 from flowlog.console.mount import serving
 from tests.console.api import Api
+from tests.waiting import stretched
 
 
 @pytest.mark.e2e
@@ -19,7 +20,7 @@ def test_a_dead_broker_is_named_and_its_partitions_are_left_out_with_a_word(flow
     [lost] = [one.number for one in partitions if one.replicas == (3,)]
     with (
         serving(cluster.settings, "127.0.0.1:0", mode="auto") as url,
-        httpx.Client(base_url=url, trust_env=False, timeout=60) as http,
+        httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http,
     ):
         api = Api(http)
         home = api.get_when(lambda home: home["health"] == "ok", "home")

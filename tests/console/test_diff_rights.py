@@ -23,6 +23,7 @@ from tests.broker.gate.users import GUARDED, allow
 from tests.broker.security.secured import Keys
 from tests.console.api import Api
 from tests.console.world import write
+from tests.waiting import stretched
 
 CHANGELOGS = "shop-spent-changelog", "shop.v2-spent-changelog"
 
@@ -52,7 +53,7 @@ def test_a_diff_is_refused_until_the_login_may_read_both_changelogs(tmp_path):
         with (
             closing(AclAdmin(admin)) as acls,
             serving(alice, "127.0.0.1:0", mode="read-only") as url,
-            httpx.Client(base_url=url, trust_env=False, timeout=60) as http,
+            httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http,
         ):
             api = Api(http)
             acls.add([allow("alice", Operation.DESCRIBE, Resource.GROUP, "shop")])

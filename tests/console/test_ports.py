@@ -16,12 +16,14 @@ from flowlog.running.workers import open_console
 from flowlog.streams.runtime.serving.http_server import HttpServer
 from flowlog.testing.broker_process import BrokerProcess
 from tests.console.api import Api, events
+from tests.process import Process
+from tests.waiting import stretched
 
 pytestmark = pytest.mark.e2e
 
 
 def client(url):
-    return httpx.Client(base_url=url, trust_env=False, timeout=60)
+    return httpx.Client(base_url=url, trust_env=False, timeout=stretched(60))
 
 
 @pytest.mark.parametrize(("mode", "status"), [("", 200), ("off", 404)])
@@ -50,7 +52,7 @@ def test_the_command_fails_at_once_without_a_cluster(capsys):
 def test_the_command_prints_its_address_and_ends_cleanly_with_a_feed_open(cluster, flowlog_topic):
     command = [sys.executable, "-m", "flowlog", "console", "--http", "127.0.0.1:0", "--read-only"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-    with subprocess.Popen([*command, "-b", cluster.settings.bootstrap], **pipes) as process:
+    with Process([*command, "-b", cluster.settings.bootstrap], **pipes) as process:
         try:
             with client(process.stdout.readline().removeprefix("console at ").strip()) as http:
                 assert Api(http).get("status")["allows_changes"] is False

@@ -22,7 +22,7 @@ from tests.console.api import Api
 from tests.console.test_browser import WAIT_MS, WIDE, new_tab
 from tests.console.world import MARKUP, PROPERTIES, write
 from tests.e2e.worker_process import WorkerProcess
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 from tools.chromium import chromium
 
 pytestmark = [pytest.mark.e2e, pytest.mark.browser]
@@ -50,7 +50,9 @@ def test_a_held_version_is_compared_and_no_inactive_version_raises_an_alarm(
 
     def flowlog(*words):
         command = [sys.executable, "-m", "flowlog", *words, "-b", broker.bootstrap]
-        done = subprocess.run(command, cwd=tmp_path, text=True, capture_output=True, timeout=120)
+        done = subprocess.run(
+            command, cwd=tmp_path, text=True, capture_output=True, timeout=stretched(120)
+        )
         assert done.returncode == 0, done.stdout + done.stderr
 
     def start_worker(name):
@@ -76,7 +78,9 @@ def test_a_held_version_is_compared_and_no_inactive_version_raises_an_alarm(
         write(cluster, "notes", NOTE, NOTE, NOTE)
         old = start_worker("v1")
         url = stack.enter_context(serving(cluster.settings, "127.0.0.1:0", mode="read-only"))
-        api = Api(stack.enter_context(httpx.Client(base_url=url, trust_env=False, timeout=60)))
+        api = Api(
+            stack.enter_context(httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)))
+        )
         expect.set_options(timeout=WAIT_MS)
         tab = stack.enter_context(new_tab(stack.enter_context(chromium()), url, *WIDE))
         wait_until(lambda: committed_offsets(cluster, "shop"), what="committed", deadline_s=90)

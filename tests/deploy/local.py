@@ -16,7 +16,8 @@ import httpx
 
 from flowlog.base.ports import free_port
 from flowlog.cli.getting_started.init import NODE_PORT_OFFSET
-from tests.waiting import wait_until
+from tests.process import Process
+from tests.waiting import stretched, wait_until
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
@@ -42,7 +43,9 @@ def put(source, target):
 
 
 def output_of(*command, **options):
-    done = subprocess.run(command, capture_output=True, text=True, timeout=600, **options)
+    done = subprocess.run(
+        command, capture_output=True, text=True, timeout=stretched(600), **options
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout + done.stderr
 
@@ -51,7 +54,7 @@ def status_of(url, **headers):
     """As a probe asks: without checking the certificate. None if there is no answer."""
     try:
         return httpx.get(
-            url, headers=headers, verify=False, trust_env=False, timeout=60
+            url, headers=headers, verify=False, trust_env=False, timeout=stretched(60)
         ).status_code
     except httpx.TransportError:
         return None
@@ -99,7 +102,7 @@ class Deployment(ExitStack):
     def start(self, name, arguments, variables=(), *, cwd=None, program=FLOWLOG):
         log = self.folder / f"{name}.log"
         with log.open("ab") as output:
-            process = subprocess.Popen(
+            process = Process(
                 [*program, *arguments],
                 cwd=cwd or self.folder,
                 env=self._environ | dict(variables),

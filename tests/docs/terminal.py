@@ -17,6 +17,7 @@ import pytest
 from flowlog.base.ports import free_port
 from tests.docs.blocks import DOCS, blocks
 from tests.e2e.waiting import DEADLINE_S
+from tests.process import Process
 from tests.waiting import wait_until
 
 INSTALLATION = Path(os.environ.get("FLOWLOG_TEST_INSTALLATION", sys.prefix))
@@ -42,7 +43,7 @@ class Terminal:
             "FLOWLOG_WORKER_HTTP": f"{self.http}+",
             "no_proxy": ",".join(filter(None, ["127.0.0.1", os.environ.get("no_proxy")])),
         }
-        self._processes: list[subprocess.Popen[bytes]] = []
+        self._processes: list[Process] = []
 
     def with_free_ports(self, text: str) -> str:
         """Replace each loopback address by a free one, always the same for the same port.
@@ -67,13 +68,13 @@ class Terminal:
         text = list(blocks(DOCS / f"{page}.md", "python"))[block].text
         (self.folder / name).write_text(text)
 
-    def start(self, command: str, *, until: str) -> subprocess.Popen[bytes]:
+    def start(self, command: str, *, until: str) -> Process:
         """Leave a command running once it has printed `until`."""
         process, _ = self.spawn(command)
         self.wait_for(process, until)
         return process
 
-    def wait_for(self, process: subprocess.Popen[bytes], text: str) -> None:
+    def wait_for(self, process: Process, text: str) -> None:
         output, what = self._output_of(self._processes.index(process)), str(process.args)
         wait_until(lambda: text in output.read_text() or process.poll() is not None, what=what)
         assert text in output.read_text()
@@ -86,7 +87,7 @@ class Terminal:
         assert process.wait(2 * DEADLINE_S) == 0, output.read_text()
         return output.read_text()
 
-    def press_ctrl_c(self, process: subprocess.Popen[bytes]) -> None:
+    def press_ctrl_c(self, process: Process) -> None:
         os.killpg(process.pid, signal.SIGINT)
         process.wait(DEADLINE_S)
 
@@ -95,11 +96,11 @@ class Terminal:
             with suppress(ProcessLookupError):
                 self.press_ctrl_c(process)
 
-    def spawn(self, command: str, **variables: str) -> tuple[subprocess.Popen[bytes], Path]:
+    def spawn(self, command: str, **variables: str) -> tuple[Process, Path]:
         """Start a command; return its process and the file that gets its output."""
         output = self._output_of(len(self._processes))
         with output.open("wb") as log:
-            process = subprocess.Popen(
+            process = Process(
                 ["bash", "-o", "pipefail", "-c", command],
                 cwd=self.folder,
                 env=self._environment | variables,

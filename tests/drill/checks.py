@@ -18,6 +18,7 @@ from tests.drill.deployment import CONSOLE_HTTP
 from tests.drill.patience import eventually, expect
 from tests.drill.shell import report
 from tests.servers.prometheus import OF_THE_MACHINE
+from tests.waiting import stretched
 
 PARTITIONS = 2
 
@@ -137,7 +138,7 @@ def cluster_is_whole(deployment):
 def get(deployment, address, path, login):
     trusted = ssl.create_default_context(cafile=deployment.shell.folder / "secrets/ca.pem")
     url = f"https://{deployment.shell.with_free_ports(address)}/{path}"
-    return httpx.get(url, auth=login, verify=trusted, trust_env=False, timeout=60)
+    return httpx.get(url, auth=login, verify=trusted, trust_env=False, timeout=stretched(60))
 
 
 def ask_console(deployment, path, person=None):

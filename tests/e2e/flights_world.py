@@ -184,7 +184,7 @@ class FlightsWorld:
 
     def _topics(self) -> dict[str, int]:
         """Partition counts by topic."""
-        listed = self._admin.list_topics(timeout=10).topics
+        listed = self._admin.list_topics(timeout=stretched(10)).topics
         return {name: len(topic.partitions) for name, topic in listed.items()}
 
     def _committed(self, topics: Mapping[str, int]) -> dict[tuple[str, int], int]:

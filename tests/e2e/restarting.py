@@ -38,7 +38,7 @@ from tests.e2e.failover_connection import FailoverConnection
 from tests.e2e.kill.load import client_settings, create_topic
 from tests.e2e.kill.scene import PROBES, Scene
 from tests.e2e.routing import Coordinator, Router
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 CLIENT_SUITES: Final = ("groups", "new_groups", "transactions", "share_groups")
 CASE_MODULES: Final = (*CLIENT_SUITES, "fencing", "share_states", "sharing")
@@ -149,7 +149,7 @@ def _run_case(connection: FailoverConnection, case: Case, version: int) -> list[
 def _delete_topics(bootstrap: str) -> None:
     """Those of earlier cases, which would slow down each restart."""
     admin = AdminClient(client_settings(bootstrap))
-    for name in admin.list_topics(timeout=30).topics:
+    for name in admin.list_topics(timeout=stretched(30)).topics:
         if name != PROBES and not name.startswith("__"):
             admin.delete_topics([name])[name].result(30)
 

@@ -7,6 +7,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
+from tests.waiting import stretched
 
 _NO_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # The default context takes long to load.
 
@@ -23,7 +24,7 @@ def cluster_of(broker, properties=()):
 
 
 def get(url, **params):
-    return httpx.get(url, params=params, trust_env=False, timeout=60, verify=_NO_TLS)
+    return httpx.get(url, params=params, trust_env=False, timeout=stretched(60), verify=_NO_TLS)
 
 
 def scrape(url):

@@ -20,6 +20,7 @@ from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
 from tests.broker.security.secured import NODE_USER, Keys, secured_cluster
 from tests.e2e.scraping import cluster_of, get, scrape, url_of
+from tests.process import Process
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
@@ -142,7 +143,7 @@ def _lose_a_leader(brokers, login):
 
 def test_dev_without_an_app_serves_the_port_of_its_broker():
     command = [sys.executable, "-m", "flowlog", "dev", "--port", "0", "--http", "127.0.0.1:0"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as dev:
+    with Process(command, stdout=subprocess.PIPE, text=True) as dev:
         try:
             url = next(line.split()[1] for line in dev.stdout if "http://" in line).rstrip("/")
             assert scrape(url)["flowlog_broker_ready"] == 1

@@ -92,7 +92,7 @@ def _note(errors: list[ck.KafkaError], error: ck.KafkaError | None) -> None:
 def _wait_in_sync(admin: AdminClient, *, copies: int) -> None:
     deadline = time.monotonic() + stretched(60)
     while time.monotonic() < deadline:
-        topic = admin.list_topics("t", timeout=10).topics["t"]
+        topic = admin.list_topics("t", timeout=stretched(10)).topics["t"]
         if all(len(partition.isrs) == copies for partition in topic.partitions.values()):
             return
         time.sleep(0.1)

@@ -28,7 +28,8 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import with_new_topic
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.running_worker import read_committed
-from tests.waiting import wait_until
+from tests.process import Process
+from tests.waiting import stretched, wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -135,7 +136,7 @@ def test_a_process_survives_a_coordinator_that_comes_back_after_a_timeout(
         command = [sys.executable, "-c", DESCRIBING, brokers.brokers[2].bootstrap]
         clients = [
             stack.enter_context(
-                subprocess.Popen(
+                Process(
                     [*command, f"g{n}", str(is_guarded)],
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
@@ -160,7 +161,7 @@ def test_a_process_survives_a_coordinator_that_comes_back_after_a_timeout(
         wait_for_all()
         os.kill(brokers.brokers[1].pid, signal.SIGCONT)
         for client in clients:
-            client.communicate(timeout=60)
+            client.communicate(timeout=stretched(60))
         assert {client.returncode for client in clients} - {0} == (
             set() if is_guarded else {-signal.SIGABRT}
         )

@@ -20,7 +20,7 @@ from confluent_kafka.admin import (
 
 from tests.e2e.conftest import AnyBroker
 from tests.e2e.waiting import DEADLINE_S
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 TopicFactory = Callable[..., str]
 
@@ -173,12 +173,14 @@ def test_the_topic_id_is_shown_and_changes_with_the_topic(admin: AdminClient) ->
         return str(found.topic_id)
 
     admin.create_topics([ck.admin.NewTopic(name, 1, 1)])[name].result(10)
-    wait_until(lambda: name in admin.list_topics(timeout=10).topics, what="created")
+    wait_until(lambda: name in admin.list_topics(timeout=stretched(10)).topics, what="created")
     first = topic_id()
     admin.delete_topics([name])[name].result(10)
-    wait_until(lambda: name not in admin.list_topics(timeout=10).topics, what="deleted")
+    wait_until(lambda: name not in admin.list_topics(timeout=stretched(10)).topics, what="deleted")
     admin.create_topics([ck.admin.NewTopic(name, 1, 1)])[name].result(10)
-    wait_until(lambda: name in admin.list_topics(timeout=10).topics, what="created again")
+    wait_until(
+        lambda: name in admin.list_topics(timeout=stretched(10)).topics, what="created again"
+    )
 
     assert first != topic_id()
 
@@ -240,7 +242,7 @@ def test_closing_commits_what_was_read(
         first.subscribe([topic])
         assert len(first.consume(5, DEADLINE_S)) == 5
     with closing(ck.Consumer(settings)) as second:
-        [committed] = second.committed([ck.TopicPartition(topic, 0)], timeout=10)
+        [committed] = second.committed([ck.TopicPartition(topic, 0)], timeout=stretched(10))
 
     assert committed.offset == 5
 

@@ -12,6 +12,7 @@ from flowlog.client.settings import ClientSettings
 from tests.e2e.running_worker import read_committed
 from tests.e2e.worker_process import WorkerProcess
 from tests.own_broker import flowlog_broker as flowlog_broker
+from tests.process import Process
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
@@ -51,9 +52,7 @@ def test_no_tick_runs_in_both_versions_and_no_topic_is_left(flowlog_broker, tmp_
     with closing(WorkerProcess(code(1), bootstrap, tmp_path, "old", {})) as old:
         old.start()
         wait_until(ticks, what="a tick", deadline_s=120)
-        with subprocess.Popen(
-            [*program, "rebuild", code(2), "-y", "--keep=0s"], cwd=tmp_path
-        ) as rebuild:
+        with Process([*program, "rebuild", code(2), "-y", "--keep=0s"], cwd=tmp_path) as rebuild:
             try:
                 wait_until(
                     lambda: ticks()[-1][1] == 2 and cron_topics() == {"clock.v2-tick-cron"},

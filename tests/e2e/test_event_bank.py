@@ -22,7 +22,7 @@ from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kafka_broker import single_node
 from tests.e2e.running_worker import read_committed
 from tests.e2e.worker_process import WorkerProcess
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -59,7 +59,9 @@ class Bank:
 
     def flowlog(self, *arguments):
         command = [sys.executable, "-m", "flowlog", *arguments, "-b", self.broker.bootstrap]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=300, cwd=self.folder)
+        done = subprocess.run(
+            command, capture_output=True, text=True, timeout=stretched(300), cwd=self.folder
+        )
         assert done.returncode == 0, done.stderr
 
     def send(self, numbers):

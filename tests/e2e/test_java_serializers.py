@@ -12,6 +12,7 @@ import flowlog as fl
 from tests.e2e.clients import cache
 from tests.e2e.test_registry import AT, OLD_AVRO, Order
 from tests.registry.serving import broker_with_registry
+from tests.waiting import stretched
 
 pytestmark = pytest.mark.kafka
 
@@ -36,7 +37,7 @@ def test_java_and_flowlog_read_each_others_avro_through_a_schema_change(tmp_path
                 cwd=folder,
                 capture_output=True,
                 text=True,
-                timeout=180,
+                timeout=stretched(180),
             )
             assert done.returncode == 0, done.stderr
             return done.stdout.splitlines()

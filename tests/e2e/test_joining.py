@@ -26,6 +26,7 @@ from tests.conformance.connection import RawConnection
 from tests.e2e.kill.faults import METADATA
 from tests.e2e.kill.load import create_topic
 from tests.e2e.kill.scene import PROBES, PRODUCE, PRODUCE_VERSION, produce_request
+from tests.process import Process
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
@@ -198,7 +199,7 @@ def test_a_clean_shutdown_still_counts_after_a_start_that_only_waited(tmp_path: 
 def stop_while_waiting(data_dir: Path, port: int, voters: str) -> None:
     command = [sys.executable, "-m", "flowlog", "broker", "--data-dir", str(data_dir)]
     command += ["--listen", f"127.0.0.1:{port}", "--voters", voters]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as broker:
+    with Process(command, stderr=subprocess.PIPE, text=True) as broker:
         assert broker.stderr is not None
         assert any("waiting for a majority" in line for line in broker.stderr)
         broker.terminate()

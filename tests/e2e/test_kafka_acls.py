@@ -33,7 +33,8 @@ from tests.e2e.kafka_broker import KafkaNode, fetched_distribution
 from tests.e2e.login_node import LOGIN, node_with_logins
 from tests.e2e.running_worker import read_committed
 from tests.e2e.worker_process import WorkerProcess
-from tests.waiting import wait_until
+from tests.process import Process
+from tests.waiting import stretched, wait_until
 
 PAGE = Path(__file__).parents[2] / "docs/operating/workers.md"
 NAMED_TOPICS = ("orders", "rates", "copies")
@@ -148,7 +149,9 @@ def test_the_documented_acls_are_enough_for_each_call(kafka, tmp_path):
     def dlq(*arguments):
         command = [sys.executable, "-m", "flowlog", "-b", kafka.login_address, "-o", "json"]
         command += [f"-X{key}={value}" for key, value in (LOGIN | {"sasl.username": "dlq"}).items()]
-        return json.loads(subprocess.check_output([*command, "dlq", *arguments], timeout=120))
+        return json.loads(
+            subprocess.check_output([*command, "dlq", *arguments], timeout=stretched(120))
+        )
 
     with closing(WorkerProcess(str(file), kafka.login_address, tmp_path, "w", LOGIN)) as worker:
         worker.start()
@@ -184,7 +187,11 @@ def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
 
     def flowlog(*arguments, stdin="", code=0):
         done = subprocess.run(
-            [*program, *arguments], input=stdin, capture_output=True, text=True, timeout=120
+            [*program, *arguments],
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=stretched(120),
         )
         assert done.returncode == code, done.stderr
         return done.stderr if code else done.stdout
@@ -228,7 +235,7 @@ def test_the_documented_acls_are_enough_for_an_apps_whole_life(kafka, tmp_path):
         options = ["-y", "--state-dir", str(tmp_path / "new"), "--http", f"127.0.0.1:{port}"]
         options += ["--keep", "0s"]
         with (tmp_path / "rebuild.log").open("w") as log:
-            rebuild = subprocess.Popen([*program, "app", "rebuild", files[2], *options], stderr=log)
+            rebuild = Process([*program, "app", "rebuild", files[2], *options], stderr=log)
         running.enter_context(rebuild)
         running.callback(rebuild.kill)
         cluster = Cluster(ClientSettings(kafka.bootstrap))

@@ -16,6 +16,7 @@ import pytest
 from tests.e2e.clients.node import PROGRAMS
 from tests.e2e.conftest import AnyBroker
 from tests.e2e.waiting import DEADLINE_S
+from tests.process import Process
 
 TopicFactory = Callable[..., str]
 
@@ -71,7 +72,7 @@ def _consumer(
     node: Mapping[str, str], brokers: str, topic: str, *, group: str
 ) -> Iterator[queue.Queue[dict[str, Any]]]:
     """Run consumer.js; what it prints as JSON comes out of the queue. Ends with SIGTERM."""
-    process = subprocess.Popen(
+    process = Process(
         ["node", str(PROGRAMS / "consumer.js"), brokers, topic, group],
         env=dict(node),
         stdout=subprocess.PIPE,

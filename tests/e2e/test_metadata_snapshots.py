@@ -18,7 +18,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.exactly_once.reading import read_topic
 from tests.e2e.kill.load import client_settings
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 
 @pytest.mark.thorough
@@ -63,7 +63,7 @@ def _check(cluster: ClusterProcess) -> None:
         admin = AdminClient(client_settings(broker.bootstrap))
 
         def knows(admin: AdminClient = admin) -> bool:
-            topics = admin.list_topics(timeout=10).topics
+            topics = admin.list_topics(timeout=stretched(10)).topics
             return list(topics) == ["kept"] and all(
                 len(partition.isrs) == 3 for partition in topics["kept"].partitions.values()
             )

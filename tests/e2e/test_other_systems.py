@@ -40,7 +40,7 @@ from tests.e2e.broker_proxy import (
 )
 from tests.e2e.clients.cache import skip_unless_ci
 from tests.e2e.running_worker import RunningWorker, producing
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 pytestmark = pytest.mark.thorough
 
@@ -97,7 +97,7 @@ def shop(flowlog_broker, proxy, tmp_path):
 
 def flowlog(proxy, *arguments):
     command = [sys.executable, "-m", "flowlog", "-b", proxy.bootstrap, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60)
+    return subprocess.run(command, capture_output=True, text=True, timeout=stretched(60))
 
 
 @contextmanager

@@ -23,7 +23,8 @@ from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.running_worker import producing, read_committed
 from tests.e2e.worker_process import WorkerProcess
 from tests.own_broker import flowlog_broker as flowlog_broker
-from tests.waiting import wait_until
+from tests.process import Process
+from tests.waiting import stretched, wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -69,7 +70,7 @@ class Shop:
         self.bootstrap = bootstrap
         self.folder = folder
         self.sent, self.more_code = 0, ""
-        self._rebuild: subprocess.Popen[str] | None = None
+        self._rebuild: Process | None = None
         self._enough = threading.Event()
         self._thread = threading.Thread(target=self._produce)
 
@@ -81,12 +82,10 @@ class Shop:
     def worker(self, version: int) -> WorkerProcess:
         return WorkerProcess(self.code(version), self.bootstrap, self.folder, f"v{version}", {})
 
-    def rebuild(
-        self, *options: str, verb: str = "rebuild", version: int = 2
-    ) -> subprocess.Popen[str]:
+    def rebuild(self, *options: str, verb: str = "rebuild", version: int = 2) -> Process:
         command = [sys.executable, "-m", "flowlog", "app", verb, self.code(version), "--yes"]
         command += ["-b", self.bootstrap, "--state-dir", str(self.folder / "rebuild"), *options]
-        self._rebuild = subprocess.Popen(
+        self._rebuild = Process(
             command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
         )
         return self._rebuild
@@ -181,7 +180,7 @@ def test_each_record_is_answered_once_and_the_tables_are_the_new_functions(
         rebuild = shop.rebuild("--keep", "0s")
         wait(lambda: shop.step() == "live", what="version 2 live")
         new.start()
-        said, _ = rebuild.communicate(timeout=60)
+        said, _ = rebuild.communicate(timeout=stretched(60))
         assert rebuild.returncode == 0, said
         wait(lambda: "error[APP_REPLACED]: version 2 of" in old.log(), what="the old end")
         wait(answered(new), what="version 2 answering")
@@ -229,7 +228,7 @@ def test_new_failures_keep_the_old_version_until_they_are_accepted(shop: Shop) -
         old.start()
         wait(answered(old), what="version 1 at work")
         before, refused = shop.topics(), shop.rebuild()
-        said, _ = refused.communicate(timeout=120)
+        said, _ = refused.communicate(timeout=stretched(120))
         assert (refused.returncode, "error[REBUILD_FAILURES]" in said) == (1, True), said
         assert "3 in picky (AssertionError)" in said
         assert shop.topics() == {*before, f"{shop.name}.versions"}
@@ -261,7 +260,7 @@ def test_one_table_is_held_compared_and_promoted(shop: Shop, rolls_back: bool) -
         old.start()
         wait(answered(old), what="version 1 at work")
         held = shop.rebuild("--table", "totals", "--hold")
-        said, _ = held.communicate(timeout=120)
+        said, _ = held.communicate(timeout=stretched(120))
         assert (held.returncode, shop.step()) == (0, "building"), said
         assert ["keep", "table", "seconds"] in map(str.split, said.splitlines())
         diff = [sys.executable, "-m", "flowlog", "app", "diff", shop.code(2), "-b", shop.bootstrap]

@@ -26,8 +26,9 @@ from starlette.responses import PlainTextResponse
 import flowlog as fl
 from flowlog.base.ports import free_ports
 from flowlog.registry.errors import RegistryError
+from tests.process import Process
 from tests.registry.serving import Gate, broker_with_registry, generated, serving
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.thorough]
 
@@ -48,7 +49,9 @@ def theirs(broker):
 
 def run(broker, *arguments, text=None, fails=False):
     command = [sys.executable, "-m", "flowlog", *arguments, "-b", broker.bootstrap]
-    done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(
+        command, input=text, capture_output=True, text=True, timeout=stretched(120)
+    )
     assert bool(done.returncode) == fails, done.stderr
     return done.stderr if fails else done.stdout
 
@@ -102,7 +105,10 @@ def test_confluents_avro(broker, theirs):
     shown = run(broker, "consume", "avro", "-e").splitlines()
     assert shown[0] == '{"total":"-1.25","at":"2026-01-02T03:04:05.006000Z"}'
     url, place = f"{broker.registry}/api/v1/record", {"topic": "avro", "partition": 0, "offset": 0}
-    assert json.dumps(shown[0]) in httpx.get(url, params=place, timeout=60, trust_env=False).text
+    assert (
+        json.dumps(shown[0])
+        in httpx.get(url, params=place, timeout=stretched(60), trust_env=False).text
+    )
 
 
 @dataclass
@@ -228,7 +234,7 @@ def test_dev_names_its_registry_to_the_app(tmp_path):
     (tmp_path / "words.py").write_text(DEV_APP)
     broker = SimpleNamespace(bootstrap=f"127.0.0.1:{free_ports(1)[0]}")
     options = "--port", broker.bootstrap.partition(":")[2], "--http", "127.0.0.1:0", "--no-reload"
-    with subprocess.Popen(
+    with Process(
         [sys.executable, "-m", "flowlog", "dev", "words.py", *options], cwd=tmp_path
     ) as dev:
         try:

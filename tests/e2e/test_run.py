@@ -27,6 +27,7 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.running import run_watch
 from flowlog.streams.control.resources.sink_starts import run_of
 from flowlog.streams.errors import ProcessingError, StateError
+from tests.waiting import stretched
 
 pytestmark = pytest.mark.e2e
 
@@ -371,7 +372,7 @@ def test_a_killed_run_goes_on_exactly_once():
     for day in range(1, 11):
         deliver(f"{day:02}.csv", *[(day, 1)] * 3_000)
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
-    died = subprocess.run([sys.executable, "-c", DYING], env=environment, timeout=120)
+    died = subprocess.run([sys.executable, "-c", DYING], env=environment, timeout=stretched(120))
     assert died.returncode == -signal.SIGKILL
     assert shop().run_once(data_dir="data").is_complete
     assert (totals(), sql("select count(*) from sales")) == ([3_000] * 9, [30_000])

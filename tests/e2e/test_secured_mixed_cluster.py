@@ -17,7 +17,7 @@ from flowlog.client.users import UserAdmin
 from tests.broker.gate.users import allow
 from tests.broker.security.secured import Keys
 from tests.e2e.secured_nodes import PLAIN_LINE, SCRAM_LINE, common_settings, secured_node
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 pytestmark = [pytest.mark.kafka, pytest.mark.slow]
 
@@ -115,7 +115,9 @@ def test_users_and_acls_made_on_one_kind_hold_on_both(cluster):
     keys, addresses = cluster
     admin = keys.client(user="admin")
     topics = AdminClient(admin | {"bootstrap.servers": addresses[0]})
-    wait_until(lambda: len(topics.list_topics(timeout=60).brokers) == 2, what="two brokers")
+    wait_until(
+        lambda: len(topics.list_topics(timeout=stretched(60)).brokers) == 2, what="two brokers"
+    )
     for name, here, there in ("carol", *addresses), ("dave", *reversed(addresses)):
         topic = NewTopic(name, 2, replica_assignment=[[1, 2], [2, 1]])
         topics.create_topics([topic], request_timeout=60)[name].result()

@@ -21,7 +21,7 @@ from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import REPLICATED
 from tests.broker.security.secured import Keys
 from tests.broker.security.test_secured_cluster import create
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -79,7 +79,7 @@ class Operator:
             input=PASSWORD,
             capture_output=True,
             text=True,
-            timeout=120,
+            timeout=stretched(120),
             check=False,
         )
         assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"

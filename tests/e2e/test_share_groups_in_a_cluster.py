@@ -16,7 +16,7 @@ from tests.e2e.clients.confluent import ConfluentClient
 from tests.e2e.clients.model import Outgoing
 from tests.e2e.clients.sharing import Ledger, join_share_group
 from tests.e2e.group_config import set_group_config
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -44,7 +44,9 @@ def produce(client: ConfluentClient, count: int) -> None:
 
 def leader_of(cluster: ClusterProcess, topic: str, partition: int) -> BrokerProcess:
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
-    leader: int = admin.list_topics(topic, timeout=10).topics[topic].partitions[partition].leader
+    leader: int = (
+        admin.list_topics(topic, timeout=stretched(10)).topics[topic].partitions[partition].leader
+    )
     return cluster.brokers[leader]
 
 

@@ -14,6 +14,7 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.groups import describe_group
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
+from tests.process import Process
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
@@ -39,7 +40,7 @@ def test_workers_leave_when_their_program_is_killed(tmp_path: Path) -> None:
     with fl.Broker() as broker:
         cluster = Cluster(ClientSettings(bootstrap=broker.bootstrap))
         command = [sys.executable, "-c", SCRIPT, broker.bootstrap, str(tmp_path)]
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        with Process(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
             assert program.stdout is not None
             assert program.stdout.readline() == b"started\n"
             assert len(describe_group(cluster, "short-lived").members) == 2

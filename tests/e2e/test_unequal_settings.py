@@ -11,6 +11,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.kill.load import client_settings
+from tests.waiting import stretched
 
 GROUPS = 8
 
@@ -28,5 +29,7 @@ def test_the_topic_says_how_many_partitions_groups_have(tmp_path: Path) -> None:
             committed = ck.TopicPartition("unread", 0, number)
             with closing(ck.Consumer(settings)) as consumer:
                 consumer.commit(offsets=[committed], asynchronous=False)
-                (found,) = consumer.committed([ck.TopicPartition("unread", 0)], timeout=20)
+                (found,) = consumer.committed(
+                    [ck.TopicPartition("unread", 0)], timeout=stretched(20)
+                )
             assert found.offset == number

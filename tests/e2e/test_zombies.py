@@ -18,6 +18,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.zombies.rounds import fence_again_and_again
+from tests.waiting import stretched
 
 pytestmark = pytest.mark.thorough
 
@@ -62,7 +63,7 @@ def test_a_dead_producer_holds_readers_back_no_longer_than_its_timeout(tmp_path:
         admin = AdminClient(settings)
         admin.create_topics([NewTopic(topic, 1, 1)])[topic].result(10)
         command = [sys.executable, "-c", DIE, broker.bootstrap, topic, str(TIMEOUT_MS)]
-        died = subprocess.run(command, check=False, timeout=30, stdout=subprocess.PIPE)
+        died = subprocess.run(command, check=False, timeout=stretched(30), stdout=subprocess.PIPE)
         died_at = time.monotonic()
         assert died.returncode == -signal.SIGKILL
         producer = ck.Producer(settings)

@@ -8,6 +8,7 @@ import pytest
 import flowlog as fl
 from flowlog.base.ports import free_port
 from tests.examples.test_small_examples import load
+from tests.process import Process
 from tests.servers.postgres import PostgresServer, programs_folder
 from tests.waiting import wait_until
 
@@ -52,7 +53,7 @@ def test_psql_reads_the_ranking_as_the_tables_change(tmp_path, monkeypatch):
         command += ["--listen", "127.0.0.1:0", "--dialect", "postgres"]
         with (
             load("best_sellers").app.running(broker.bootstrap, state_dir=str(tmp_path), http=http),
-            subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as port,
+            Process(command, stdout=subprocess.PIPE, text=True) as port,
         ):
             try:
                 url, first = port.stdout.readline().split()[-1], server.sql(BATCH)

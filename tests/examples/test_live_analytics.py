@@ -11,6 +11,8 @@ import httpx
 import pytest
 import uvicorn
 
+from tests.waiting import stretched
+
 FOLDER = Path(__file__).parents[2] / "examples" / "live_analytics"
 PAGE = "<b>/é</b>\n\ndata: 1"
 
@@ -46,7 +48,7 @@ def test_the_page_gets_all_counts_and_then_each_change(
         thread = threading.Thread(target=server.run, args=([listener],), daemon=True)
         thread.start()
         try:
-            with httpx.Client(base_url=url, timeout=60, trust_env=False) as client:
+            with httpx.Client(base_url=url, timeout=stretched(60), trust_env=False) as client:
                 client.post("/views?wait=true", json={"page": PAGE, "user": "ada"})
                 assert client.get("/totals", params={"page": PAGE}).json() == 1
                 with client.stream("GET", "/live") as live:

@@ -24,7 +24,7 @@ from flowlog.testing.broker_process import BrokerProcess
 from tests.console.api import Api
 from tests.io.test_operating import LOGIN, answer, with_login
 from tests.io.test_repair import Database, OwnSink
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 PROGRAM = """
 import json
@@ -115,7 +115,7 @@ def check_letters_and_commands(tmp_path, settings):
 
         with (
             serving(settings, "127.0.0.1:0", mode="auto") as url,
-            httpx.Client(base_url=url, trust_env=False, timeout=60) as http,
+            httpx.Client(base_url=url, trust_env=False, timeout=stretched(60)) as http,
         ):
             Api(http).get_when(lambda page: page["letters"], "letters", app="cared")
             Api(http).post("letters/replay", execute=True, app="cared", ids=[letters["out"].id])

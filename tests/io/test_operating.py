@@ -13,7 +13,8 @@ import flowlog as fl
 from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from tests.broker.gate.users import GUARDED
-from tests.waiting import wait_until
+from tests.process import Process
+from tests.waiting import stretched, wait_until
 
 pytestmark = pytest.mark.thorough
 
@@ -99,7 +100,7 @@ def flowlog(bootstrap, *arguments):
 
 def answer(bootstrap, *arguments):
     command = flowlog(bootstrap, "-o", "json", *arguments)
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=stretched(120))
     assert done.stdout, done.stderr
     return json.loads(done.stdout)
 
@@ -118,7 +119,7 @@ def test_the_tools_show_an_app_of_connectors_alone_that_runs_in_two_processes(tm
         shop.count_to(40)
 
         def page(path):
-            return httpx.get(f"http://127.0.0.1:{port}{path}", timeout=60)
+            return httpx.get(f"http://127.0.0.1:{port}{path}", timeout=stretched(60))
 
         def is_shown():
             shown = page("/api/v1/app?name=shop").json()
@@ -160,7 +161,7 @@ def test_grant_app_is_enough_for_connectors_and_they_go_on_after_a_rebuild(tmp_p
     def start(stack, *arguments):
         own = "--state-dir", str(tmp_path / "state"), "--http", "127.0.0.1:0"
         command = flowlog(f"127.0.0.1:{login_port}", *login, *arguments, *own)
-        process = stack.enter_context(subprocess.Popen(command))
+        process = stack.enter_context(Process(command))
         stack.callback(process.terminate)
         return process
 

@@ -19,7 +19,7 @@ from flowlog.errors import ConfigError
 from flowlog.io.webhook_source import requests as webhook_requests
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.testing import Numbered
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 BODY = b'{"number": 1}'
 DIGEST = hmac.digest(b"s3cret", BODY, "sha256")
@@ -144,7 +144,7 @@ def test_only_a_webhook_with_a_secret_goes_without_the_token_of_the_port(tmp_pat
     def status(path, bearer):
         headers = {"authorization": f"Bearer {bearer}"}
         url = f"http://{address}{path}"
-        return httpx.post(url, content=BODY, headers=headers, timeout=60).status_code
+        return httpx.post(url, content=BODY, headers=headers, timeout=stretched(60)).status_code
 
     with (
         fl.Broker() as broker,

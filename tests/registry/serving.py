@@ -17,6 +17,7 @@ from flowlog.registry.server.state import State
 from flowlog.registry.server.store import Store
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.web.server import WebServer
+from tests.waiting import stretched
 
 
 class MemoryStore:
@@ -49,7 +50,9 @@ def serving(bootstrap=None, *, wrap=lambda app: app, access=None):
         server = WebServer("127.0.0.1:0", access=access)
         server.start(wrap(RegistryApp(store)))
         stack.callback(server.stop)
-        client = stack.enter_context(httpx.Client(base_url=server.url, timeout=60, trust_env=False))
+        client = stack.enter_context(
+            httpx.Client(base_url=server.url, timeout=stretched(60), trust_env=False)
+        )
         client.url, client.store = server.url, store
         yield client
 

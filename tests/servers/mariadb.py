@@ -13,6 +13,7 @@ from pymysql.constants import CLIENT
 from flowlog.base.ports import free_ports
 from tests.broker.security.secured import Keys
 from tests.e2e.clients.cache import UnavailableError
+from tests.process import Process
 from tests.waiting import wait_until
 
 WAIT_S = 120.0
@@ -79,7 +80,7 @@ class MariaDbServer:
             *_CARELESS_DEFAULTS,
         )
         with (self._folder / "log").open("ab") as log:
-            self._process = subprocess.Popen(command, stdout=log, stderr=log, env=self._environment)
+            self._process = Process(command, stdout=log, stderr=log, env=self._environment)
         wait_until(self._is_ready, what="the database's start", deadline_s=WAIT_S)
 
     def kill(self):

@@ -3,11 +3,11 @@
 import getpass
 import shutil
 import socket
-import subprocess
 from contextlib import suppress
 
 from flowlog.base.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
+from tests.process import Process
 from tests.waiting import wait_until
 
 
@@ -38,7 +38,7 @@ class Mosquitto:
         self.kill()
 
     def start(self):
-        self._process = subprocess.Popen(["mosquitto", "-c", self._config])
+        self._process = Process(["mosquitto", "-c", self._config])
         wait_until(self._listens, what="Mosquitto listening")
 
     def kill(self):

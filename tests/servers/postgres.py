@@ -14,6 +14,7 @@ from typing import Any, Final, Literal, Self
 
 from flowlog.base.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
+from tests.process import Process
 from tests.waiting import wait_until
 
 WAIT_S: Final = 120.0
@@ -70,7 +71,7 @@ class PostgresServer:
             "port": str(self.port),
             "unix_socket_directories": "",
         }
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Process | None = None
 
     def __enter__(self) -> Self:
         self._folder = Path(tempfile.mkdtemp(prefix="flowlog-postgres-"))
@@ -103,7 +104,7 @@ class PostgresServer:
         command = [str(self._programs / "postgres"), "-D", "data"]
         command += [f"--{name}={value}" for name, value in self._settings.items()]
         with (self._folder / "log").open("ab") as log:
-            process = subprocess.Popen(command, stdout=log, stderr=log, **self._as_owner)
+            process = Process(command, stdout=log, stderr=log, **self._as_owner)
         self._process = process
         probe = [self._programs / "pg_isready", "--quiet", "--dbname", self.url]
 

@@ -2,12 +2,12 @@
 
 import json
 import signal
-import subprocess
 
 import httpx
 
 from flowlog.base.ports import free_port
 from tests.e2e.scraping import get
+from tests.process import Process
 from tests.waiting import wait_until
 
 OF_THE_MACHINE = {"FlowlogDiskFilling", "FlowlogSlowDisk", "FlowlogBrokerOverloaded"}
@@ -20,7 +20,7 @@ class Prometheus:
         self._config_file = folder / "prometheus.yml"
         self._config_file.write_text(json.dumps(config))
         self._address = f"127.0.0.1:{free_port()}"
-        self._process = process = subprocess.Popen(
+        self._process = process = Process(
             [
                 "prometheus",
                 "--config.file=prometheus.yml",

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import subprocess
 import tempfile
 from contextlib import closing
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Any, Final, Self
 
 from flowlog.base.ports import free_ports
 from tests.e2e.clients.cache import UnavailableError
+from tests.process import Process
 from tests.waiting import wait_until
 
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"  # As in conftest.py, for use without pytest.
@@ -38,7 +38,7 @@ class S3Server:
             "aws_access_key_id": "tester",
             "aws_secret_access_key": "not-for-any-message",
         }
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Process | None = None
 
     def __enter__(self) -> Self:
         import boto3
@@ -86,7 +86,7 @@ class S3Server:
         command = [self._program, f"-logdir={self._folder}", "server"]
         command += [f"-{name}={value}" for name, value in options.items()]
         with (self._folder / "log").open("ab") as log:
-            self._process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self._folder)
+            self._process = Process(command, stdout=log, stderr=log, cwd=self._folder)
         wait_until(self._is_ready, what="the S3 server's start", deadline_s=WAIT_S)
 
     def kill(self) -> None:

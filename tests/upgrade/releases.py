@@ -14,6 +14,7 @@ import pytest
 from flowlog.base.ports import free_ports
 from flowlog.testing.broker_process import BrokerProcess
 from tests.process import Process
+from tests.waiting import stretched
 
 RELEASES = tuple(Path(__file__).with_name("releases.txt").read_text().split())
 """The released commits, the oldest first. The scripts install those of the same list."""
@@ -50,7 +51,9 @@ def command(release):
 
 def run(*arguments, **options):
     """What a command prints. The command must succeed."""
-    done = subprocess.run(arguments, capture_output=True, text=True, timeout=900, **options)
+    done = subprocess.run(
+        arguments, capture_output=True, text=True, timeout=stretched(900), **options
+    )
     assert done.returncode == 0, done.stdout[-8000:] + done.stderr[-8000:]
     return done.stdout
 
@@ -62,7 +65,7 @@ def flowlog(release, *arguments, **options):
 @contextmanager
 def started(release, *arguments, **options):
     """A command that runs beside the test, and is killed at the end of the block."""
-    with subprocess.Popen([command(release), *arguments], **options) as process:
+    with Process([command(release), *arguments], **options) as process:
         try:
             yield process
         finally:

@@ -33,7 +33,7 @@ from flowlog.web.server import WebServer
 from tests.broker.gate.users import GUARDED, allow, deny
 from tests.broker.security.secured import PASSWORDS, Keys
 from tests.e2e.secured_nodes import PLAIN_LINE, SCRAM_LINE, common_settings, secured_node
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 TOKEN, METRICS = "shared-token-0123456789", "metrics-token-0123456789"
 ACCESS = HttpSettings(token=TOKEN, metrics_token=METRICS, logins="cluster")
@@ -91,7 +91,7 @@ def site(settings):
     server = WebServer("127.0.0.1:0", access=ACCESS, logins=ClusterLogins(settings))
     server.start(APP)
     try:
-        with httpx.Client(base_url=server.url, trust_env=False, timeout=90) as http:
+        with httpx.Client(base_url=server.url, trust_env=False, timeout=stretched(90)) as http:
             yield http
     finally:
         server.stop()

@@ -11,6 +11,7 @@ from flowlog.config.sections import HttpSettings
 from flowlog.web.gate import any_login
 from flowlog.web.metrics import metrics_route
 from flowlog.web.server import WebServer
+from tests.waiting import stretched
 
 
 @pytest.fixture(scope="module")
@@ -20,7 +21,7 @@ def client():
     change = Route("/change", lambda _: Response(), methods=["GET", "POST"])
     server = WebServer("127.0.0.1:0", access=HttpSettings(allow_hosts="proxy.example,localhost,*"))
     server.start(Starlette(routes=[metrics_route(registry, any_login), change]))
-    with httpx.Client(base_url=server.url, trust_env=False, timeout=60) as client:
+    with httpx.Client(base_url=server.url, trust_env=False, timeout=stretched(60)) as client:
         yield client
     server.stop()
 

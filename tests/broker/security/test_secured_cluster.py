@@ -18,7 +18,7 @@ from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.broker.gate.users import allow
 from tests.broker.security.secured import secured_cluster
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 pytestmark = pytest.mark.thorough
 
@@ -42,7 +42,7 @@ def create(admin: AdminClient, topic: str) -> None:
 
 def is_in_sync(settings: dict) -> bool:
     """Whether every partition, of internal topics too, has a leader and three in-sync replicas."""
-    topics = AdminClient(settings).list_topics(timeout=60).topics
+    topics = AdminClient(settings).list_topics(timeout=stretched(60)).topics
     partitions = [one for topic in topics.values() for one in topic.partitions.values()]
     return bool(partitions) and all(one.leader > 0 and len(one.isrs) == 3 for one in partitions)
 
@@ -54,7 +54,9 @@ def test_a_secured_cluster_serves_through_a_crash_and_a_full_restart(tmp_path, k
         admin = AdminClient(settings)
         for topic in "first", "second":
             create(admin, topic)
-        told = {one.id: one.port for one in admin.list_topics(timeout=60).brokers.values()}
+        told = {
+            one.id: one.port for one in admin.list_topics(timeout=stretched(60)).brokers.values()
+        }
         assert told == {node: broker.port for node, broker in cluster.brokers.items()}
         assert commit_and_read(settings, "first", values) == values
         for broker in cluster.brokers.values():
@@ -97,7 +99,7 @@ def test_acls_hold_on_every_broker_through_a_full_restart(tmp_path, keys) -> Non
         for broker in cluster.brokers.values():
             for user, visible in (alice, {"shop-orders"}), (bob, set()):
                 client = AdminClient(user | {"bootstrap.servers": broker.bootstrap})
-                assert client.list_topics(timeout=60).topics.keys() == visible
+                assert client.list_topics(timeout=stretched(60)).topics.keys() == visible
             assert not [line for line in broker.lines if 'denied principal="User:broker"' in line]
         with pytest.raises(KafkaException, match="TOPIC_AUTHORIZATION_FAILED"):
             create(AdminClient(bob), "shop-more")

@@ -22,6 +22,7 @@ from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.client.users import UserAdmin
 from flowlog.errors import ConfigError
+from tests.waiting import stretched
 
 SHA_256 = ScramMechanism.SCRAM_SHA_256
 
@@ -59,7 +60,7 @@ def test_librdkafka_logs_in_with_a_short_salt(secured, keys) -> None:
     admin = AdminClient(settings)
     admin.alter_user_scram_credentials([upsertion("dave", salt=b"salt")])["dave"].result()
     assert AdminClient(settings | {"sasl.username": "dave", "sasl.password": "p"}).list_topics(
-        timeout=30
+        timeout=stretched(30)
     )
 
 

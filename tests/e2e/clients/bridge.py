@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from tests.e2e.clients.model import ClientError
+from tests.process import Process
 
 _CALL_TIMEOUT_S = 60.0
 
@@ -18,7 +19,7 @@ class Bridge:
     """Owns the process. Calls come from one thread; events go to their member's handler."""
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
-        self._process = subprocess.Popen(
+        self._process = Process(
             list(command),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import subprocess
 import tempfile
 import time
 from collections.abc import Mapping
@@ -21,6 +20,7 @@ from tests.e2e.kill.checker import broken_promises
 from tests.e2e.kill.history import History, Outcome
 from tests.e2e.kill.load import PARTITION_COUNT, create_topic
 from tests.e2e.kill.rounds import read_log
+from tests.process import Process
 from tests.waiting import wait_until
 
 DEADLINE_S: Final = 420.0
@@ -37,15 +37,13 @@ class Programs:
 
     def __init__(self) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="flowlog-java-"))
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, Process] = {}
         distribution(Path(os.environ["FLOWLOG_KAFKA_SCRIPT"]), self.folder)
 
     def start(self, name: str, *arguments: str) -> None:
         command = [str(self.folder / "bin" / "kafka-run-class.sh"), *arguments]
         with (self.folder / name).open("wb") as log:
-            self.processes[name] = subprocess.Popen(
-                command, env=QUICK_START, stdout=log, stderr=log
-            )
+            self.processes[name] = Process(command, env=QUICK_START, stdout=log, stderr=log)
 
     def properties(self, settings: Mapping[str, object]) -> str:
         path = self.folder / "client.properties"

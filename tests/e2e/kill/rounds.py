@@ -161,7 +161,7 @@ def _committed(bootstrap: str) -> dict[int, int | None]:
     consumer = ck.Consumer(settings)
     try:
         wanted = [ck.TopicPartition(TOPIC, p) for p in range(PARTITION_COUNT)]
-        found = _until_answered(lambda: consumer.committed(wanted, timeout=10))
+        found = _until_answered(lambda: consumer.committed(wanted, timeout=stretched(10)))
     finally:
         consumer.close()
     return {p.partition: p.offset if p.offset >= 0 else None for p in found}
@@ -171,7 +171,7 @@ def _read_everything(bootstrap: str, history: History) -> Outcome:
     admin = AdminClient(client_settings(bootstrap))
     committed = _committed(bootstrap)
     history.commits.extend(CommitRead(p, offset) for p, offset in committed.items())
-    listed = _until_answered(lambda: admin.list_topics(timeout=10)).topics
+    listed = _until_answered(lambda: admin.list_topics(timeout=stretched(10))).topics
     topics = {
         name: _until_answered(partial(topic_facts, admin, name, len(topic.partitions)))
         for name, topic in listed.items()
@@ -186,7 +186,9 @@ def read_log(bootstrap: str, topic: str, partition: int) -> list[tuple[int, int]
     consumer = ck.Consumer({**client_settings(bootstrap), "group.id": "auditor"})
     target = ck.TopicPartition(topic, partition, 0)
     try:
-        _, end = _until_answered(lambda: consumer.get_watermark_offsets(target, timeout=10))
+        _, end = _until_answered(
+            lambda: consumer.get_watermark_offsets(target, timeout=stretched(10))
+        )
         consumer.assign([target])
         return _read_up_to(consumer, end)
     finally:

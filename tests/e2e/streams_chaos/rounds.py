@@ -228,7 +228,7 @@ def _end(bootstrap: str, topic: str) -> int:
     consumer = Consumer(_consumer(bootstrap))
     try:
         parts = [TopicPartition(topic, number) for number in range(PARTITIONS)]
-        return sum(consumer.get_watermark_offsets(part, timeout=10)[1] for part in parts)
+        return sum(consumer.get_watermark_offsets(part, timeout=stretched(10))[1] for part in parts)
     finally:
         consumer.close()
 

@@ -15,6 +15,7 @@ from tests.e2e.exactly_once.checker import broken_promises
 from tests.e2e.exactly_once.reading import read_topic
 from tests.e2e.waiting import ask_committed
 from tests.e2e.zombies.raw_producer import RawProducer
+from tests.waiting import stretched
 
 TOPIC: Final = "fenced"
 GROUP: Final = "fenced-readers"
@@ -144,7 +145,7 @@ def _end_offset(settings: dict[str, Any], partition: int, isolation: str) -> int
     settings = {**settings, "group.id": GROUP, "isolation.level": isolation}
     with closing(ck.Consumer(settings)) as consumer:
         target = ck.TopicPartition(TOPIC, partition)
-        end: int = consumer.get_watermark_offsets(target, timeout=10)[1]
+        end: int = consumer.get_watermark_offsets(target, timeout=stretched(10))[1]
     return end
 
 

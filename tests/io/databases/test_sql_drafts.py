@@ -12,6 +12,7 @@ import flowlog as fl
 from flowlog.streams.connectors.clearing import DraftLostError
 from tests.io.databases.database import Database, MySqlDatabase
 from tests.io.databases.sinking import opened, run_of, send, write
+from tests.process import Process
 
 OWN = [run_of().id]
 servers = pytest.mark.servers
@@ -255,7 +256,7 @@ def test_a_killed_process_leaves_the_old_rows_and_no_lock(db):
     fill(db)
     code = f"from tests.io.databases.test_sql_drafts import hold_draft; hold_draft({db.url!r})"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([sys.executable, "-c", code], **pipes) as process:
+    with Process([sys.executable, "-c", code], **pipes) as process:
         line = process.stdout.readline()
         process.kill()
     assert (line, rows_of(db)) == (b"written\n", [("old", 1)])

@@ -10,6 +10,7 @@ import pytest
 
 from tests.simulation.commands.planted_bugs import planted_bugs
 from tests.simulation.commands.scenario import PLAN_COUNT
+from tests.waiting import stretched
 
 pytestmark = pytest.mark.thorough
 
@@ -32,7 +33,7 @@ FINDS: Final = {
 def simulate(*arguments: str) -> str:
     command = [sys.executable, "-m", "tests.simulation.commands", "--jobs", "1", *arguments]
     return subprocess.run(
-        command, check=False, stdout=subprocess.PIPE, text=True, timeout=240
+        command, check=False, stdout=subprocess.PIPE, text=True, timeout=stretched(240)
     ).stdout
 
 

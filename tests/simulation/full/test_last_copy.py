@@ -7,10 +7,14 @@ import sys
 
 import pytest
 
+from tests.waiting import stretched
+
 
 def outcomes(*arguments: str) -> list[str]:
     command = [sys.executable, "-m", "tests.simulation.full.last_copy", *arguments]
-    done = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, timeout=240)
+    done = subprocess.run(
+        command, check=True, stdout=subprocess.PIPE, text=True, timeout=stretched(240)
+    )
     return [line.partition(": ")[2] for line in done.stdout.splitlines()]
 
 

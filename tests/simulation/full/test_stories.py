@@ -5,14 +5,18 @@ import sys
 
 import pytest
 
+from tests.waiting import stretched
+
 
 @pytest.mark.thorough
 def test_every_story_ends_well() -> None:
-    subprocess.run([sys.executable, "-m", "tests.simulation.full.stories"], check=True, timeout=240)
+    subprocess.run(
+        [sys.executable, "-m", "tests.simulation.full.stories"], check=True, timeout=stretched(240)
+    )
 
 
 @pytest.mark.thorough
 def test_founders_agree_on_one_random_id() -> None:
     subprocess.run(
-        [sys.executable, "-m", "tests.simulation.full.founding"], check=True, timeout=240
+        [sys.executable, "-m", "tests.simulation.full.founding"], check=True, timeout=stretched(240)
     )

@@ -7,11 +7,13 @@ import sys
 
 import pytest
 
+from tests.waiting import stretched
+
 
 def simulate(*arguments: str) -> str:
     command = [sys.executable, "-m", "tests.simulation.full", "--jobs", "1", *arguments]
     return subprocess.run(
-        command, check=False, stdout=subprocess.PIPE, text=True, timeout=240
+        command, check=False, stdout=subprocess.PIPE, text=True, timeout=stretched(240)
     ).stdout
 
 

@@ -23,10 +23,11 @@ from tests.e2e.clients import cache
 from tests.e2e.worker_process import WorkerProcess
 from tests.frames.logs import cluster_of, write
 from tests.own_broker import flowlog_broker as flowlog_broker
+from tests.process import Process
 from tests.servers.postgres import newest_programs_folder, programs_folder
 from tests.sql.asking import asking
 from tests.sql.postgres.serving import WAIT_S, connect
-from tests.waiting import wait_until
+from tests.waiting import stretched, wait_until
 
 pytestmark = pytest.mark.servers
 
@@ -79,7 +80,7 @@ def shop(flowlog_broker, app, request):
     command = [sys.executable, "-m", "flowlog", "sql", "-b", flowlog_broker.bootstrap]
     command += ["--listen", ":0", "--statement-timeout", f"{WAIT_S}s", "--max-queries", "1"]
     command += ["--dialect", request.param]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+    with Process(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             url = process.stdout.readline().split()[-1]
             schema = "public" if request.param == "postgres" else "main"
@@ -107,7 +108,9 @@ def from_text(cells):
 
 
 def output_of(*command, **options):
-    done = subprocess.run(command, capture_output=True, encoding="utf-8", timeout=600, **options)
+    done = subprocess.run(
+        command, capture_output=True, encoding="utf-8", timeout=stretched(600), **options
+    )
     assert done.returncode == 0, done.stderr
     return done.stdout.splitlines()
 

@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+from tests.waiting import stretched
+
 PROGRAM = """
 import resource, sys, threading, time
 import flowlog as fl
@@ -33,7 +35,7 @@ def test_the_hard_limit_decides_whether_many_stores_open(flowlog_broker, tmp_pat
     arguments = flowlog_broker.bootstrap, f"files-{hard}", tmp_path, str(hard)
     command = [sys.executable, "-c", PROGRAM, *arguments]
     errors = subprocess.run(
-        command, capture_output=True, text=True, timeout=120, check=False
+        command, capture_output=True, text=True, timeout=stretched(120), check=False
     ).stderr
     assert text in errors
     assert "disk" not in errors

@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+from tests.waiting import stretched
+
 PROGRAM = """
 import gc, multiprocessing, os, signal, socket, sys, warnings
 import flowlog as fl
@@ -50,7 +52,10 @@ def test_a_step_can_use_multiprocessing(flowlog_broker, tmp_path) -> None:
     subprocess.run([*command, "topics", "create", "numbers"], check=True, capture_output=True)
     subprocess.run([*command, "produce", "numbers"], input=b"1\n", check=True, capture_output=True)
     done = subprocess.run(
-        [sys.executable, "-c", PROGRAM, bootstrap], cwd=tmp_path, capture_output=True, timeout=120
+        [sys.executable, "-c", PROGRAM, bootstrap],
+        cwd=tmp_path,
+        capture_output=True,
+        timeout=stretched(120),
     )
     assert done.returncode == 0, done.stderr.decode()
 
@@ -78,7 +83,7 @@ print(call)
 
 def test_a_signal_at_any_moment_of_a_wait_sets_the_event() -> None:
     command = [sys.executable, "-c", SIGNAL_AT_EACH_CALL]
-    assert int(subprocess.check_output(command, timeout=60)) > 2
+    assert int(subprocess.check_output(command, timeout=stretched(60))) > 2
 
 
 SIGNAL_IN_ANOTHER_THREAD = """
@@ -93,4 +98,4 @@ with stop_event() as stop:
 
 def test_a_wait_without_a_limit_notices_a_signal_that_another_thread_got() -> None:
     command = [sys.executable, "-c", SIGNAL_IN_ANOTHER_THREAD]
-    assert subprocess.check_output(command, timeout=60) == b"True\n"
+    assert subprocess.check_output(command, timeout=stretched(60)) == b"True\n"

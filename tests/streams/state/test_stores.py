@@ -22,6 +22,7 @@ from flowlog.streams.state.memory import MemoryStore
 from flowlog.streams.state.rocks import RocksStore
 from flowlog.streams.state.rocks_folders import StoreFolders, delete_stores
 from flowlog.streams.state.store import Store, StorePosition, prefix_end
+from tests.process import Process
 
 MakeStore = Callable[[], Store]
 
@@ -132,7 +133,7 @@ def test_a_process_killed_while_it_loads_leaves_the_position_that_belongs_to_the
         "[(s.write(rows(n), StorePosition(n)), print(flush=True)) for n in range(1, 10**6)]"
     )
     command = [sys.executable, "-c", program, str(tmp_path / "store")]
-    child = subprocess.Popen(command, stdout=subprocess.PIPE)
+    child = Process(command, stdout=subprocess.PIPE)
     assert child.stdout is not None
     for _ in range(50):
         assert child.stdout.readline()
@@ -183,7 +184,7 @@ def test_a_small_cache_keeps_all_that_is_not_written_yet() -> None:
     assert cache.get(b"0") == b"newer", "it is asked for again once it was forgotten"
 
 
-def _hold(path: Path) -> subprocess.Popen[str]:
+def _hold(path: Path) -> Process:
     program = (
         "import sys, time; from pathlib import Path;"
         "from flowlog.streams.state.rocks import RocksStore;"
@@ -191,9 +192,7 @@ def _hold(path: Path) -> subprocess.Popen[str]:
         "s = RocksStore(Path(sys.argv[1])); s.write([(b'k', b'v')], StorePosition(5));"
         "print('held', flush=True); time.sleep(60)"
     )
-    child = subprocess.Popen(
-        [sys.executable, "-c", program, str(path)], stdout=subprocess.PIPE, text=True
-    )
+    child = Process([sys.executable, "-c", program, str(path)], stdout=subprocess.PIPE, text=True)
     assert child.stdout is not None
     assert child.stdout.readline().strip() == "held"
     child.stdout.close()

@@ -15,6 +15,7 @@ from flowlog.client.settings import ClientSettings
 from flowlog.streams.control.resources.letters import AppLetters
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.e2e.login_node import LOGIN
+from tests.process import Process
 from tests.upgrade import releases
 from tests.upgrade.shop.orders import OrderTraffic, batch_answer
 from tests.waiting import stretched
@@ -101,7 +102,7 @@ class ShopDeployment:
         output, errors = name.with_suffix(".json"), name.with_suffix(".log")
         program = releases.command(self.release), "-b", self.broker.login_address, *AS_SHOP
         with output.open("w") as stdout, errors.open("w") as stderr:
-            process = subprocess.Popen(
+            process = Process(
                 [*program, "-o", "json", *arguments],
                 cwd=self._folder,
                 env=os.environ | self._variables,

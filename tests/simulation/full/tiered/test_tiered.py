@@ -7,12 +7,16 @@ import sys
 
 import pytest
 
+from tests.waiting import stretched
+
 from .stories import STORIES
 
 
 def run(module: str, *arguments: str) -> list[str]:
     command = [sys.executable, "-m", f"tests.simulation.full.{module}", *arguments]
-    done = subprocess.run(command, check=False, stdout=subprocess.PIPE, text=True, timeout=240)
+    done = subprocess.run(
+        command, check=False, stdout=subprocess.PIPE, text=True, timeout=stretched(240)
+    )
     return done.stdout.splitlines()
 
 

@@ -14,6 +14,7 @@ from flowlog.sql.postgres.dialect import statement
 from flowlog.sql.postgres.dialect.statement import TranslatedStatement
 from tests.frames.logs import START_MS, cluster_of, write
 from tests.own_broker import flowlog_broker as flowlog_broker
+from tests.process import Process
 from tests.sql.asking import asking, rows_of
 from tests.sql.postgres.dialect.comparing import ROWS, START, postgres_with_rows, write_topics
 from tests.sql.postgres.serving import connect, serving
@@ -267,7 +268,7 @@ def test_postgres_fdw_reads_once_in_a_transaction(server, real):
 def test_the_command_keeps_the_released_dialect_and_says_so(flowlog_broker, options):
     command = [sys.executable, "-m", "flowlog", "sql", "-b", flowlog_broker.bootstrap]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-    with subprocess.Popen([*command, "--listen", ":0", *options], **pipes) as process:
+    with Process([*command, "--listen", ":0", *options], **pipes) as process:
         try:
             with psycopg.connect(process.stdout.readline().split()[-1]) as connection:
                 [[half]] = connection.execute("select 7 / 2").fetchall()

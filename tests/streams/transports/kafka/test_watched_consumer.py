@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from tests.e2e.running_worker import producing
+from tests.waiting import stretched
 
 pytestmark = pytest.mark.thorough
 
@@ -47,7 +48,7 @@ ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="needs POSIX timer
 
 def run(code):
     command = [sys.executable, "-c", PROGRAM + code]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60)
+    return subprocess.run(command, capture_output=True, text=True, timeout=stretched(60))
 
 
 @pytest.mark.parametrize(
