@@ -61,7 +61,7 @@ def add_view(
     backfill: bool,
     timing: Timing,
 ) -> Table[Any, Any] | Stream[Any, Any]:
-    """See `App.view`. A view that is refused leaves the app as it was."""
+    """Add a view's steps to the app; see `App.view`. A refused view leaves the app as it was."""
     if checked_name(name, "view") in named_steps(app) or name in app._roots:
         raise TopologyError(
             f"{app.name} already has a step or an input named {name}",
@@ -76,7 +76,7 @@ def add_view(
         builder = Builder(app, name, keep_streams=keep_streams, has_grace=has_grace)
         with _naming(name), _new_steps(app) as added:
             query = plan_of(app, sql, by_name, timing, find)
-            if not may_sort and any(isinstance(one, TableOver) for one in query.plan.walk()):
+            if not may_sort and any(isinstance(node, TableOver) for node in query.plan.walk()):
                 raise UnsupportedSqlError("an OVER does not go by event time", hint="")
             plan = with_empty_totals_excused(with_late_failures(query.plan), name)
             add = add_open_windows if timing.emit == "update" else add_result
@@ -93,7 +93,7 @@ def add_view(
                 causes=causes_of(query.plan),
                 empty_row=empty_row_of(query),
                 has_grace=has_grace,
-                only_reads=all(one.type.is_ordered for one in query.columns),
+                only_reads=all(column.type.is_ordered for column in query.columns),
             )
             for step in steps:
                 step.on_error = policy
@@ -121,7 +121,9 @@ def add_view(
 
 
 def _guessing_times_if_needed(add: Callable[..., T], find: Find, has_grace: bool) -> T:
-    """A view that can do without the times of steps keeps that plan, because it may be stored.
+    """Call `add` with the sources as declared, or else with guessed event times.
+
+    A view that can do without the times of steps keeps that plan, because it may be stored.
 
     But an OVER that could go by such a time does, and does not keep all rows.
     """
@@ -131,9 +133,9 @@ def _guessing_times_if_needed(add: Callable[..., T], find: Find, has_grace: bool
     def guess(name: str) -> Source:
         return with_guessed_time(find(name))
 
-    for one, may_sort in (find, False), (guess, False), (find, True):
+    for finder, may_sort in (find, False), (guess, False), (find, True):
         with suppress(UnsupportedSqlError):
-            return add(one, may_sort=may_sort)
+            return add(finder, may_sort=may_sort)
     return add(guess)
 
 
@@ -148,12 +150,12 @@ def _by_name(functions: GivenFunctions) -> Functions:
         named = dict(functions)
     else:
         listed = [None] if callable(functions) else functions
-        named = {getattr(one, "__name__", ""): one for one in listed}
-    if not all(name.isidentifier() and callable(one) for name, one in named.items()):
+        named = {getattr(function, "__name__", ""): function for function in listed}
+    if not all(name.isidentifier() and callable(function) for name, function in named.items()):
         raise ConfigError(
             "functions= takes functions with names", hint='as in [domain], or {"domain": domain_of}'
         )
-    return {name.lower(): one for name, one in named.items()}
+    return {name.lower(): function for name, function in named.items()}
 
 
 def _time_name(query: Query) -> str:
@@ -163,14 +165,18 @@ def _time_name(query: Query) -> str:
 
 
 def _called(query: Query, functions: Functions) -> tuple[Callable[..., Any], ...]:
-    exprs = (part for node in query.plan.walk() for one in node.expressions for part in one.walk())
-    names = {one.name for one in exprs if isinstance(one, Call) and one.function.is_python}
+    exprs = (
+        part for node in query.plan.walk() for expr in node.expressions for part in expr.walk()
+    )
+    names = {expr.name for expr in exprs if isinstance(expr, Call) and expr.function.is_python}
     return tuple(functions[name] for name in sorted(names))
 
 
 def _refuse_local_times(app: AppCore, query: Query) -> None:
     """The steps go by the records' timestamps, which must be the times that the expressions read."""
-    sources = (x.source for x in query.plan.walk() if isinstance(x, Scan) and _is_utc(x.source))
+    sources = (
+        node.source for node in query.plan.walk() if isinstance(node, Scan) and _is_utc(node.source)
+    )
     for name in {name for source in sources for name in source_topics(source.node())}:
         if (topic := app._topics.get(name)) and topic.timestamp_of is not None:
             topic.timestamp_of = without_local_times(topic.timestamp_of)
@@ -180,31 +186,37 @@ def _is_utc(source: Source) -> bool:
     """Whether its event time cannot be read as local: it has no zone, or a view has read it as UTC."""
     if not source.time_column or source.is_time_guessed:
         return False
-    views = (one.in_view for one in steps_before(source) if one.in_view)
+    views = (step.in_view for step in steps_before(source) if step.in_view)
     return source.types[source.time_column].kind == "timestamp" or not all(
-        x.has_grace for x in views
+        view.has_grace for view in views
     )
 
 
 def _fit_late_topic(steps: list[Node]) -> None:
-    """It has the types of its first step's input. They stay if all its records have that declared type."""
-    writers = [one for one in steps if isinstance(one, OperatorNode) and one.late_topic]
-    values = [serde for one in writers for serde in one.input_serdes if serde]
+    """Widen the types of a new late topic if the steps that write it do not agree on them.
+
+    The topic begins with the types of its first step's input.
+    """
+    writers = [step for step in steps if isinstance(step, OperatorNode) and step.late_topic]
+    values = [serde for writer in writers for serde in writer.input_serdes if serde]
     topic = writers[0].late_topic
     assert topic is not None, "a view with late= has a step that goes by time"
-    if any(one.name != values[0].name or is_packed_row(one) for one in values):
+    if any(serde.name != values[0].name or is_packed_row(serde) for serde in values):
         topic.value_serde = serde_for(dict[str, Any])
-    if any(one.parents[0].key_serde != topic.key_serde for one in writers):
+    if any(writer.parents[0].key_serde != topic.key_serde for writer in writers):
         topic.key_serde = BYTES
 
 
 def _set_backfill(name: str, steps: list[Node]) -> None:
-    """The stores that get the sources' rows begin with the existing ones. The others follow them."""
+    """Mark for a backfill the stores that read the sources directly. The others follow them."""
 
     def reads_a_source(step: Node) -> bool:
-        return any(x not in steps or (not x.has_store and reads_a_source(x)) for x in step.parents)
+        return any(
+            parent not in steps or (not parent.has_store and reads_a_source(parent))
+            for parent in step.parents
+        )
 
-    first = [one for one in steps if isinstance(one, StoreNode) and reads_a_source(one)]
+    first = [step for step in steps if isinstance(step, StoreNode) and reads_a_source(step)]
     if not first:
         raise ConfigError(
             f"view {name} has no store to backfill", hint="give its sink backfill=True instead"
@@ -233,13 +245,13 @@ def _new_steps(app: AppCore) -> Iterator[Callable[[], list[Node]]]:
     def added() -> list[Node]:
         states = (child for step in before if step.events for child in step.children)
         old = {*before, *app._roots.values(), *app._rekeyed_tables.values(), *states}
-        return [one for one in steps_of(app) if one not in old]
+        return [step for step in steps_of(app) if step not in old]
 
     try:
         yield added
     except BaseException:
         for step in before:
-            step.children[:] = [one for one in step.children if one in before]
+            step.children[:] = [child for child in step.children if child in before]
         app._roots, app._rekeyed_tables = roots, rekeyed
         raise
     finally:

@@ -50,13 +50,13 @@ def _is_plain(expr: Expr) -> bool:
 
 def catching(name: str, catch: Callable[[Callable[[], Any]], Any], exprs: Sequence[Expr]) -> Expr:
     """A condition that `catch` decides. It gets a function that computes a tuple of the expressions."""
-    values = "".join(f"{{{at}}}, " for at in range(len(exprs)))
+    values = "".join(f"{{{index}}}, " for index in range(len(exprs)))
     code = f"{{k}}(lambda: ({values}))"
     return Function(name, code, bound=catch, nulls="never", takes_nulls=True).of(exprs, BOOLEAN)
 
 
 def true_or_failing(condition: Expr) -> Expr:
-    """True also for a row for which the condition fails."""
+    """A condition that is true where this one is true or fails."""
     return catching("true or failing", _is_true_or_fails, [condition])
 
 

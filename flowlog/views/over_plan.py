@@ -19,7 +19,9 @@ RANKS: Final = ROW_NUMBER, RANK, DENSE_RANK
 
 @dataclass(frozen=True, slots=True)
 class Pick:
-    """The `bound` of a function such as `lag`, which picks one row of its frame. Its name says the same.
+    """Which row of its frame a function such as `lag` picks.
+
+    This is the `bound` of the function, whose name says the same.
 
     Its arguments are the value, and the default for a frame without that row.
 
@@ -43,13 +45,13 @@ class Span:
         return (self.start or 0) <= 0 <= (self.end or 0)
 
     def text(self) -> str:
-        start, end = ("unbounded" if one is None else one for one in (self.start, self.end))
+        start, end = ("unbounded" if bound is None else bound for bound in (self.start, self.end))
         return f"{self.kind} {start} to {end}"
 
 
 @dataclass(frozen=True, slots=True)
 class OverCall:
-    """One of `RANKS`, which has no span; or an aggregate or a `Pick`.
+    """One function with OVER: an aggregate, a `Pick`, or one of `RANKS`, which has no span.
 
     limit: for a rank, the greatest that is needed. Rows beyond it are left out.
     """
@@ -77,17 +79,23 @@ class TableOver(Unary):
     time_column = None
 
     def line(self, show: Show) -> str:
-        order = ", ".join(show(x.expr) + x.text().removeprefix(x.expr.text()) for x in self.order)
-        calls = ", ".join(one.text(show) for one in self.calls)
+        order = ", ".join(
+            show(key.expr) + key.text().removeprefix(key.expr.text()) for key in self.order
+        )
+        calls = ", ".join(call.text(show) for call in self.calls)
         return f"over all rows of ({', '.join(map(show, self.partition))}) by ({order}): {calls}"
 
     @property
     def expressions(self) -> Sequence[Expr]:
-        return [*self.partition, *(x.expr for x in self.order), *(x.call for x in self.calls)]
+        return [
+            *self.partition,
+            *(key.expr for key in self.order),
+            *(over_call.call for over_call in self.calls),
+        ]
 
     @property
     def columns(self) -> tuple[Column, ...]:
-        return *self.input.columns, *(one.column for one in self.calls)
+        return *self.input.columns, *(call.column for call in self.calls)
 
     @property
     def most_rows(self) -> float:

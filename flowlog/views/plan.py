@@ -43,7 +43,7 @@ class Plan:
         raise NotImplementedError
 
     def line(self, show: Show) -> str:
-        """All that its results depend on, apart from its inputs. Stored plans hold this text."""
+        """The node's line in a stored plan: all that its results depend on, apart from its inputs."""
         raise NotImplementedError
 
     @property
@@ -58,7 +58,7 @@ class Plan:
     @property
     def only_grows(self) -> bool:
         """Whether no row is ever changed or taken back, as in a stream."""
-        return all(one.only_grows for one in self.inputs)
+        return all(child.only_grows for child in self.inputs)
 
     @property
     def time_column(self) -> Ref | None:
@@ -72,13 +72,13 @@ class Plan:
 
     @property
     def streams(self) -> tuple[str, ...]:
-        """The streams for each of whose records it may have a row, so that no store can bound it."""
-        return tuple(name for one in self.inputs for name in one.streams)
+        """The streams for which it may have one row per record, so that no store can bound it."""
+        return tuple(name for child in self.inputs for name in child.streams)
 
     @property
     def has_copies(self) -> bool:
         """Whether several of its rows may have one identity, as equal records of a stream have."""
-        return any(one.has_copies for one in self.inputs)
+        return any(child.has_copies for child in self.inputs)
 
     @property
     def most_rows(self) -> float:
@@ -92,13 +92,13 @@ class Plan:
     @cached_property
     def outer_refs(self) -> frozenset[Ref]:
         """The columns that it reads from an enclosing query."""
-        read = refs(self.expressions).union(*(one.outer_refs for one in self.inputs))
-        return frozenset(read.difference(*(one.refs for one in self.inputs)))
+        read = refs(self.expressions).union(*(child.outer_refs for child in self.inputs))
+        return frozenset(read.difference(*(child.refs for child in self.inputs)))
 
     def walk(self) -> Iterator[Plan]:
         yield self
-        for one in self.inputs:
-            yield from one.walk()
+        for child in self.inputs:
+            yield from child.walk()
 
     def map_inputs(self, rewrite: Callable[[Plan], Plan]) -> Self:
         return self.with_inputs(*map(rewrite, self.inputs))
@@ -135,7 +135,8 @@ class Scan(Plan):
 
     def line(self, show: Show) -> str:
         types = (
-            f"{x.name} {x.type.text()}" + " not null" * (not x.type.nullable) for x in self.read
+            f"{column.name} {column.type.text()}" + " not null" * (not column.type.nullable)
+            for column in self.read
         )
         return f"{'table' if self.source.is_table else 'stream'} {self.label}({', '.join(types)})"
 
@@ -149,8 +150,8 @@ class Scan(Plan):
 
     @property
     def time_column(self) -> Ref | None:
-        found = self.label, self.source.time_column
-        return found if found in self.refs else None
+        time_ref = self.label, self.source.time_column
+        return time_ref if time_ref in self.refs else None
 
     @property
     def key(self) -> Key | None:
@@ -234,8 +235,8 @@ class Mapped(Unary):
     @property
     def key(self) -> Key | None:
         key = self.input.key
-        is_kept = key is not None and all(one in self.passed for one in key)
-        return tuple(self.passed[one] for one in key or ()) if is_kept else None
+        is_kept = key is not None and all(key_ref in self.passed for key_ref in key)
+        return tuple(self.passed[key_ref] for key_ref in key or ()) if is_kept else None
 
     @property
     def most_rows(self) -> float:
@@ -244,7 +245,11 @@ class Mapped(Unary):
     @cached_property
     def passed(self) -> dict[Ref | None, Ref]:
         """For each column of the input that it passes on unchanged, its first such column."""
-        return {ref(x): ref(column) for column, x in self.outputs[::-1] if isinstance(x, Column)}
+        return {
+            ref(expr): ref(column)
+            for column, expr in self.outputs[::-1]
+            if isinstance(expr, Column)
+        }
 
 
 @dataclass(frozen=True, eq=False)
@@ -277,7 +282,9 @@ class Aggregate(Unary):
     streams = ()
 
     def line(self, show: Show) -> str:
-        groups = (_listed([one], show) + " or null" * one[0].type.nullable for one in self.groups)
+        groups = (
+            _listed([group], show) + " or null" * group[0].type.nullable for group in self.groups
+        )
         return f"group by ({', '.join(groups)}) with ({_listed(self.aggregates, show)})"
 
     @property
@@ -295,13 +302,15 @@ class Aggregate(Unary):
     @property
     def most_rows(self) -> float:
         values = [value for _, value in self.groups if not is_constant(value)]
-        count = prod(2 + x.type.nullable if x.type.kind == "boolean" else inf for x in values)
+        count = prod(
+            2 + value.type.nullable if value.type.kind == "boolean" else inf for value in values
+        )
         return min(count, self.input.most_rows) if values else 1
 
 
 @dataclass(frozen=True, eq=False)
 class Join(Plan):
-    """Rows match if each pair of `equal` is equal, and all conditions are true.
+    """A join, whose rows match if each pair of `equal` is equal and all conditions are true.
 
     Until the rewrites, all are `conditions`, and the right side may read the columns of the left one.
     "scalar" is for a subquery that gives one row for each left row; no such join is left afterwards.
@@ -323,7 +332,7 @@ class Join(Plan):
         return replace(self, left=inputs[0], right=inputs[1])
 
     def line(self, show: Show) -> str:
-        pairs = ", ".join(f"{show(one)} = {show(other)}" for one, other in self.equal)
+        pairs = ", ".join(f"{show(left)} = {show(right)}" for left, right in self.equal)
         rest = f" where {_all(self.conditions, show)}" if self.conditions else ""
         return f"{self.how} join on {pairs}{rest}"
 
@@ -333,7 +342,7 @@ class Join(Plan):
 
     @property
     def expressions(self) -> Sequence[Expr]:
-        return [*(one for pair in self.equal for one in pair), *self.conditions]
+        return [*(expr for pair in self.equal for expr in pair), *self.conditions]
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
@@ -370,7 +379,9 @@ class Join(Plan):
         if self.equal == ONE_KEY:
             return self.inputs[side].most_rows == 1
         key, values = self.inputs[side].key, (_compared(pair[side]) for pair in self.equal)
-        return key is not None and {ref(x) for x in values if isinstance(x, Column)} >= {*key}
+        return key is not None and {
+            ref(value) for value in values if isinstance(value, Column)
+        } >= {*key}
 
 
 @dataclass(frozen=True, eq=False)
@@ -396,7 +407,7 @@ class Union(Plan):
 
     @property
     def expressions(self) -> Sequence[Expr]:
-        return [one for row in self.picks for one in row]
+        return [expr for row in self.picks for expr in row]
 
     @property
     def columns(self) -> tuple[Column, ...]:
@@ -406,13 +417,16 @@ class Union(Plan):
     def time_column(self) -> Ref | None:
         for column, *values in zip(self.results, *self.picks, strict=True):
             pairs = zip(values, self.branches, strict=True)
-            if all(isinstance(x, Column) and ref(x) == one.time_column for x, one in pairs):
+            if all(
+                isinstance(value, Column) and ref(value) == branch.time_column
+                for value, branch in pairs
+            ):
                 return ref(column)
         return None
 
     @property
     def most_rows(self) -> float:
-        return sum(one.most_rows for one in self.branches)
+        return sum(branch.most_rows for branch in self.branches)
 
 
 @dataclass(frozen=True, eq=False)
@@ -432,14 +446,14 @@ class Top(Unary):
     streams = ()
 
     def line(self, show: Show) -> str:
-        order = (show(x.expr) + x.text().removeprefix(x.expr.text()) for x in self.order)
+        order = (show(key.expr) + key.text().removeprefix(key.expr.text()) for key in self.order)
         rank = "" if self.rank is None else f" numbered as {show(self.rank)}"
         partition = ", ".join(map(show, self.partition))
         return f"top {self.size} of ({partition}) by ({', '.join(order)}){rank}"
 
     @property
     def expressions(self) -> Sequence[Expr]:
-        return [*self.partition, *(one.expr for one in self.order)]
+        return [*self.partition, *(key.expr for key in self.order)]
 
     @property
     def columns(self) -> tuple[Column, ...]:
@@ -447,7 +461,7 @@ class Top(Unary):
 
     @property
     def key(self) -> Key | None:
-        plain = [ref(one) for one in self.partition if isinstance(one, Column)]
+        plain = [ref(expr) for expr in self.partition if isinstance(expr, Column)]
         is_one_each = self.size == 1 and 0 < len(plain) == len(self.partition)
         return tuple(dict.fromkeys(plain)) if is_one_each else self.input.key
 
@@ -478,7 +492,9 @@ class Unnested(Unary):
 
     @property
     def columns(self) -> tuple[Column, ...]:
-        return *(one for one in self.input.columns if ref(one) not in self.dropped), self.item
+        return *(
+            column for column in self.input.columns if ref(column) not in self.dropped
+        ), self.item
 
     @property
     def time_column(self) -> Ref | None:
@@ -499,7 +515,7 @@ class Unnested(Unary):
 
 def filtered(plan: Plan, conditions: Iterable[Expr]) -> Plan:
     """A `Filter`, if there is a condition."""
-    parts = tuple(dict.fromkeys(part for one in conditions for part in conjuncts(one)))
+    parts = tuple(dict.fromkeys(part for condition in conditions for part in conjuncts(condition)))
     return Filter(plan, parts) if parts else plan
 
 
@@ -507,7 +523,9 @@ def projected(plan: Plan, outputs: Iterable[Output]) -> Project:
     """A `Project`, which takes the place of one directly below it."""
     if isinstance(plan, Project):
         values = by_ref(plan.outputs)
-        return Project(plan.input, tuple((one, inlined(expr, values)) for one, expr in outputs))
+        return Project(
+            plan.input, tuple((column, inlined(expr, values)) for column, expr in outputs)
+        )
     return Project(plan, tuple(outputs))
 
 
@@ -517,15 +535,18 @@ def is_total(plan: Plan) -> bool:
 
 
 def constant_rows(plan: Plan) -> list[dict[Ref, Expr]]:
-    """Empty unless it is VALUES, or select lists and unions of them."""
+    """The rows of VALUES, or of select lists and unions over them; empty for any other plan."""
     if isinstance(plan, Values):
         return [by_ref(zip(plan.results, row, strict=True)) for row in plan.rows]
     if not isinstance(plan, Project | Union):
         return []
     picks = plan.picks if isinstance(plan, Union) else (plan.expressions,)
-    branches = [constant_rows(one) for one in plan.inputs]
+    branches = [constant_rows(child) for child in plan.inputs]
     return [
-        {ref(x): inlined(value, row) for x, value in zip(plan.columns, values, strict=True)}
+        {
+            ref(column): inlined(value, row)
+            for column, value in zip(plan.columns, values, strict=True)
+        }
         for rows, values in zip(branches, picks, strict=True)
         for row in rows
         if all(branches)
@@ -536,11 +557,16 @@ def reusable(plan: Plan, namer: Namer) -> Plan:
     """The same rows and columns, for several places in a plan. Its stores are then there only once."""
     if plan.outer_refs or not _ends_in_stores(plan):
         return plan
-    return Shared(plan, tuple((one, one) for one in plan.columns), namer.label("shared rows"))
+    return Shared(
+        plan, tuple((column, column) for column in plan.columns), namer.label("shared rows")
+    )
 
 
 def _ends_in_stores(plan: Plan) -> bool:
-    """For a backfill, the steps between a table and a store must serve no other store."""
+    """Whether all its rows come from the view's own stores, and none straight from a source.
+
+    For a backfill, the steps between a table and a store must serve no other store.
+    """
     if isinstance(plan, Filter | Project | Union):
         return all(map(_ends_in_stores, plan.inputs))
     return bool(plan.inputs)
@@ -557,7 +583,7 @@ def _all(conditions: Sequence[Expr], show: Show) -> str:
     return (
         show(conditions[0])
         if len(conditions) == 1
-        else " and ".join(f"({show(x)})" for x in conditions)
+        else " and ".join(f"({show(condition)})" for condition in conditions)
     )
 
 

@@ -20,29 +20,39 @@ def plan_text(query: Query) -> str:
     """A line for each node, with its inputs indented below it."""
     writer = _Writer()
     named = zip(query.names, query.columns, strict=True)
-    results = (f"{writer.show(one)} as {name} {one.type.text()}" for name, one in named)
+    results = (f"{writer.show(column)} as {name} {column.type.text()}" for name, column in named)
     head = f"plan {PLAN_FORMAT}: {', '.join(results)}; {_kind(query.plan, writer.show)}"
     return "\n".join([head, *writer.lines(query.plan, 1)])
 
 
 def _kind(plan: Plan, show: Show) -> str:
-    """A key that may be NULL has other bytes."""
+    """Say whether the result is a stream or a table, and by which key.
+
+    The text marks a key that may be NULL, because such a key has other bytes.
+    """
     if plan.only_grows or plan.key is None:
         return "a stream" if plan.only_grows else "a table by opaque keys"
-    columns = {ref(one): one for one in plan.columns}
-    parts = (show(columns[x]) + " or null" * columns[x].type.nullable for x in plan.key)
+    columns = {ref(column): column for column in plan.columns}
+    parts = (
+        show(columns[key_ref]) + " or null" * columns[key_ref].type.nullable for key_ref in plan.key
+    )
     return f"a table by ({', '.join(parts)})"
 
 
 class _Writer:
-    """Computed columns are numbered as they appear, so the order in which they were made is not shown."""
+    """Writes the lines of a plan.
+
+    Computed columns are numbered as they appear, so the order in which they were made is not shown.
+    """
 
     def __init__(self) -> None:
         self._names: dict[Ref, str] = {}
         self._shared: set[str] = set()
 
     def show(self, expr: Expr) -> str:
-        return expr.substitute({x: self._numbered(x) for x in expr.columns() if not x.table}).text()
+        return expr.substitute(
+            {column: self._numbered(column) for column in expr.columns() if not column.table}
+        ).text()
 
     def lines(self, plan: Plan, depth: int) -> Iterator[str]:
         yield "  " * depth + plan.line(self.show)
@@ -50,8 +60,8 @@ class _Writer:
             if plan.label in self._shared:
                 return
             self._shared.add(plan.label)
-        for one in plan.inputs:
-            yield from self.lines(one, depth + 1)
+        for child in plan.inputs:
+            yield from self.lines(child, depth + 1)
 
     def _numbered(self, column: Column) -> Column:
         return Column(self._names.setdefault(ref(column), f"c{len(self._names) + 1}"), column.type)

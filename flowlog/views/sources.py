@@ -22,13 +22,13 @@ KEY: Final = "_key"
 
 
 def has_exact_values(kind: SqlType) -> bool:
-    """Whether keys of this type that differ in their bytes are never equal, as 1.5 and 1.50 are."""
+    """Whether equal keys of this type always have equal bytes, unlike 1.5 and 1.50."""
     return kind.kind in ("varchar", "blob", "bigint", "boolean", "uuid", "date")
 
 
 @dataclass(frozen=True, eq=False)
 class Source:
-    """A table or a stream.
+    """A table or a stream that a view can read.
 
     node: gives its step. For a topic or an aggregate, that call may add it to the app.
     time_column: the column that is the event time of a stream; "" if there is none.
@@ -63,8 +63,10 @@ class Source:
 
     @property
     def types(self) -> dict[str, SqlType]:
-        """Of its columns, with `_key` as the last. A record of a stream may have no key."""
-        fields = {one.name: one.type for one in columns_of(self.declared) if one.name != KEY}
+        """The types of its columns, with `_key` as the last. A record of a stream may have no key."""
+        fields = {
+            column.name: column.type for column in columns_of(self.declared) if column.name != KEY
+        }
         return fields | {KEY: self.record_key.type.or_null(not self.is_table)}
 
 
@@ -85,59 +87,71 @@ def named_steps(app: AppCore) -> dict[str, Node]:
 
 
 def find_source(app: AppCore, name: str) -> Source:
-    """As in SQL, the case of the name does not matter.
+    """Find the step or topic with this name. As in SQL, its case does not matter.
 
     Raises:
         UnsupportedSqlError: there is none, or views cannot read it.
     """
     steps = named_steps(app)
     known = list(dict.fromkeys([*steps, *app.topics]))
-    found = [name] if name in known else [one for one in known if one.lower() == name.lower()]
-    if len(found) != 1:
-        close = " or ".join(f'"{one}"' for one in found or get_close_matches(name, known, n=1))
+    matches = (
+        [name] if name in known else [other for other in known if other.lower() == name.lower()]
+    )
+    if len(matches) != 1:
+        close = " or ".join(
+            f'"{match}"' for match in matches or get_close_matches(name, known, n=1)
+        )
         raise UnsupportedSqlError(
             f"{app.name} has no topic, table or view {name}",
             hint=f"did you mean {close}?"
             if close
             else "declare it before the view, with app.topic or app.table",
         )
-    if (step := steps.get(found[0])) is None:
-        return _of_topic(app, found[0])
+    if (step := steps.get(matches[0])) is None:
+        return _of_topic(app, matches[0])
     if (view := step.in_view) is None:
         return _of_step(step)
-    causes = tuple(find_source(app, one) for one in view.causes)
+    causes = tuple(find_source(app, cause) for cause in view.causes)
     return replace(_of_step(step), causes=causes, empty_row=view.empty_row)
 
 
 def with_guessed_time(source: Source) -> Source:
-    """A function's results have the event time of its input, and usually a field that shows it.
+    """The source, with a guess at its event time column if it declares none.
+
+    A function's results have the event time of its input, and usually a field that shows it.
 
     That is the field with the name that `ts=` has on the way there, or else the only `datetime`.
     """
     if source.is_table or source.time_column:
         return source
     steps = steps_before(source)
-    readers = [topic.timestamp_of for x in steps if (topic := x.read_topic) and topic.timestamp_of]
-    if not readers or all(one.in_view or one.read_topic for one in steps):
+    readers = [
+        topic.timestamp_of for step in steps if (topic := step.read_topic) and topic.timestamp_of
+    ]
+    if not readers or all(step.in_view or step.read_topic for step in steps):
         return source
-    names = [ts_as_written(one) for one in readers]
-    fields = [one for one in columns_of(source.declared) if one.attribute]
-    moments = [one for one in fields if one.type.kind == "timestamptz"]
-    named = [x for x in fields if x.attribute in names and (x in moments or x.type.is_integer)]
-    if len(found := named or moments) != 1:
+    names = [ts_as_written(reader) for reader in readers]
+    fields = [column for column in columns_of(source.declared) if column.attribute]
+    moments = [field for field in fields if field.type.kind == "timestamptz"]
+    named = [
+        field
+        for field in fields
+        if field.attribute in names and (field in moments or field.type.is_integer)
+    ]
+    if len(candidates := named or moments) != 1:
         return source
-    return replace(source, time_column=found[0].name, is_time_guessed=True)
+    return replace(source, time_column=candidates[0].name, is_time_guessed=True)
 
 
 def steps_before(source: Source) -> set[Node]:
-    """Its own step, and all that its records have passed."""
-    return reachable([source.node()], lambda one: one.parents)
+    """The source's own step, and all steps that its records have passed."""
+    return reachable([source.node()], lambda step: step.parents)
 
 
 def _of_topic(app: AppCore, name: str) -> Source:
     topic = app.topics[name]
     key_serde = plain_of(topic.key_serde_or_text)
-    is_table = any(one._topic is topic for one in app._topic_tables)
+    is_table = any(table._topic is topic for table in app._topic_tables)
     if is_table or isinstance(app._roots.get(name), StoreNode):
         declared = _declared(name, rows_of(topic.value_serde))
         return Source(name, True, declared, key_serde, lambda: app._table_of(topic))
@@ -148,7 +162,7 @@ def _of_topic(app: AppCore, name: str) -> Source:
         )
     declared = _declared(name, plain_of(topic.value_serde))
     ts = None if topic.timestamp_of is None else ts_as_written(topic.timestamp_of)
-    time = next((one.name for one in columns_of(declared) if one.attribute == ts), "")
+    time = next((column.name for column in columns_of(declared) if column.attribute == ts), "")
     return Source(name, False, declared, key_serde, topic._as_node, time)
 
 

@@ -21,7 +21,7 @@ class Namer:
         self._counts = Counter[str]()
 
     def label(self, name: str) -> str:
-        """The name itself at first, and then with a number."""
+        """A unique label: the name itself at first, and then with a number."""
         self._counts[name] += 1
         return name if self._counts[name] == 1 else f"{name} {self._counts[name]}"
 
@@ -34,7 +34,9 @@ def title_of(expr: Expr) -> str:
     """A name for its values that the user recognises."""
     if isinstance(expr, Column):
         return expr.title or expr.name or "value"
-    titled = {one: Column(one.title, one.type) for one in expr.columns() if one.title}
+    titled = {
+        column: Column(column.title, column.type) for column in expr.columns() if column.title
+    }
     return expr.substitute(titled).text()
 
 
@@ -43,7 +45,7 @@ def ref(column: Column) -> Ref:
 
 
 def refs(exprs: Iterable[Expr]) -> set[Ref]:
-    """The columns that they read."""
+    """The columns that these expressions read."""
     return {ref(column) for expr in exprs for column in expr.columns()}
 
 
@@ -53,7 +55,9 @@ def by_ref(outputs: Iterable[Output]) -> dict[Ref, Expr]:
 
 def inlined(expr: Expr, values: Mapping[Ref, Expr]) -> Expr:
     """The expression with these values in place of their columns."""
-    return expr.substitute({one: values[ref(one)] for one in expr.columns() if ref(one) in values})
+    return expr.substitute(
+        {column: values[ref(column)] for column in expr.columns() if ref(column) in values}
+    )
 
 
 def or_null(column: Column) -> Column:
@@ -65,9 +69,9 @@ def is_call(expr: Expr, *names: str) -> TypeGuard[Call]:
 
 
 def aggregates_in(exprs: Iterable[Expr]) -> list[Call]:
-    """Each once, from left to right."""
-    calls = (one for expr in exprs for one in expr.walk() if isinstance(one, Call))
-    return list(dict.fromkeys(one for one in calls if one.function.is_aggregate))
+    """The calls of aggregates in these expressions, each once, from left to right."""
+    calls = (part for expr in exprs for part in expr.walk() if isinstance(part, Call))
+    return list(dict.fromkeys(called for called in calls if called.function.is_aggregate))
 
 
 def joined(name: str, conditions: Sequence[Expr]) -> Expr:
@@ -85,9 +89,9 @@ def conjuncts(condition: Expr) -> Iterator[Expr]:
         for part in condition.args:
             yield from conjuncts(part)
     elif is_call(condition, "or"):
-        branches = [list(conjuncts(one)) for one in condition.args]
-        common = [one for one in branches[0] if all(one in other for other in branches)]
-        rests = [[one for one in branch if one not in common] for branch in branches]
+        branches = [list(conjuncts(arg)) for arg in condition.args]
+        common = [part for part in branches[0] if all(part in other for other in branches)]
+        rests = [[part for part in branch if part not in common] for branch in branches]
         yield from common
         if all(rests):
             yield joined("or", [joined("and", rest) for rest in rests])
@@ -96,9 +100,9 @@ def conjuncts(condition: Expr) -> Iterator[Expr]:
 
 
 def equated(condition: Expr, left: Set[Ref], right: Set[Ref]) -> tuple[Expr, Expr] | None:
-    """If it equates a value of the left columns with one of the right columns, those two."""
+    """The left and the right value of an equality between the two sides; else None."""
     if is_call(condition, "="):
-        for one, other in condition.args, condition.args[::-1]:
-            if set() < refs([one]) <= left and set() < refs([other]) <= right:
-                return one, other
+        for first, second in condition.args, condition.args[::-1]:
+            if set() < refs([first]) <= left and set() < refs([second]) <= right:
+                return first, second
     return None

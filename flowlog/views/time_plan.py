@@ -65,14 +65,18 @@ class Hops:
     count: int = 1
 
     def text(self, show: Show) -> str:
-        one = self.bucket
-        width = f"{one.months} months" if one.months else f"{one.size_ms} ms from {one.offset_ms}"
+        bucket = self.bucket
+        width = (
+            f"{bucket.months} months"
+            if bucket.months
+            else f"{bucket.size_ms} ms from {bucket.offset_ms}"
+        )
         return f"windows of {self.count} times {width}"
 
 
 @dataclass(frozen=True, slots=True)
 class Sessions:
-    """A session ends before a pause of more than `gap_ms`."""
+    """Session windows, each of which ends before a pause of more than `gap_ms`."""
 
     time: Expr
     gap_ms: int
@@ -121,7 +125,7 @@ class Windows(Unary):
     @property
     def columns(self) -> tuple[Column, ...]:
         columns = *self.by_groups.columns, *(column for column, _ in self.edges)
-        return tuple(one for one in columns if self.kept is None or ref(one) in self.kept)
+        return tuple(column for column in columns if self.kept is None or ref(column) in self.kept)
 
     @property
     def only_grows(self) -> bool:
@@ -162,7 +166,9 @@ class TimeJoin(Plan):
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
-        return tuple(x for x in self.join.columns if self.kept is None or ref(x) in self.kept)
+        return tuple(
+            column for column in self.join.columns if self.kept is None or ref(column) in self.kept
+        )
 
     @property
     def time_column(self) -> Ref | None:
@@ -177,7 +183,7 @@ class TimeJoin(Plan):
 
 @dataclass(frozen=True, eq=False)
 class IntervalJoin(TimeJoin):
-    """The right record is from `lower_ms` to `upper_ms` later than the left one, both inclusive."""
+    """A join whose right record is `lower_ms` to `upper_ms` later than the left, both inclusive."""
 
     lower_ms: int
     upper_ms: int
@@ -188,7 +194,7 @@ class IntervalJoin(TimeJoin):
 
 @dataclass(frozen=True, eq=False)
 class AsOf(TimeJoin):
-    """Each left record with the latest right one up to its time."""
+    """An ASOF JOIN: each left record with the latest right one up to its time."""
 
     @property
     def streams(self) -> tuple[str, ...]:
@@ -200,7 +206,11 @@ class AsOf(TimeJoin):
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """The current row and so many earlier rows or milliseconds; all if `size` is None. Or one earlier row."""
+    """The rows that an OVER on a stream reads.
+
+    For "rows" and "range", these are the current row and `size` earlier rows or milliseconds, or
+    all earlier rows if `size` is None. For "lag", it is the one row that is `size` rows earlier.
+    """
 
     kind: Literal["rows", "range", "lag"]
     size: int | None
@@ -217,7 +227,9 @@ class Over(Unary):
     timing: Timing
 
     def line(self, show: Show) -> str:
-        order = ", ".join(show(x.expr) + x.text().removeprefix(x.expr.text()) for x in self.order)
+        order = ", ".join(
+            show(key.expr) + key.text().removeprefix(key.expr.text()) for key in self.order
+        )
         outputs = ", ".join(f"{show(expr)} as {show(column)}" for column, expr in self.outputs)
         size = "unbounded" if self.frame.size is None else self.frame.size
         over = f"({', '.join(map(show, self.partition))}) by ({order}) {self.frame.kind} {size}"
@@ -225,7 +237,11 @@ class Over(Unary):
 
     @property
     def expressions(self) -> Sequence[Expr]:
-        return [*self.partition, *(x.expr for x in self.order), *(x for _, x in self.outputs)]
+        return [
+            *self.partition,
+            *(key.expr for key in self.order),
+            *(expr for _, expr in self.outputs),
+        ]
 
     @property
     def columns(self) -> tuple[Column, ...]:
@@ -240,5 +256,5 @@ class Over(Unary):
 
 
 def duration_text(ms: int) -> str:
-    """For the bound of a store."""
+    """A duration as text, for the bound of a store."""
     return to_text(max(ms, 0))

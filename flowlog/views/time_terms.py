@@ -17,7 +17,7 @@ _MONDAY_MS: Final = 946_857_600_000
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """A column. `is_fine`: it may have microseconds, which an event time has not."""
+    """A column as a term of a `Sum`. If it `is_fine`, it may have microseconds, unlike event time."""
 
     column: Ref
     is_fine: bool = False
@@ -38,7 +38,7 @@ Sum = dict[Value | Bucket | None, Fraction]
 
 
 def sum_of(expr: Expr) -> Sum | None:
-    """None if it is no such sum."""
+    """The expression as a `Sum` of columns, buckets and a constant; None if it is no such sum."""
     if not (expr.type.is_integer or expr.type.kind in ("timestamp", "timestamptz", "interval")):
         return None
     if isinstance(expr, Column):
@@ -51,7 +51,7 @@ def sum_of(expr: Expr) -> Sum | None:
         return _bucket(expr)
     if not is_call(expr, "+", "-", "*", "//", "%", "epoch_ms", IMPLICIT_CAST):
         return None
-    parts = [part for one in expr.args if (part := sum_of(one)) is not None]
+    parts = [part for arg in expr.args if (part := sum_of(arg)) is not None]
     if len(parts) < len(expr.args):
         return None
     if len(parts) == 1:
@@ -60,20 +60,20 @@ def sum_of(expr: Expr) -> Sum | None:
     return _of_operator(expr.name, *parts)
 
 
-def _of_operator(name: str, one: Sum, other: Sum) -> Sum | None:
+def _of_operator(name: str, left: Sum, right: Sum) -> Sum | None:
     if name in ("+", "-"):
-        return added(one, other, Fraction(1 if name == "+" else -1))
-    if name == "*" and one.keys() == {None}:
-        one, other = other, one
-    if other.keys() != {None}:
+        return added(left, right, Fraction(1 if name == "+" else -1))
+    if name == "*" and left.keys() == {None}:
+        left, right = right, left
+    if right.keys() != {None}:
         return None
-    number = other[None]
+    number = right[None]
     if name == "*":
-        return added({}, one, number)
-    if (value := only_value(one)) is None or number < 1:
+        return added({}, left, number)
+    if (value := only_value(left)) is None or number < 1:
         return None
     start: Sum = {Bucket(value.column, int(number)): Fraction(1)}
-    return added({}, start, 1 / number) if name == "//" else added(one, start, Fraction(-1))
+    return added({}, start, 1 / number) if name == "//" else added(left, start, Fraction(-1))
 
 
 def _bucket(call: Call) -> Sum | None:
@@ -95,9 +95,9 @@ def _bucket(call: Call) -> Sum | None:
     return {Bucket(value.column, size_ms, origin_ms % size_ms): Fraction(1)}
 
 
-def added(one: Sum, other: Sum, factor: Fraction = Fraction(1)) -> Sum:
+def added(left: Sum, right: Sum, factor: Fraction = Fraction(1)) -> Sum:
     """One sum plus a multiple of the other."""
-    terms = ((x, one.get(x, 0) + factor * other.get(x, 0)) for x in {**one, **other})
+    terms = ((term, left.get(term, 0) + factor * right.get(term, 0)) for term in {**left, **right})
     return {term: number for term, number in terms if number}
 
 

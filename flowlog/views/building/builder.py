@@ -65,20 +65,25 @@ class Rows:
 
     def read(self, exprs: Iterable[Expr]) -> list[Expr]:
         """Expressions over the plan's columns, restated over the inputs."""
-        return [inlined(one, self.values) for one in exprs]
+        return [inlined(expr, self.values) for expr in exprs]
 
     def where(self, conditions: Iterable[Expr]) -> Rows:
         return replace(self, conditions=(*self.conditions, *self.read(conditions)))
 
     def select(self, outputs: Iterable[Output]) -> Rows:
-        return replace(self, values={ref(x): inlined(expr, self.values) for x, expr in outputs})
+        return replace(
+            self, values={ref(column): inlined(expr, self.values) for column, expr in outputs}
+        )
 
     def needs_key(self, exprs: Iterable[Expr]) -> bool:
         read = refs([*self.read(exprs), *self.conditions])
         return self.key is not None and ref(self.key.column) in read
 
     def function(self, exprs: Sequence[Expr], make: Make = compile_row) -> Callable[..., Any]:
-        """From a value, and its key if that `needs_key`, to a row; None unless the conditions hold."""
+        """Compile the function from a value to a row, or to None unless the conditions hold.
+
+        The function also takes the record's key if `needs_key` is true.
+        """
         values, where = self.read(exprs), all_of(self.conditions)
         if self.key is None or not self.needs_key(exprs):
             return make(values, self.inputs, where=where, as_pair=len(self.inputs) > 1)
@@ -95,17 +100,22 @@ def tuples(node: Node, columns: Sequence[Column]) -> Rows:
 
 
 def serde_of(exprs: Iterable[Expr], origins: Sequence[Expr] = ()) -> Serde[Any]:
-    """Its `to_json` names the values for dead letters and late rows, by their `origins` if given."""
+    """The serde for tuples of these expressions.
+
+    Its `to_json` names the values for dead letters and late rows, by their `origins` if given.
+    """
     exprs = list(exprs)
     if any(map(_is_failure, exprs)):
         return _with_failures(exprs, origins or exprs)
     names = [
-        title_of(expr if any(one.title for one in origin.columns()) else origin)
+        title_of(expr if any(column.title for column in origin.columns()) else origin)
         for expr, origin in zip(exprs, origins or exprs, strict=True)
     ]
-    names = [name if name not in names[:at] else f"{name}_{at}" for at, name in enumerate(names)]
+    names = [
+        name if name not in names[:index] else f"{name}_{index}" for index, name in enumerate(names)
+    ]
     return replace(
-        row_serde([one.type for one in exprs]),
+        row_serde([expr.type for expr in exprs]),
         to_json=lambda row: msgspec.json.encode(dict(zip(names, row, strict=True))),
     )
 
@@ -115,30 +125,33 @@ def _is_failure(expr: Expr) -> bool:
 
 
 def _with_failures(exprs: Sequence[Expr], origins: Sequence[Expr]) -> Serde[Any]:
-    """A row without a failure is stored as if those columns were not there."""
-    failures = [at for at, one in enumerate(exprs) if _is_failure(one)]
-    others = [at for at in range(len(exprs)) if at not in failures]
-    short = serde_of([exprs[at] for at in others], [origins[at] for at in others])
-    whole, to_json = row_serde([one.type for one in exprs]), short.to_json
+    """The serde for rows with columns that carry failures.
+
+    A row without a failure is stored as if those columns were not there.
+    """
+    failures = [index for index, expr in enumerate(exprs) if _is_failure(expr)]
+    others = [index for index in range(len(exprs)) if index not in failures]
+    short = serde_of([exprs[index] for index in others], [origins[index] for index in others])
+    whole, to_json = row_serde([expr.type for expr in exprs]), short.to_json
     assert to_json is not None
 
     def shortened(row: Any) -> tuple[Any, ...]:
-        return tuple([row[at] for at in others])
+        return tuple([row[index] for index in others])
 
     def encode(row: Any) -> bytes:
-        has_failed = any(row[at] is not None for at in failures)
+        has_failed = any(row[index] is not None for index in failures)
         return whole.encode(row) if has_failed else short.encode(shortened(row))
 
     def decode(data: bytes) -> tuple[Any, ...]:
         try:
             row = list(short.decode(data))
-        except msgspec.ValidationError:  # It is longer.
+        except msgspec.ValidationError:  # A row with a failure has more columns.
             return whole.decode(data)
-        for at in failures:
-            row.insert(at, None)
+        for index in failures:
+            row.insert(index, None)
         return tuple(row)
 
-    return replace(short, encode=encode, decode=decode, to_json=lambda x: to_json(shortened(x)))
+    return replace(short, encode=encode, decode=decode, to_json=lambda row: to_json(shortened(row)))
 
 
 class Builder:
@@ -156,7 +169,7 @@ class Builder:
         self._counts = Counter[str]()
 
     def name(self, kind: str) -> str:
-        """For a new step, such as "revenue-join-1"."""
+        """Make the name of a new step, such as "revenue-join-1"."""
         self._counts[kind] += 1
         return f"{self.view}-{kind}-{self._counts[kind]}"
 
@@ -173,10 +186,10 @@ class Builder:
         streams: Sequence[str] = (),
         remedy: str = "aggregate the stream first",
     ) -> None:
-        """Note a store's bound. `streams`: those that it has a row of for each record.
+        """Note a store's bound. `streams` names the streams whose every record it would keep.
 
         Raises:
-            UnsupportedSqlError: there are such, and the user has not consented.
+            UnsupportedSqlError: there are such streams, and `keep_streams` is not set.
         """
         names = " and ".join(dict.fromkeys(streams))
         if names and not self._keep_streams:

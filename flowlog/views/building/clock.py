@@ -47,7 +47,10 @@ def _(plan: Clocked, builder: Builder) -> Rows:
 
 
 def _in_place(plan: Clocked, rows: Rows, builder: Builder, name: str) -> ChangesNode:
-    """The rows of a store stay in its task. Others need a key, which a record may lack."""
+    """The input's changes, keyed for the clock's step.
+
+    The rows of a store stay in its task. Others need a key, which a record may lack.
+    """
     columns = plan.input.columns
     if rows.node.has_store and not plan.input.only_grows:
         return builder.changes(rows, columns, stays=True)

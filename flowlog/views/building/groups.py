@@ -58,7 +58,7 @@ class Shown:
 class _Grouped:
     """A step whose keys are the groups, and the function from such a key to the groups' values.
 
-    may_lack_keys: they are the records' own keys.
+    may_lack_keys: the groups are the records' own keys, which a record may lack.
     """
 
     node: Node
@@ -99,7 +99,9 @@ def add_groups(
         first_key=None if plan.groups else grouped.key_serde.encode(ONLY_KEY),
     )
     if isinstance(fold, GroupFoldNode):
-        builder.computes(fold, [x for one in calls if isinstance(one, Call) for x in one.args])
+        builder.computes(
+            fold, [arg for call in calls if isinstance(call, Call) for arg in call.args]
+        )
         fold.drops_empty = bool(plan.groups)
         fold.is_total = not refs(expr for _, expr in plan.groups)
     parent.add(fold)
@@ -113,6 +115,7 @@ def add_groups(
 def group_records(
     builder: Builder, plan: Aggregate, rows: Rows, name: str, key_names: Sequence[str]
 ) -> _Grouped:
+    """Add the steps that filter a stream's records and key them by their groups."""
     groups, calls = ([expr for _, expr in part] for part in (plan.groups, plan.aggregates))
     key = rows.key
     by_key = key if key and rows.read(groups) == [key.column] else None
@@ -149,8 +152,14 @@ def group_records(
 def _group_changes(
     builder: Builder, plan: Aggregate, rows: Rows, name: str, key_names: Sequence[str]
 ) -> _Grouped:
-    """A table's rows go to their groups as they are, as after `table.by`."""
-    key, groups = TableKey([x.type for x, _ in plan.groups]), [expr for _, expr in plan.groups]
+    """Add the steps that key changing rows by their groups.
+
+    A table's rows go to their groups as they are, as after `table.by`.
+    """
+    key, groups = (
+        TableKey([column.type for column, _ in plan.groups]),
+        [expr for _, expr in plan.groups],
+    )
     serde, table = key.serde(key_names), rows.node
     if (
         rows.form == "table"
@@ -176,7 +185,7 @@ def _only_if(holds: Callable[[Any], Any], key_of: Callable[[Any], Any]) -> Calla
 
 
 def _read_by(plan: Aggregate, exprs: Sequence[Expr]) -> list[Column]:
-    return [one for one in plan.input.columns if ref(one) in refs(exprs)]
+    return [column for column in plan.input.columns if ref(column) in refs(exprs)]
 
 
 def _ready(
@@ -196,7 +205,7 @@ def _ready(
         for (column, _), call in zip(plan.aggregates, calls, strict=True)
     }
     inputs = TupleInput([column for column, _ in plan.groups]), aggregates.output
-    finish = shown.make([inlined(one, results) for one in shown.values], inputs)
+    finish = shown.make([inlined(value, results) for value in shown.values], inputs)
     kept, read_key = ready.result, grouped.read_key
 
     def result(state: Any) -> Any:

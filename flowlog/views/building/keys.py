@@ -41,16 +41,16 @@ _TEXT_OR_NULL: Final = "{k} if {0} is None else {0} if {0}[-2:] != {k} else '\\\
 
 @dataclass(frozen=True, slots=True)
 class TableKey:
-    """For values of these types."""
+    """Makes, encodes and reads the keys that consist of values of these types."""
 
     types: Sequence[SqlType]
 
     @property
     def has_nulls(self) -> bool:
-        return any(one.nullable for one in self.types)
+        return any(kind.nullable for kind in self.types)
 
     def serde(self, names: Sequence[str] = ()) -> Serde[Any]:
-        """`names`: the fields of the rows that have the values, if all are there."""
+        """The serde of the keys. `names` are the row's fields that hold the values, if it has all."""
         if not self.types:
             return STR
         if len(self.types) > 1:
@@ -60,13 +60,13 @@ class TableKey:
             serde = _or_null_serde(self.types[0])
         else:
             serde = key_serde_for(python_type(self.types[0].or_null(False)))
-        if any(one.kind in ("decimal", "timestamptz") for one in self.types):
+        if any(kind.kind in ("decimal", "timestamptz") for kind in self.types):
             encode = serde.encode  # For queries: 1.50 finds 1.5.
             serde = replace(serde, encode=lambda key: encode(one_spelling(key)))
         return replace(serde, key_names=tuple(names) if names and not self.has_nulls else None)
 
     def function(self, values: Sequence[Expr], source: Input) -> Callable[[Any], Any]:
-        """From a row to its key, which is never None."""
+        """Compile the function from a row to its key, which is never None."""
         if len(values) > 1:
             return compile_key(values, source)
         value = key_of(values[0]) if values else constant(ONLY_KEY)
@@ -77,10 +77,15 @@ class TableKey:
         return compile_value(value, source)
 
     def reader(self) -> Callable[[bytes], tuple[Any, ...]]:
-        """From an encoded key to the values. Decimals get their scale back."""
-        decode, reads = self.serde().decode, [whole_value(python_type(x)).read for x in self.types]
+        """The function from an encoded key to its values. Decimals get their scale back."""
+        decode, reads = (
+            self.serde().decode,
+            [whole_value(python_type(kind)).read for kind in self.types],
+        )
         if len(reads) != 1:
-            return lambda key: tuple(read(x) for read, x in zip(reads, decode(key), strict=False))
+            return lambda key: tuple(
+                read(value) for read, value in zip(reads, decode(key), strict=False)
+            )
         [read] = reads
         if not self.has_nulls and self.types[0].kind != "decimal":
             return lambda key: (decode(key),)
@@ -97,7 +102,7 @@ class TableKey:
 
 
 def _or_null_serde(kind: SqlType) -> Serde[Any]:
-    """A value as JSON, or the JSON text of `NULL_KEY`."""
+    """The serde that writes a key as JSON, and NULL as the JSON text of `NULL_KEY`."""
     single, null = key_serde_for(GenericAlias(tuple, (python_type(kind),))), b'"\\\\N"'
     return Serde(
         f"{kind.text()} or null",
@@ -109,8 +114,8 @@ def _or_null_serde(kind: SqlType) -> Serde[Any]:
 
 
 def key_fields(values: Sequence[Expr]) -> str:
-    """What an erasure calls such keys: like those of `by=`, by the fields that they are made of."""
-    names = (x.name for value in values for x in value.walk() if isinstance(x, Column))
+    """The name by which an erasure knows these keys: their fields, as for `by=`."""
+    names = (part.name for value in values for part in value.walk() if isinstance(part, Column))
     return ".".join(dict.fromkeys(names))
 
 

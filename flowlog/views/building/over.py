@@ -37,10 +37,12 @@ def _(plan: Over, builder: Builder) -> Rows:
     columns, calls = zip(*plan.outputs, strict=True)
     if plan.frame.kind == "lag":
         assert size is not None, "a lag has a distance"
-        earlier = [replace(or_null(x), table=f"earlier {x.table}") for x in source.columns]
+        earlier = [
+            replace(or_null(column), table=f"earlier {column.table}") for column in source.columns
+        ]
         node, bound = ordered.lag(size), f"the last {size} of each partition's rows"
         inputs = source, TupleInput(earlier, may_be_none=True)
-        values = [_lagged(plan, one, inputs[1]) for one in calls]
+        values = [_lagged(plan, lag, inputs[1]) for lag in calls]
         builder.keeps(node, bound, plan)
         results = by_ref(zip(columns, values, strict=True))
         return _in_one_tuple(plan, builder, Rows(node, "records", inputs, results))
@@ -55,7 +57,7 @@ def _(plan: Over, builder: Builder) -> Rows:
         has_values = any(map(keeps_values, calls))
         bound = "a row for each partition" + ", with its distinct values" * has_values
     builder.keeps(node, bound, plan)
-    results = by_ref((column, aggregates.results[one]) for column, one in plan.outputs)
+    results = by_ref((column, aggregates.results[aggregate]) for column, aggregate in plan.outputs)
     return _in_one_tuple(plan, builder, Rows(node, "records", (source, aggregates.output), results))
 
 
@@ -72,11 +74,11 @@ def _sorted(plan: Over, builder: Builder) -> Rows:
     if isinstance(below, Over) and (below.partition, below.order) == (plan.partition, plan.order):
         return rows
     name = builder.name("sorted")
-    keys = tuple((replace(below.columns[0], type=one.type), one) for one in plan.partition)
-    needed = tuple((one, one) for one in below.columns)
+    keys = tuple((replace(below.columns[0], type=expr.type), expr) for expr in plan.partition)
+    needed = tuple((column, column) for column in below.columns)
     grouped = group_records(builder, Aggregate(below, keys, needed), rows, name, ())
     rows = grouped.rows
-    order = [replace(one, expr=rows.read([one.expr])[0]) for one in plan.order]
+    order = [replace(key, expr=rows.read([key.expr])[0]) for key in plan.order]
     is_settled = len(order) == 1 and plan.order[0].expr.type.is_integer
     ties = None if is_settled else compile_order(order, rows.inputs)
     options = timing.grace_ms, timing.late, timing.idle_close, ties, None

@@ -21,7 +21,7 @@ _ADDS_PER_ROW: Final = 16
 
 
 class Ranking(OverFunction):
-    """`row_number`, `rank` or `dense_rank`. A state is how many it has counted, and the rank.
+    """Computes `row_number`, `rank` or `dense_rank`. Its state is a count and the current rank.
 
     Both stop right beyond the limit, so that a sweep ends there.
     """
@@ -91,7 +91,10 @@ Fold = Aggregating | Picking
 
 
 def framed(fold: Fold, span: Span) -> OverFunction:
-    """For a ROWS frame with a start and no end, the fold gets the rows from the last to the first."""
+    """The `OverFunction` that applies a fold to each row's frame.
+
+    For a ROWS frame with a start and no end, the fold gets the rows from the last to the first.
+    """
     if span.kind == "range" or span.start is span.end is None:
         return _UpToLastPeer(fold, is_whole=span.end is None, is_only_peers=span.start == 0)
     if span.start is None:
@@ -100,7 +103,10 @@ def framed(fold: Fold, span: Span) -> OverFunction:
 
 
 class _UpToLastPeer(OverFunction):
-    """The state of the last peer, or of the last row, goes back to the rows that share it."""
+    """A frame that ends with the row's last peer, or with the partition's last row.
+
+    The state at that end is passed back to the rows that share it.
+    """
 
     has_backward_state = True
 
@@ -112,7 +118,7 @@ class _UpToLastPeer(OverFunction):
         return self._fold.added(None if self._is_only_peers and not is_peer else state, (row,))
 
     def backward(self, state: Any, row: Any, own_forward: Any, *, is_peer: bool) -> Any:
-        """It is in a list, because a fold's state may be None."""
+        """The state at the frame's end, wrapped in a list because a fold's state may be None."""
         return state if state and (is_peer or self._is_whole) else [own_forward]
 
     def values(self, rows: Sequence[Placed], at: int, number: int) -> Sequence[Any] | None:
@@ -128,16 +134,20 @@ class _InRows(OverFunction):
         self.cost = 1 + max(0, self._end - self._start) // _ADDS_PER_ROW
 
     def _with(self, state: Any, rows: Iterable[Placed]) -> Sequence[Any]:
-        state = self._fold.added(state, [one.value for one in rows])
+        state = self._fold.added(state, [row.value for row in rows])
         return self._fold.values(state)
 
 
 class _Sliding(_InRows):
+    """A ROWS frame with two bounded ends, which is folded anew for each row."""
+
     def values(self, rows: Sequence[Placed], at: int, number: int) -> Sequence[Any] | None:
         return self._with(None, rows[max(0, at + self._start) : max(0, at + self._end + 1)])
 
 
 class _FromFirstRow(_InRows):
+    """A ROWS frame that starts at the partition's first row."""
+
     def forward(self, state: Any, row: Any, *, is_peer: bool) -> Any:
         return self._fold.added(state, (row,))
 
@@ -150,6 +160,8 @@ class _FromFirstRow(_InRows):
 
 
 class _ToLastRow(_InRows):
+    """A ROWS frame that ends at the partition's last row."""
+
     has_backward_state = True
 
     def backward(self, state: Any, row: Any, own_forward: Any, *, is_peer: bool) -> Any:

@@ -40,7 +40,10 @@ def add_result(builder: Builder, query: Query, row: RowType) -> Node:
 
 
 def _key_names(query: Query, row: RowType) -> Sequence[str]:
-    """The fields that the plan's key consists of; none unless all are there, as they are, and never NULL."""
+    """The names of the row's fields that make up the plan's key.
+
+    The result is empty unless the row has each part of the key, unchanged and never NULL.
+    """
     fields = zip(row.values, query.names, row.names, strict=True)
     names = {
         ref(value): name
@@ -48,15 +51,18 @@ def _key_names(query: Query, row: RowType) -> Sequence[str]:
         if isinstance(value, Column) and shown == name and not value.type.nullable
     }
     key = query.plan.key or ()
-    return [names[one] for one in key] if names.keys() >= {*key} else ()
+    return [names[key_ref] for key_ref in key] if names.keys() >= {*key} else ()
 
 
 def _as_fold(builder: Builder, query: Query, row: RowType) -> Node | None:
-    """The fold itself, if its results can be the rows. They are made at a commit, where nothing may fail."""
+    """Add a fold that is itself the view's table; return None if the view needs more steps.
+
+    A fold's results are made at a commit, where nothing may fail.
+    """
     plan = query.plan
     if not (isinstance(plan, Project) and isinstance(groups := plan.input, Aggregate)):
         return None
-    values = [inlined(one, by_ref(plan.outputs)) for one in row.values]
+    values = [inlined(value, by_ref(plan.outputs)) for value in row.values]
     if _row_may_fail(row, values):
         return None
     shown = Shown(values, row.serde, row.make, _key_names(query, row))
@@ -82,7 +88,7 @@ def _shown(builder: Builder, rows: Rows, row: RowType, *, stays: bool = False) -
 def _under_same_keys(
     builder: Builder, rows: Rows, row: RowType, key_names: Sequence[str]
 ) -> StoreNode:
-    """Like `table.map`, in the task of the table.
+    """Add a result table that keeps its input's keys and task, like `table.map`.
 
     A `map` keeps the old row if the new one fails, so it takes only safe expressions. A check reads
     only the key of a group here, so a row that fails it has no old one.
@@ -90,7 +96,7 @@ def _under_same_keys(
     table = rows.node
     assert isinstance(table, StoreNode), table.name
     keys = replace(table.state_key_serde, key_names=tuple(key_names) or None)
-    conditions = [one for one in rows.conditions if not is_check(one)]
+    conditions = [condition for condition in rows.conditions if not is_check(condition)]
     if rows.needs_key(row.values) or _row_may_fail(row, [*rows.read(row.values), *conditions]):
         changes = _shown(builder, rows, row, stays=True)
         return row_steps.rows_table(changes, name=builder.view, key_serde=keys)
@@ -110,10 +116,11 @@ def _under_same_keys(
 
 
 def _under_own_keys(builder: Builder, rows: Rows, query: Query, row: RowType) -> StoreNode:
+    """Add a result table that is keyed by the plan's key columns."""
     plan, name = query.plan, builder.view
-    columns = {ref(one): one for one in plan.columns}
-    parts = [columns[one] for one in plan.key or ()]
-    key = TableKey([one.type for one in parts])
+    columns = {ref(column): column for column in plan.columns}
+    parts = [columns[key_ref] for key_ref in plan.key or ()]
+    key = TableKey([column.type for column in parts])
     keyed = row_steps.key_rows(
         builder.changes(rows, plan.columns),
         key.serde(_key_names(query, row)),
@@ -125,6 +132,7 @@ def _under_own_keys(builder: Builder, rows: Rows, query: Query, row: RowType) ->
 
 
 def _under_identities(builder: Builder, rows: Rows, plan: Plan, row: RowType) -> StoreNode:
+    """Add a result table for rows that no column identifies."""
     name = builder.view
     changes = _shown(builder, rows, row)
     if plan.has_copies:

@@ -1,4 +1,4 @@
-"""The event time of a step's results is a guess from their fields, so each record is checked."""
+"""Checks each record of a step whose event time column was guessed from its fields."""
 
 from __future__ import annotations
 
@@ -13,8 +13,13 @@ from flowlog.views.sources import Source
 
 
 def with_checked_times(source: Source, name: str) -> Node:
-    """Its records. One fails unless its `time_column` is its timestamp, by which the later steps go."""
-    field = next(one for one in columns_of(source.declared) if one.name == source.time_column)
+    """Add a step that fails each record whose `time_column` differs from its timestamp.
+
+    The later steps go by the timestamp.
+    """
+    field = next(
+        column for column in columns_of(source.declared) if column.name == source.time_column
+    )
 
     def checked(value: Any, ctx: Ctx) -> Any:
         time = value.get(field.attribute) if field.by_key else getattr(value, field.attribute)

@@ -41,7 +41,7 @@ def build(plan: Plan, builder: Builder) -> Rows:
 
 
 def rows_of(plan: Plan, builder: Builder) -> Rows:
-    """`build`, whose refusals point at the node's place in the SQL."""
+    """Call `build`, and point its refusals at the node's place in the SQL."""
     try:
         return build(plan, builder)
     except UnsupportedSqlError as error:
@@ -88,37 +88,49 @@ def _(plan: Aggregate, builder: Builder) -> Rows:
 def _(plan: Union, builder: Builder) -> Rows:
     name, serde = builder.name("union"), serde_of(plan.results)
     branches = [
-        (rows_of(x, builder), row) for x, row in zip(plan.branches, plan.picks, strict=True)
+        (rows_of(branch, builder), row)
+        for branch, row in zip(plan.branches, plan.picks, strict=True)
     ]
     if not plan.only_grows:
         changes = [builder.changes(rows, row, serde=serde) for rows, row in branches]
         return tuples(row_steps.merge_rows(changes, name=name), plan.results)
     streams = [builder.records(rows, row, serde=serde) for rows, row in branches]
-    keys = {one.key_serde for one in streams}
+    keys = {stream.key_serde for stream in streams}
     merged = MergeNode(
         name=name, key_serde=keys.pop() if len(keys) == 1 else BYTES, value_serde=serde
     )
-    for one in streams:
-        one.add(merged)
+    for stream in streams:
+        stream.add(merged)
     return tuples(merged, plan.results)
 
 
 @build.register
 def _(plan: Join, builder: Builder) -> Rows:
     assert plan.how != "scalar", "the rewrites replace it"
-    sides = [builder.changes(rows_of(one, builder), one.columns) for one in plan.inputs]
-    name, inputs = builder.name("join"), [TupleInput(one.columns) for one in plan.inputs]
+    sides = [
+        builder.changes(rows_of(side_plan, builder), side_plan.columns) for side_plan in plan.inputs
+    ]
+    name, inputs = (
+        builder.name("join"),
+        [TupleInput(side_plan.columns) for side_plan in plan.inputs],
+    )
     left, right = (
-        keyed_by(sides[at], [x[at] for x in plan.equal], inputs[at], f"{name}-{side}", is_join=True)
-        for at, side in enumerate(("left", "right"))
+        keyed_by(
+            sides[index],
+            [equality[index] for equality in plan.equal],
+            inputs[index],
+            f"{name}-{side}",
+            is_join=True,
+        )
+        for index, side in enumerate(("left", "right"))
     )
     condition = all_of(plan.conditions)
     matches = None if condition is None else compile_filter(condition, inputs)
     join = row_steps.join_rows(left, right, name=name, how=plan.how, condition=matches)
     if isinstance(plan, TotalFilter):
         join.compared = tuple(map(compile_value, plan.compared, inputs))
-    for at, side in enumerate((left, right)):
-        builder.computes(side, [x[at] for x in plan.equal])
+    for index, side in enumerate((left, right)):
+        builder.computes(side, [equality[index] for equality in plan.equal])
     builder.computes(join, plan.conditions)
     # Equal records are only counted. So for a test of keys alone, a stream costs one row for each key.
     counts_keys = not plan.has_pairs and condition is None and _is_plain_stream(plan.right)
@@ -132,12 +144,14 @@ def _(plan: Join, builder: Builder) -> Rows:
     if not plan.has_pairs:
         return tuples(join, plan.left.columns)
     may_lack = plan.how == "outer", plan.how != "inner"
-    pair = tuple(replace(x, may_be_none=flag) for x, flag in zip(inputs, may_lack, strict=True))
+    pair = tuple(
+        replace(source, may_be_none=flag) for source, flag in zip(inputs, may_lack, strict=True)
+    )
     return Rows(join, "changes", pair)
 
 
 def _is_plain_stream(plan: Plan) -> bool:
-    return all(isinstance(one, Scan | Filter | Project | Union) for one in plan.walk())
+    return all(isinstance(node, Scan | Filter | Project | Union) for node in plan.walk())
 
 
 @build.register
@@ -149,7 +163,7 @@ def _(plan: Top, builder: Builder) -> Rows:
     rules = TopRules(plan.size, is_numbered=plan.rank is not None)
     top = row_steps.top_rows(keyed, compile_order(plan.order, source), rules, name=name)
     builder.computes(keyed, plan.partition)
-    builder.computes(top, [one.expr for one in plan.order])
+    builder.computes(top, [key.expr for key in plan.order])
     if keyed.only_grows:
         each = " for each partition" * bool(plan.partition)
         builder.keeps(top, f"at most {plan.size} row{'s' * (plan.size > 1)}{each}", plan)
@@ -168,7 +182,9 @@ def keyed_by(
     *,
     is_join: bool = False,
 ) -> ChangesNode:
-    """One text, integer or the like is the key as a table has it, so that an erasure finds it.
+    """Add a step that keys the rows by these values.
+
+    A single text, integer or the like is encoded as a table's key, so that an erasure finds it.
 
     Other keys are bytes, because the sides of a join may have decimals of different scales.
     """
@@ -183,7 +199,7 @@ def keyed_by(
     key_of, encode = compile_key(values, source), serde_of(values).encode
 
     def key(row: Any) -> bytes | None:
-        found = key_of(row)
-        return None if is_join and None in found else encode(found)
+        key_values = key_of(row)
+        return None if is_join and None in key_values else encode(key_values)
 
     return row_steps.key_rows(rows, BYTES, name=name, key_of=key)

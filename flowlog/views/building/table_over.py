@@ -42,12 +42,12 @@ def _(plan: TableOver, builder: Builder) -> Rows:
     functions = _Functions(source, computed)
     functions.add(plan.calls)
     sort_values = compile_order(
-        [replace(one, expr=computed.get(one.expr, one.expr)) for one in plan.order], source
+        [replace(key, expr=computed.get(key.expr, key.expr)) for key in plan.order], source
     )
 
     def order_of(row: Any) -> bytes:
-        for one in functions.aggregates:  # A variance, for one, cannot take NaN.
-            one.added(None, (row,))
+        for fold in functions.aggregates:  # A variance, for one, cannot take NaN.
+            fold.added(None, (row,))
         return sort_values(row)
 
     changes = builder.changes(rows_of(plan.input, builder), [*plan.input.columns, *computed])
@@ -61,12 +61,17 @@ def _(plan: TableOver, builder: Builder) -> Rows:
 
 
 def _computed_columns(plan: TableOver) -> dict[Expr, Column]:
-    """For the sort values and arguments. A step before the store computes them, where a row may still fail."""
-    exprs = [one.expr for one in plan.order]
-    for one in plan.calls:
-        exprs += one.call.args[:1] if _pick_of(one.call) else one.call.args
-    needed = dict.fromkeys(one for one in exprs if not isinstance(one, Column | Constant))
-    return {one: Column(str(at), one.type, "over arguments") for at, one in enumerate(needed)}
+    """A column for each sort value and argument that must be computed.
+
+    A step before the store computes them, because a row may still fail there.
+    """
+    exprs = [key.expr for key in plan.order]
+    for over_call in plan.calls:
+        exprs += over_call.call.args[:1] if _pick_of(over_call.call) else over_call.call.args
+    needed = dict.fromkeys(expr for expr in exprs if not isinstance(expr, Column | Constant))
+    return {
+        expr: Column(str(index), expr.type, "over arguments") for index, expr in enumerate(needed)
+    }
 
 
 def _pick_of(called: Call) -> Pick | None:
@@ -74,7 +79,10 @@ def _pick_of(called: Call) -> Pick | None:
 
 
 class _Functions:
-    """What the step computes. `results` reads the plan's columns from `columns`, which are its values."""
+    """Collects the functions that one OVER step computes.
+
+    `columns` holds their values, and `results` has the plan's columns as expressions over those.
+    """
 
     def __init__(self, source: TupleInput, computed: dict[Expr, Column]) -> None:
         self._source, self._computed = source, computed
@@ -85,36 +93,39 @@ class _Functions:
 
     def add(self, calls: Sequence[OverCall]) -> None:
         by_span: dict[Span, list[OverCall]] = {}
-        for one in calls:
-            if one.span is None:
-                self.all.append(Ranking(one.call.name, one.limit))
-                self.columns.append(one.column)
-            elif pick := _pick_of(one.call):
-                self._add_pick(one, pick, _checked(one.span))
+        for over_call in calls:
+            if over_call.span is None:
+                self.all.append(Ranking(over_call.call.name, over_call.limit))
+                self.columns.append(over_call.column)
+            elif pick := _pick_of(over_call.call):
+                self._add_pick(over_call, pick, _checked(over_call.span))
             else:
-                by_span.setdefault(_checked(one.span), []).append(one)
-        for span, same in by_span.items():
-            self._add_aggregates(same, span)
+                by_span.setdefault(_checked(over_call.span), []).append(over_call)
+        for span, over_calls in by_span.items():
+            self._add_aggregates(over_calls, span)
 
-    def _add_pick(self, one: OverCall, pick: Pick, span: Span) -> None:
+    def _add_pick(self, over_call: OverCall, pick: Pick, span: Span) -> None:
         if span.start is not None and span.end is None:
             if pick.place not in (1, None):
                 raise UnsupportedSqlError(
                     "nth_value() cannot have a frame with a start and no end", hint="use lead()"
                 )
             pick = replace(pick, place=None if pick.place else 1)
-        (value, default), table = one.call.args, f"over {len(self.all)}"
+        (value, default), table = over_call.call.args, f"over {len(self.all)}"
         read = compile_value(self._computed.get(value, value), self._source)
         self.all.append(framed(Picking(pick, read, row_serde([value.type])), span))
         is_found = Column("is_found", BOOLEAN, table)
-        found = Column(one.call.name, value.type.or_null(), table)
-        self.columns += is_found, found
-        self.results[ref(one.column)] = call("case", is_found, found, default)
+        picked = Column(over_call.call.name, value.type.or_null(), table)
+        self.columns += is_found, picked
+        self.results[ref(over_call.column)] = call("case", is_found, picked, default)
 
-    def _add_aggregates(self, same: Sequence[OverCall], span: Span) -> None:
+    def _add_aggregates(self, over_calls: Sequence[OverCall], span: Span) -> None:
         calls = [
-            replace(one.call, args=tuple(self._computed.get(x, x) for x in one.call.args))
-            for one in same
+            replace(
+                over_call.call,
+                args=tuple(self._computed.get(arg, arg) for arg in over_call.call.args),
+            )
+            for over_call in over_calls
         ]
         if (span.start is None or span.end is None) and any(map(keeps_values, calls)):
             raise UnsupportedSqlError(
@@ -123,13 +134,15 @@ class _Functions:
                 " rows whose row_number() among those with the same value is 1",
             )
         planned = plan_aggregates(calls, self._source, table=f"over {len(self.all)}")
-        results = [planned.results[one] for one in calls]
-        read = dict.fromkeys(column for one in results for column in one.columns())
+        results = [planned.results[aggregate] for aggregate in calls]
+        read = dict.fromkeys(column for result in results for column in result.columns())
         ready = planned.agg.for_values(serde_of(self._source.columns).type)
-        self.aggregates.append(fold := Aggregating(ready, [one.name for one in read]))
+        self.aggregates.append(fold := Aggregating(ready, [column.name for column in read]))
         self.all.append(framed(fold, span))
         self.columns += read
-        self.results.update(zip((ref(one.column) for one in same), results, strict=True))
+        self.results.update(
+            zip((ref(over_call.column) for over_call in over_calls), results, strict=True)
+        )
 
 
 def _checked(span: Span) -> Span:

@@ -46,7 +46,7 @@ class _Sides:
     """The two inputs under their keys.
 
     values: the columns of both, as expressions over the inputs.
-    key: that of the records, if they are joined by it. The columns `in_key` are not in their values.
+    key: the records' key, if they are joined by it. The columns `in_key` are not in their values.
     """
 
     nodes: Sequence[Node]
@@ -101,16 +101,18 @@ def _joined(plan: TimeJoin, node: Node, sides: _Sides) -> Rows:
 
 
 def _in_values(plan: TimeJoin, sides: _Sides) -> list[Column]:
-    return [one for one in plan.columns if ref(one) not in sides.in_key]
+    return [column for column in plan.columns if ref(column) not in sides.in_key]
 
 
 def _fields(plan: TimeJoin, builder: Builder, name: str, sides: _Sides) -> dict[str, Any]:
     columns, how = _in_values(plan, sides), plan.join.how
-    where = all_of([inlined(x, sides.values) for x in plan.join.conditions if how == "inner"])
-    values = [inlined(one, sides.values) for one in columns]
+    where = all_of(
+        [inlined(condition, sides.values) for condition in plan.join.conditions if how == "inner"]
+    )
+    values = [inlined(column, sides.values) for column in columns]
     function = compile_row(values, sides.inputs, where=where)
     if isinstance(plan, IntervalJoin) and plan.time_column is not None:
-        function = _at_time(function, [ref(one) for one in columns].index(plan.time_column))
+        function = _at_time(function, [ref(column) for column in columns].index(plan.time_column))
     keys = sides.nodes[0].key_serde or STR
     return {
         "name": name,
@@ -127,38 +129,43 @@ def _fields(plan: TimeJoin, builder: Builder, name: str, sides: _Sides) -> dict[
 
 
 def _at_time(pair: Callable[[Any, Any], Any], place: int) -> Callable[[Any, Any], Any]:
-    """A pair would have the later time of its two records."""
+    """Give each joined row the time in its column `place`, not the later time of its two records."""
     return lambda left, right: (row := pair(left, right)) and rec(row, timestamp=row[place])
 
 
 def _sides(plan: TimeJoin, builder: Builder, name: str) -> _Sides:
-    join, both = plan.join, [rows_of(one, builder) for one in plan.inputs]
+    """Add the steps that filter and key both inputs of a join."""
+    join, both = plan.join, [rows_of(side, builder) for side in plan.inputs]
     key = _shared_key(plan, both)
     in_key = refs(join.equal[0]) if key else set()
     nodes, inputs, values = [], [], dict[Ref, Expr]()
     plain_key = _plain_key(join)
-    for at, (side, rows) in enumerate(zip(plan.inputs, both, strict=True)):
-        keys = [pair[at] for pair in join.equal]
-        shows_alone = join.how == "outer" or (join.how == "left" and at == 0)
-        rows = with_whole_times(rows, [one for one in plan.times if refs([one]) <= side.refs])
+    for index, (side, rows) in enumerate(zip(plan.inputs, both, strict=True)):
+        keys = [pair[index] for pair in join.equal]
+        shows_alone = join.how == "outer" or (join.how == "left" and index == 0)
+        rows = with_whole_times(rows, [time for time in plan.times if refs([time]) <= side.refs])
         if not (key or shows_alone):
-            nullable = (one for one in keys if one.type.nullable)
-            rows = rows.where(call("not", call("is null", one)) for one in nullable)
-        columns = [one for one in side.columns if ref(one) not in in_key]
+            nullable = (expr for expr in keys if expr.type.nullable)
+            rows = rows.where(call("not", call("is null", expr)) for expr in nullable)
+        columns = [column for column in side.columns if ref(column) not in in_key]
         is_plain = isinstance(rows.inputs[0], ClassInput) and not rows.needs_key(columns)
-        is_plain = is_plain and all(isinstance(one, Column) for one in rows.read(columns))
-        if not is_plain or any(isinstance(one, Shared) for one in side.walk()):
+        is_plain = is_plain and all(isinstance(expr, Column) for expr in rows.read(columns))
+        if not is_plain or any(isinstance(part, Shared) for part in side.walk()):
             rows = tuples(builder.records(rows, columns), columns)
         node = _filtered(builder, rows)
         if key is None:
-            own = [x for x in join.conditions if join.how != "inner" and refs([x]) <= side.refs]
+            own = [
+                condition
+                for condition in join.conditions
+                if join.how != "inner" and refs([condition]) <= side.refs
+            ]
             keyed = KeyNode(
-                name=f"{name}-{('left', 'right')[at]}",
+                name=f"{name}-{('left', 'right')[index]}",
                 key_serde=plain_key.serde() if plain_key else BYTES,
                 value_serde=node.value_serde,
                 key_of=plain_key.function(rows.read(keys), rows.inputs[0])
                 if plain_key
-                else _key_function(rows, keys, own, alone=b"%d" % at),
+                else _key_function(rows, keys, own, alone=b"%d" % index),
                 key_fields=key_fields(rows.read(keys)) if plain_key else "",
             )
             node.add(keyed)
@@ -166,7 +173,8 @@ def _sides(plan: TimeJoin, builder: Builder, name: str) -> _Sides:
         nodes.append(node)
         inputs.append(
             replace(
-                rows.inputs[0], may_be_none=join.how == "outer" or (join.how == "left" and at == 1)
+                rows.inputs[0],
+                may_be_none=join.how == "outer" or (join.how == "left" and index == 1),
             )
         )
         values |= zip(map(ref, columns), rows.read(columns), strict=True)
@@ -174,7 +182,7 @@ def _sides(plan: TimeJoin, builder: Builder, name: str) -> _Sides:
 
 
 def _shared_key(plan: TimeJoin, both: Sequence[Rows]) -> RecordKey | None:
-    """The left records' key, if an inner join needs nothing else to pair them, and so no repartition."""
+    """The records' own key, if an inner join pairs them by that alone and needs no repartition."""
     join, (left, right) = plan.join, both
     if join.how != "inner" or len(join.equal) != 1 or refs(join.equal[0]) & refs(join.conditions):
         return None
@@ -186,13 +194,13 @@ def _shared_key(plan: TimeJoin, both: Sequence[Rows]) -> RecordKey | None:
 
 
 def _plain_key(join: Join) -> TableKey | None:
-    """One text, integer or the like is the key as a table has it, so that an erasure finds it.
+    """The join's key in the form of a table's, which an erasure finds, if it is one plain value.
 
     None unless equal keys are all that decides a match: NULL must not meet NULL.
     """
     if len(join.equal) != 1 or (join.conditions and join.how != "inner"):
         return None
-    left, right = (one.type for one in join.equal[0])
+    left, right = (expr.type for expr in join.equal[0])
     nulls = left.nullable and join.how != "inner", right.nullable and join.how == "outer"
     if all(nulls) or not (has_exact_values(left) or left.is_integer):
         return None
@@ -215,12 +223,15 @@ def _filtered(builder: Builder, rows: Rows) -> Node:
 def _key_function(
     rows: Rows, keys: Sequence[Expr], conditions: Sequence[Expr], *, alone: bytes
 ) -> Callable[[Any], bytes]:
-    """A row that can match nothing gets the key `alone`, which the other side never has."""
+    """Compile the function from a row to its encoded join key.
+
+    A row that can match nothing gets the key `alone`, which the other side never has.
+    """
     key_of = compile_key(rows.read(keys), rows.inputs, where=all_of(rows.read(conditions)))
     encode = serde_of(keys).encode
 
     def key(row: Any) -> bytes:
-        found = key_of(row)
-        return alone if found is None or None in found else encode(found)
+        key_values = key_of(row)
+        return alone if key_values is None or None in key_values else encode(key_values)
 
     return key

@@ -43,14 +43,17 @@ class RowType:
 
     @classmethod
     def of(cls, query: Query, declared: Any) -> RowType:
-        """Raises UnsupportedSqlError if the class does not fit the columns."""
+        """The row type for a query and the user's class, if any.
+
+        Raises UnsupportedSqlError if the class does not fit the columns.
+        """
         if declared is None:
             return cls(_dict_serde(query.names, query.columns), query.columns, query.names)
         serde, fields = serde_for(declared), _fields(query, declared)
-        values = [_fitted(*one) for one in zip(query.columns, fields, strict=True)]
+        values = [_fitted(*pair) for pair in zip(query.columns, fields, strict=True)]
         if _takes_sql_values(declared):
-            return cls(serde, values, [one.attribute for one in fields], declared)
-        names = [one.name for one in fields]
+            return cls(serde, values, [field.attribute for field in fields], declared)
+        names = [field.name for field in fields]
         encode, decode = _dict_serde(names, values).encode, serde.decode
         return cls(serde, values, names, convert=lambda row: decode(encode(row)))
 
@@ -63,8 +66,11 @@ class RowType:
 
 
 def _dict_serde(names: Sequence[str], values: Sequence[Expr]) -> Serde[Any]:
-    """The values have their declared types, so no row needs a check."""
-    fields = {name: python_type(one.type) for name, one in zip(names, values, strict=True)}
+    """The serde for rows that are dicts.
+
+    The values have their declared types, so no row needs a check.
+    """
+    fields = {name: python_type(value.type) for name, value in zip(names, values, strict=True)}
     row = typing.TypedDict("row", fields)  # type: ignore[misc]  # made at run time
     # A sink's topic may still hold the rows of an earlier form of the view.
     decode = json_decoder(typing.TypedDict("typed", fields, total=False))  # type: ignore[operator]  # made at run time
@@ -73,10 +79,15 @@ def _dict_serde(names: Sequence[str], values: Sequence[Expr]) -> Serde[Any]:
 
 def _fields(query: Query, declared: Any) -> list[DeclaredColumn]:
     """For each column, the field of the class."""
-    fields = {one.name.lower(): one for one in columns_of(declared) if one.attribute}
+    fields = {field.name.lower(): field for field in columns_of(declared) if field.attribute}
     names = [name.lower() for name in query.names]
-    required = {x.stored_name.lower() for x in describe(declared).fields if not x.has_default}
-    for name in [*(x for x in names if x not in fields), *sorted(required - {*names})]:
+    required = {
+        field.stored_name.lower() for field in describe(declared).fields if not field.has_default
+    }
+    for name in [
+        *(column for column in names if column not in fields),
+        *sorted(required - {*names}),
+    ]:
         raise UnsupportedSqlError(
             f"only one of the select list and {type_name(declared)} has {name}",
             hint="name each column like its field, with AS",
@@ -116,6 +127,6 @@ def _takes_sql_values(declared: Any) -> bool:
     is_struct = isinstance(declared, type) and issubclass(declared, msgspec.Struct)
     if not (is_struct or is_dataclass(declared)) or hasattr(declared, "__post_init__"):
         return False
-    is_plain = all(one.type.is_ordered for one in columns_of(declared))
-    has_enums = any(one.type.symbols for one in describe(declared).fields)
+    is_plain = all(column.type.is_ordered for column in columns_of(declared))
+    has_enums = any(field.type.symbols for field in describe(declared).fields)
     return is_plain and not has_enums and not hasattr(declared, "__pydantic_validator__")

@@ -1,4 +1,7 @@
-"""Event time has milliseconds. Where finer digits would change a result, a record that has them fails."""
+"""Fails records whose times have microseconds, where those would change a result.
+
+Event time has only milliseconds.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,9 @@ from .builder import Rows
 def with_whole_times(rows: Rows, times: Iterable[Expr]) -> Rows:
     """These rows, with a check of each time that may have microseconds."""
     check = Function("whole milliseconds", _check)
-    return rows.where(check.of([x], BOOLEAN) for x in times if any(map(is_fine, sum_of(x) or ())))
+    return rows.where(
+        check.of([time], BOOLEAN) for time in times if any(map(is_fine, sum_of(time) or ()))
+    )
 
 
 def _check(time: datetime) -> bool:

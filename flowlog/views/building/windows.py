@@ -51,7 +51,11 @@ _START = Column("start", BIGINT, "the window")
 
 @dataclass(frozen=True, slots=True)
 class _Folded:
-    """A fold, whose rows are expressions over three inputs: `keys` of its key, its result and its start."""
+    """A windowed fold, and how to read its rows.
+
+    `rows` has three inputs: the values that `keys` gives for a key, the result, and the window's
+    start.
+    """
 
     rows: Rows
     key_serde: Serde[Any]
@@ -87,8 +91,10 @@ def add_open_windows(builder: Builder, query: Query, row: RowType) -> Node:
     assert isinstance(plan, Windows), plan
     folded = _fold(plan, builder)
     rows, keys, fold = folded.rows, folded.keys, folded.rows.node
-    for one in reversed(above):
-        rows = rows.select(one.outputs) if isinstance(one, Project) else rows.where(one.expressions)
+    for node in reversed(above):
+        rows = (
+            rows.select(node.outputs) if isinstance(node, Project) else rows.where(node.expressions)
+        )
     make = rows.function(row.values, row.make)
     assert isinstance(fold, FoldNode), fold.name
 
@@ -124,7 +130,8 @@ def _fold(plan: Windows, builder: Builder) -> _Folded:
 
     keys = [column for column, _ in plan.groups]
     values = {
-        ref(x): aggregates.results[of] for (x, _), of in zip(plan.aggregates, calls, strict=True)
+        ref(column): aggregates.results[aggregate]
+        for (column, _), aggregate in zip(plan.aggregates, calls, strict=True)
     }
     values |= {ref(column): _edge(column, ms) for column, ms in plan.edges}
     inputs = TupleInput(keys), aggregates.output, TupleInput([_START], is_bare=True)
@@ -134,7 +141,10 @@ def _fold(plan: Windows, builder: Builder) -> _Folded:
 
 
 def _window_of(plan: Windows) -> WindowKind:
-    """A closed window that is passed on is not retained, as no query reads it here."""
+    """The kind of window that a plan's fold uses.
+
+    A closed window that is passed on is not retained, as no query reads it here.
+    """
     shape, grace_ms = plan.shape, plan.timing.grace_ms
     if isinstance(shape, Sessions):
         return session(shape.gap_ms, grace=grace_ms, retention=shape.gap_ms + grace_ms)

@@ -32,7 +32,7 @@ from .trends import tick_of
 Operands = Sequence[Range]
 """For one row, the value of each part that does not read the clock."""
 Ranged = Callable[[Operands, Range], Range | None]
-"""From those and a span of time to the range of an expression; None if it is not known."""
+"""From a row's operands and a span of time to the range of an expression; None if it is not known."""
 
 _LAST_MOMENT: Final = datetime(5000, 1, 1, tzinfo=UTC)
 """No clock gets there, and a query can still add to it."""
@@ -51,7 +51,7 @@ class RowChanges:
         self._tick = tick_of([condition, *values])
         self._tick_ms = self._tick // MILLISECOND
         self._shown = compile_row(
-            [one.substitute({NOW: _CLOCK}) for one in values],
+            [value.substitute({NOW: _CLOCK}) for value in values],
             (self._row, TupleInput([_CLOCK], is_bare=True)),
             where=condition.substitute({NOW: _CLOCK}),
         )
@@ -59,7 +59,7 @@ class RowChanges:
         self._races: list[tuple[Ranged, Ranged]] = []
         """The sides of comparisons of times: that of the row, and the one that the clock moves."""
         self._condition = self._ranged(condition, as_test=True)
-        self._values = [self._ranged(one) for one in values if reads_clock(one)]
+        self._values = [self._ranged(value) for value in values if reads_clock(value)]
 
     def shown(self, row: Any, now_ms: int) -> Any:
         return self._shown(row, self._moment(now_ms))
@@ -94,7 +94,9 @@ class RowChanges:
         holds = self._condition(operands, span)
         if holds is None or holds[0] is not holds[1]:
             return False
-        return holds[0] is not True or all(_is_single(x(operands, span)) for x in self._values)
+        return holds[0] is not True or all(
+            _is_single(range_of(operands, span)) for range_of in self._values
+        )
 
     def _guess(self, operands: Operands, now: datetime) -> int:
         """In how many ticks the clock reaches a time of the row. It only shortens the search."""
@@ -103,12 +105,15 @@ class RowChanges:
             goal, reached = fixed(operands, span), moving(operands, span)
             if goal and reached and type(goal[0]) is type(reached[0]) not in (object, type(None)):
                 counts.append((goal[0] - reached[0]) // self._tick)
-        return max(1, min((one for one in counts if one >= 0), default=1))
+        return max(1, min((count for count in counts if count >= 0), default=1))
 
     # From expressions to functions
 
     def _ranged(self, expr: Expr, *, as_test: bool = False) -> Ranged:
-        """`as_test`: NULL counts as false here, so that AND does not go on after it."""
+        """Compile the function that gives an expression's range within a span of time.
+
+        `as_test`: NULL counts as false here, so that AND does not go on after it.
+        """
         if expr == NOW:
             return lambda _, span: span
         if isinstance(expr, Constant):
@@ -122,27 +127,27 @@ class RowChanges:
         if expr.function.code:
             return self._call(expr)
         if expr.name == "coalesce":
-            return _coalesce([self._ranged(one) for one in expr.args])
+            return _coalesce([self._ranged(arg) for arg in expr.args])
         if expr.name == "case":
-            tests = [self._ranged(one, as_test=True) for one in expr.args[:-1:2]]
-            results = [self._ranged(one) for one in expr.args[1::2]]
+            tests = [self._ranged(test, as_test=True) for test in expr.args[:-1:2]]
+            results = [self._ranged(result) for result in expr.args[1::2]]
             last = self._ranged(expr.args[-1] if len(expr.args) % 2 else constant(None))
             return _case(list(zip(tests, results, strict=True)), last)
-        parts = [self._ranged(one, as_test=as_test) for one in expr.args]
+        parts = [self._ranged(arg, as_test=as_test) for arg in expr.args]
         return _logic(parts, decides=expr.name == "or", as_test=as_test)
 
     def _call(self, call: Call) -> Ranged:
-        columns = [Column(str(at), one.type) for at, one in enumerate(call.args)]
-        inputs = [TupleInput([one], is_bare=True) for one in columns]
+        columns = [Column(str(index), arg.type) for index, arg in enumerate(call.args)]
+        inputs = [TupleInput([column], is_bare=True) for column in columns]
         function = compile_value(call.function.of(columns, call.type), inputs)
-        args, rule = [self._ranged(one) for one in call.args], rule_of(call)
+        args, rule = [self._ranged(arg) for arg in call.args], rule_of(call)
         is_strict, moves = not call.function.takes_nulls, list(map(reads_clock, call.args))
         compares = is_call(call, *ORDERINGS, "=")
         if compares and call.args[0].type.kind in (*MOMENTS, "interval") and not all(moves):
             self._races.append((args[moves.index(False)], args[moves.index(True)]))
 
         def ranged(operands: Operands, span: Range) -> Range | None:
-            ranges: list[Any] = [one(operands, span) for one in args]
+            ranges: list[Any] = [range_of(operands, span) for range_of in args]
             if is_strict and _NULL in ranges:
                 return _NULL
             if _FAILS in ranges:
@@ -169,8 +174,8 @@ def _attempt(function: Callable[..., Any], *args: Any) -> Range:
         return _FAILS
 
 
-def _is_single(found: Range | None) -> bool:
-    return found is not None and found[0] is found[1]
+def _is_single(bounds: Range | None) -> bool:
+    return bounds is not None and bounds[0] is bounds[1]
 
 
 def _logic(parts: Sequence[Ranged], *, decides: bool, as_test: bool) -> Ranged:
@@ -179,14 +184,14 @@ def _logic(parts: Sequence[Ranged], *, decides: bool, as_test: bool) -> Ranged:
     def ranged(operands: Operands, span: Range) -> Range | None:
         is_known, rest = True, single(not decides)
         for part in parts:
-            found = part(operands, span)
-            if found is None or found[0] is not found[1]:
+            truth = part(operands, span)
+            if truth is None or truth[0] is not truth[1]:
                 is_known = False
-            elif found is _FAILS:
-                return found if is_known else None
-            elif found[0] is None and not as_test:
+            elif truth is _FAILS:
+                return truth if is_known else None
+            elif truth[0] is None and not as_test:
                 rest = _NULL
-            elif bool(found[0]) is decides:
+            elif bool(truth[0]) is decides:
                 return single(decides)
         return rest if is_known else None
 
@@ -208,6 +213,8 @@ def _case(branches: Sequence[tuple[Ranged, Ranged]], last: Ranged) -> Ranged:
 
 def _coalesce(parts: Sequence[Ranged]) -> Ranged:
     def ranged(operands: Operands, span: Range) -> Range | None:
-        return next((x for part in parts if (x := part(operands, span)) != _NULL), _NULL)
+        return next(
+            (value_range for part in parts if (value_range := part(operands, span)) != _NULL), _NULL
+        )
 
     return ranged

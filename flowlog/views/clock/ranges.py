@@ -27,7 +27,7 @@ RISING: Final = (
     *("date_trunc", "time_bucket", "year", "isoyear", "last_day", "epoch", "epoch_ms", "epoch_us"),
     *("to_timestamp", "floor", "ceil", "trunc", "round", "whole days"),
 )
-"""They never fall as their value rises, and have no limit."""
+"""The functions that never fall as their argument rises, and have no limit."""
 _MONOTONIC: Final = (*ORDERINGS, "+", "-", "*", "negate", "date_diff", "greatest", "least", "not")
 _EQUALITIES: Final = ("=", "<>", "in", "is distinct from", "is not distinct from", "is null")
 _PERIODS: Final = {
@@ -41,8 +41,8 @@ _DAY: Final = timedelta(days=1)
 
 
 def rule_of(call: Call) -> Rule | None:
-    """None if the result is only known for single values."""
-    name, kinds = call.name, [one.type.kind for one in call.args]
+    """The rule that bounds a call's result; None if the result is known only for single values."""
+    name, kinds = call.name, [arg.type.kind for arg in call.args]
     if call.function.is_python:
         return None
     if name in _EQUALITIES:
@@ -52,8 +52,8 @@ def rule_of(call: Call) -> Rule | None:
     if name == "timezone":
         return partial(_shifted, 1)
     if name in ("+", "-") and "months" in kinds:
-        at = kinds.index("months")
-        return None if reads_clock(call.args[at]) else partial(_shifted, 1 - at)
+        index = kinds.index("months")
+        return None if reads_clock(call.args[index]) else partial(_shifted, 1 - index)
     if name in ("/", "//", "round"):
         return None if any(map(reads_clock, call.args[1:])) else _at_corners
     return _at_corners if name in (*_MONOTONIC, *RISING) or keeps_order(call) else None
@@ -64,11 +64,14 @@ def keeps_order(call: Call) -> bool:
     if call.name not in ("cast", IMPLICIT_CAST):
         return False
     types = call.type, call.args[0].type
-    return all(x.kind in MOMENTS for x in types) or all(x.is_number for x in types)
+    return all(kind.kind in MOMENTS for kind in types) or all(kind.is_number for kind in types)
 
 
 def period_fields(call: Call) -> int:
-    """See `_PERIODS`; 0 for other functions, and for those that show seconds."""
+    """How many fields of a time, from the year on, decide the call's result.
+
+    The count is 0 for functions that show seconds, and for those that take no part of a time.
+    """
     if call.name != "strftime":
         return _PERIODS.get(call.name, 0)
     letters = set(re.findall(r"%-?(.)", value_of(call.args[1])))
@@ -81,21 +84,24 @@ def single(value: Any) -> Range:
 
 
 def _at_corners(function: Callable[..., Any], args: Sequence[Range]) -> Range | None:
-    """For a function that only rises or only falls with each argument."""
-    ends = [one[:1] if one[0] is one[1] else one for one in args]
+    """The range of a function that only rises or only falls with each argument."""
+    ends = [bounds[:1] if bounds[0] is bounds[1] else bounds for bounds in args]
     results = [function(*corner) for corner in product(*ends)]
-    if results.count(results[0]) == len(results) or all(one != one for one in results):
+    if results.count(results[0]) == len(results) or all(result != result for result in results):
         return single(results[0])
-    if any(one is None or one != one for one in results):
+    if any(result is None or result != result for result in results):
         return None
     return min(results), max(results)
 
 
 def _if_apart(function: Callable[..., Any], args: Sequence[Range]) -> Range | None:
-    """For a test of whether the first argument equals another."""
+    """The result of an equality test, if the first argument's range meets none of the others."""
     low, high = args[0]
-    if low is None or all(x is None or high < x or y < low for x, y in args[1:]):
-        return single(function(*(one[0] for one in args)))
+    if low is None or all(
+        other_low is None or high < other_low or other_high < low
+        for other_low, other_high in args[1:]
+    ):
+        return single(function(*(bounds[0] for bounds in args)))
     return None
 
 
@@ -104,18 +110,20 @@ def _within_period(
 ) -> Range | None:
     low, high = args[0]
     is_same = low.timetuple()[:fields] == high.timetuple()[:fields]
-    return single(function(*(one[0] for one in args))) if is_same else None
+    return single(function(*(bounds[0] for bounds in args))) if is_same else None
 
 
 def _shifted(at: int, function: Callable[..., Any], args: Sequence[Range]) -> Range:
-    """For a function that moves a time by a length which changes at most once a day.
+    """The range of a function that moves a time by a length which changes at most once a day.
 
     It may jump back: when summer time ends, and as a month before both March 30 and 31 is February 28.
     """
     fixed = args[1 - at][0]
 
     def within_a_day(low: Any, high: Any) -> Range:
-        first, last = (function(fixed, x) if at else function(x, fixed) for x in (low, high))
+        first, last = (
+            function(fixed, time) if at else function(time, fixed) for time in (low, high)
+        )
         jump_back = max(timedelta(), (high - low) - (last - first))
         return first - jump_back, last + jump_back
 

@@ -1,4 +1,4 @@
-"""What holds for an expression with the clock, whatever the row."""
+"""Finds how often an expression with `now()` changes, and where it ends up, whatever the row."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ _DAY: Final = timedelta(days=1)
 
 
 def tick_of(exprs: Iterable[Expr]) -> timedelta:
-    """They can change only at multiples of this."""
-    calls = (one for expr in exprs for one in expr.walk() if isinstance(one, Call))
-    return min((_tick_in(one) for one in calls if NOW in one.args), default=_SECOND)
+    """The length of time at whose multiples these expressions can change."""
+    calls = (part for expr in exprs for part in expr.walk() if isinstance(part, Call))
+    return min((_tick_in(call) for call in calls if NOW in call.args), default=_SECOND)
 
 
 def _tick_in(call: Call) -> timedelta:
-    """For a function that gets `now()` itself."""
+    """The tick of a function that gets `now()` itself as an argument."""
     if is_call(call, "date_trunc", "date_diff"):
         return min(max(LENGTHS.get(value_of(call.args[0]), _DAY), _SECOND), _DAY)
     return _DAY if keeps_order(call) and call.type.kind == "date" else _SECOND
@@ -42,7 +42,7 @@ def _is_restless(expr: Expr) -> bool:
     """Whether its value may change each second."""
     if not isinstance(expr, Call) or expr == NOW:
         return expr == NOW
-    if not [one for one in expr.args if _is_restless(one)]:
+    if not [arg for arg in expr.args if _is_restless(arg)]:
         return False
     if rule_of(expr) is None and not is_call(expr, "case", "coalesce"):
         raise _too_fast(expr)
@@ -69,7 +69,7 @@ def _too_fast(expr: Expr) -> UnsupportedSqlError:
 
 
 def final_truth(condition: Expr) -> bool | None:
-    """What it is for each row from some time on, unless it is NULL; None if that is not known."""
+    """The value at which a condition settles as time passes, apart from NULL; None if unknown."""
     if is_call(condition, "and", "or"):
         parts, decides = set(map(final_truth, condition.args)), condition.name == "or"
         return decides if decides in parts else None if None in parts else not decides

@@ -66,7 +66,7 @@ _NAMES: Final = {
     "CovarSamp": "covar_samp",
     "RegrSlope": "regr_slope",
 }
-"""By the class of SQLGlot's node."""
+"""The aggregates' names, by the class of SQLGlot's node."""
 _OTHER_NAMES: Final = {"mean": "avg", "count_star": "count"}
 _PARTS: Final = {
     **dict.fromkeys(("ArgMin", "ArgMax", "PercentileCont", "PercentileDisc"), "this expression"),
@@ -75,10 +75,10 @@ _PARTS: Final = {
     **dict.fromkeys(("Quantile", "ApproxQuantile"), "this quantile"),
     "GroupConcat": "this separator",
 }
-"""Those of the nodes that have more than "this"."""
+"""The parts of the nodes that have more than "this"."""
 _DISTINCT: Final = "count distinct"
 _IN_ORDER: Final = "string_agg", "list", "first", "last"
-"""Their results depend on an order."""
+"""The aggregates whose results depend on an order."""
 _OF_PAIRS: Final = "corr", "covar_pop", "covar_samp", "regr_slope"
 _FLOAT_UNIT: Final = 2**1074
 """Every double times this is an integer."""
@@ -90,7 +90,7 @@ def is_aggregate(node: Node) -> bool:
     node = node.this if type(node).__name__ == "WithinGroup" else node
     if type(node).__name__ == "IgnoreNulls":  # SQLGlot puts that around any_value().
         return type(node.this).__name__ == "AnyValue"
-    return bool(_name_of(node)) or any(one.__name__ == "AggFunc" for one in type(node).__mro__)
+    return bool(_name_of(node)) or any(base.__name__ == "AggFunc" for base in type(node).__mro__)
 
 
 def _name_of(node: Node) -> str | None:
@@ -113,22 +113,22 @@ def bind_aggregate(
             inner, clause = parts_of(node, "this expression")
             where = bind_condition(clause.this, resolve, functions)
         name, parts, terms = _name_and_arguments(inner)
-        args = [bind(one, resolve, functions) for one in parts]
+        args = [bind(part, resolve, functions) for part in parts]
         order = [
             SortKey(
-                bind(x.this, resolve, functions),
-                bool(x.args.get("desc")),
-                bool(x.args.get("nulls_first")),
+                bind(term.this, resolve, functions),
+                bool(term.args.get("desc")),
+                bool(term.args.get("nulls_first")),
             )
-            for x in terms
+            for term in terms
         ]
         if name == "approx_count_distinct":
             name = _DISTINCT
         if name.startswith(("string_agg", "list")) and not (order or _implies_order(node)):
             order = [SortKey(args[0])]
         if name == _DISTINCT and len(args) > 1:  # A row that has a NULL counts too.
-            args = [order_of([SortKey(key_of(one)) for one in args])]
-        if name.endswith("distinct") and any(one.expr != args[0] for one in order):
+            args = [order_of([SortKey(key_of(arg)) for arg in args])]
+        if name.endswith("distinct") and any(key.expr != args[0] for key in order):
             raise UnsupportedSqlError(
                 "with DISTINCT, ORDER BY must be by the value", hint="repeat the value there"
             )
@@ -145,19 +145,22 @@ def bind_aggregate(
 
 def _implies_order(call: Node) -> bool:
     """Whether its OVER or a sorted subquery may give the order, which DuckDB would then keep."""
-    around = []
+    ancestors = []
     while call is not None:
-        around.append(call)
+        ancestors.append(call)
         call = call.parent
-    windows = (one for one in around[1:2] if type(one).__name__ == "Window")
-    if any(one.args.get("order") or one.args.get("alias") for one in windows):
+    windows = (node for node in ancestors[1:2] if type(node).__name__ == "Window")
+    if any(window.args.get("order") or window.args.get("alias") for window in windows):
         return True
-    queries = (one for one in around[-1].walk() if one.key in ("select", "union", "subquery"))
-    return any(one.args.get("order") and all(one is not x for x in around) for one in queries)
+    queries = (node for node in ancestors[-1].walk() if node.key in ("select", "union", "subquery"))
+    return any(
+        query.args.get("order") and all(query is not ancestor for ancestor in ancestors)
+        for query in queries
+    )
 
 
 def _name_and_arguments(node: Node) -> tuple[str, list[Node], list[Node]]:
-    """Also the terms of its ORDER BY."""
+    """An aggregate's name, its arguments, and the terms of its ORDER BY."""
     if type(node).__name__ == "IgnoreNulls":
         return _name_and_arguments(node.this)
     if type(node).__name__ == "WithinGroup":
@@ -178,7 +181,7 @@ def _name_and_arguments(node: Node) -> tuple[str, list[Node], list[Node]]:
     if first != "Distinct":
         return name, parts, order
     values = parts_of(parts[0], "expressions")
-    is_row = any(type(one).__name__ == "Tuple" for one in values)
+    is_row = any(type(value).__name__ == "Tuple" for value in values)
     if is_row and name == "count" and len(values) == 1:
         return _DISTINCT, parts_of(values[0], "expressions"), order
     counts_once = name in ("count", "sum", "avg", "string_agg", "list")
@@ -192,7 +195,7 @@ def _name_and_arguments(node: Node) -> tuple[str, list[Node], list[Node]]:
 
 
 def _within_group(node: Node) -> tuple[str, list[Node], list[Node]]:
-    """`percentile_cont(0.5) within group (order by x)` is `quantile_cont(x, 0.5)`."""
+    """Read `percentile_cont(0.5) within group (order by x)` as `quantile_cont(x, 0.5)`."""
     function, order = parts_of(node, "this expression")
     name, parts, _ = _name_and_arguments(function)
     term, *more = order.expressions
@@ -216,7 +219,7 @@ def _in_order(name: str, args: list[Expr], order: list[SortKey], nulls: Any) -> 
     if plain == "list":
         return summaries.listed(args[0], order, is_distinct=is_distinct, nulls=nulls)
     if plain == "last":
-        order = [SortKey(x.expr, not x.descending, not x.nulls_first) for x in order]
+        order = [SortKey(key.expr, not key.descending, not key.nulls_first) for key in order]
     if plain != "string_agg":
         return summaries.first(args[0], order, nulls)
     separator = fixed(implicit(args[1], VARCHAR), "the separator") if len(args) > 1 else ","
@@ -230,17 +233,17 @@ def _in_order(name: str, args: list[Expr], order: list[SortKey], nulls: Any) -> 
 
 
 def aggregate(name: str, *args: Expr, may_be_empty: bool = False) -> Call:
-    """Like `call`, for an aggregate."""
+    """Build the typed call of an aggregate, as `call` does for a function."""
     nulls: Any = "maybe" if may_be_empty or name.endswith("_samp") else "any"
     if name == "mode" and len(args) == 1 and args[0].type.is_ordered:
         return summaries.mode(args[0], nulls)
-    if name in _OF_PAIRS and len(args) == 2 and all(one.type.is_number for one in args):
+    if name in _OF_PAIRS and len(args) == 2 and all(arg.type.is_number for arg in args):
         return Function(name, nulls=nulls, is_aggregate=True).of(args, DOUBLE)
     if (name, len(args)) in (("median", 1), ("quantile_cont", 2), ("quantile_disc", 2)):
         return summaries.quantile(name, args[0], args[1] if args[1:] else None, nulls)
     plain = name if name == _DISTINCT else name.removesuffix(" distinct")
-    if (kind := _result_type(plain, [one.type for one in args])) is None:
-        types = ", ".join(one.type.text() for one in args)
+    if (kind := _result_type(plain, [arg.type for arg in args])) is None:
+        types = ", ".join(arg.type.text() for arg in args)
         hint = "cast the argument, or take epoch() of a time or an interval, which gives seconds"
         raise UnsupportedSqlError(f"views have no {name} for ({types})", hint=hint)
     if plain != name and kind.kind == "interval":
@@ -306,7 +309,7 @@ def plan_aggregates(
 ) -> AggregatePlan:
     """Plan the results of `bind_aggregate` over one input. Without calls, it counts the rows."""
     planner = _Planner(source, table)
-    results = {one: planner.result(one) for one in calls}
+    results = {called: planner.result(called) for called in calls}
     if not planner.kept:
         planner.count(None)
     columns = {held.name: column for held, column in planner.kept.values()}
@@ -324,7 +327,7 @@ def _computed(name: str, code: Callable[..., Any] | str, kind: SqlType, *args: E
 
 
 class _Planner:
-    """Calls share the columns that they have in common."""
+    """Chooses the columns of `fl.agg` that aggregates need. Calls share equal columns."""
 
     def __init__(self, source: Input, table: str) -> None:
         self.kept: dict[tuple[str, Expr | None], tuple[Column, fl.Column]] = {}
@@ -343,25 +346,27 @@ class _Planner:
             counted = _computed("sorted", encode_value, BLOB, value) if is_floating else value
             return self._keep("distinct", counted, BIGINT)
         if isinstance(summary := called.function.bound, summaries.Summary):
-            found = self._summarized(called, summary)
+            result = self._summarized(called, summary)
         elif isinstance(summary, summaries.First):
-            by = order_of([SortKey(x, *way) for x, way in zip(args[1:], summary.ways, strict=True)])
-            found = call("list_extract", self._at_extreme("min", value, by), constant(1))
+            by = order_of(
+                [SortKey(arg, *way) for arg, way in zip(args[1:], summary.ways, strict=True)]
+            )
+            result = call("list_extract", self._at_extreme("min", value, by), constant(1))
         elif name in _OF_PAIRS:
-            found = self._of_pairs(name, *args)
+            result = self._of_pairs(name, *args)
         elif name in ("min", "max", "any_value"):
-            found = self._extreme("max" if name == "max" else "min", value)
+            result = self._extreme("max" if name == "max" else "min", value)
         elif name.startswith("arg_"):
-            found = self._at_extreme(name.removeprefix("arg_"), *args)
+            result = self._at_extreme(name.removeprefix("arg_"), *args)
         else:
-            found = self._of_sums(name, value, kind)
+            result = self._of_sums(name, value, kind)
             if kind.nullable:
                 enough = call(">", self.count(value), constant(int(name.endswith("_samp"))))
-                found = call("case", enough, found)
+                result = call("case", enough, result)
         return (
-            found
+            result
             if kind.nullable
-            else Function("known", "{0}", "{0}", nulls="never").of([found], kind)
+            else Function("known", "{0}", "{0}", nulls="never").of([result], kind)
         )
 
     def count(self, value: Expr | None) -> Expr:
@@ -386,7 +391,7 @@ class _Planner:
         if value.type.kind == "interval":
             days = _computed("days", times.whole_days, HUGEINT, value)
             micros = _computed("microseconds", "{0} // times.MICROSECOND", HUGEINT, value)
-            sums = (self._keep("sum", one, HUGEINT) for one in (days, micros))
+            sums = (self._keep("sum", part, HUGEINT) for part in (days, micros))
             return _computed(name, _mean_length, kind, self.count(value), *sums)
         if value.type.is_floating and name in ("sum", "avg"):
             total = _computed("double", float, DOUBLE, self._keep("sum", value, DOUBLE))
@@ -401,24 +406,27 @@ class _Planner:
         return _computed(name, _spread(name, unit), DOUBLE, self.count(value), total, squares)
 
     def _of_pairs(self, name: str, *values: Expr) -> Expr:
-        """Only the rows that have both values count."""
+        """The result of an aggregate such as `corr`, over the rows that have both values."""
         (y, y_unit), (x, x_unit) = map(_as_integer, values)
         terms = [
             _computed(f"pair {code}", code.replace("y", "{0}").replace("x", "{1}"), HUGEINT, y, x)
             for code in ("y", "x", "y * y", "x * x", "y * x")
         ]
-        count, sums = self.count(terms[0]), (self._keep("sum", one, HUGEINT) for one in terms)
-        found = _computed(name, partial(_related, name, y_unit, x_unit), DOUBLE, count, *sums)
-        return call("case", call(">", count, constant(int(name.endswith("_samp")))), found)
+        count, sums = self.count(terms[0]), (self._keep("sum", term, HUGEINT) for term in terms)
+        measure = _computed(name, partial(_related, name, y_unit, x_unit), DOUBLE, count, *sums)
+        return call("case", call(">", count, constant(int(name.endswith("_samp")))), measure)
 
     def _extreme(self, name: str, value: Expr) -> Expr:
-        """`fl.min` and `fl.max` skip NaN, which is SQL's greatest double."""
-        found = self._keep(name, value, value.type.or_null())
+        """The result of `min` or `max`.
+
+        `fl.min` and `fl.max` skip NaN, which is SQL's greatest double.
+        """
+        extreme = self._keep(name, value, value.type.or_null())
         if not value.type.is_floating:
-            return found
+            return extreme
         has_nan = call(">", self._count_if(call("isnan", value)), constant(0))
         if_nan = call("case", has_nan, Constant(nan, value.type.or_null(False)))
-        return call("coalesce", *((if_nan, found) if name == "max" else (found, if_nan)))
+        return call("coalesce", *((if_nan, extreme) if name == "max" else (extreme, if_nan)))
 
     def _at_extreme(self, name: str, value: Expr, by: Expr) -> Expr:
         pack, unpack = _entry_codec(value.type)
@@ -430,7 +438,10 @@ class _Planner:
         pack, unpack = _entry_codec(value.type)
 
         def summarize(entries: list[tuple[bytes, int]]) -> bytes | None:
-            values, counts = [unpack(one) for one, _ in entries], [count for _, count in entries]
+            values, counts = (
+                [unpack(packed) for packed, _ in entries],
+                [count for _, count in entries],
+            )
             return serde.encode((summary.compute(values, counts),)) if entries else None
 
         entry = _computed(
@@ -442,8 +453,10 @@ class _Planner:
             BLOB.or_null(),
             partial(fl.SummaryColumn, summarize=summarize, split_at=summary.split_at),
         )
-        found = _computed("value", lambda data: serde.decode(data)[0], kind, kept)
-        return _computed("decimal", _fitter(kind), kind, found) if kind.kind == "decimal" else found
+        result = _computed("value", lambda data: serde.decode(data)[0], kind, kept)
+        return (
+            _computed("decimal", _fitter(kind), kind, result) if kind.kind == "decimal" else result
+        )
 
     def _keep(
         self,
@@ -461,9 +474,11 @@ class _Planner:
         """The name of a field if it holds the SQL value, so that batches can be read by column."""
         source = self._source
         if isinstance(value, Column) and isinstance(source, ClassInput) and not source.may_be_none:
-            own = next(one for one in columns_of(source.declared) if one.name == value.name)
-            if own.attribute and not (own.convert or own.may_be_unset or own.by_key):
-                return own.attribute
+            field = next(
+                column for column in columns_of(source.declared) if column.name == value.name
+            )
+            if field.attribute and not (field.convert or field.may_be_unset or field.by_key):
+                return field.attribute
         if value not in self._readers:
             read = self._readers[value] = compile_value(value, source)
             read.__annotations__["return"] = python_type(value.type.or_null())
@@ -471,7 +486,10 @@ class _Planner:
 
 
 def _entry_codec(kind: SqlType) -> tuple[Callable[[Any, bytes], bytes], Callable[[bytes], Any]]:
-    """An entry has the bytes by which it sorts, then those of its value, and their length."""
+    """The functions that pack a value into a sortable entry, and unpack it.
+
+    An entry has the bytes by which it sorts, then those of its value, and their length.
+    """
     serde = row_serde([kind])
 
     def pack(value: Any, order: bytes) -> bytes:

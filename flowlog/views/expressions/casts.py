@@ -53,7 +53,7 @@ _CODE: Final = {
     ("float", "double"): "{0}",
     ("float", "varchar"): "numbers.single_as_text({0})",
 }
-"""By source and target. The range of an integer or a decimal is checked afterwards."""
+"""The code of each cast, by source and target. A number's range is checked afterwards."""
 
 
 def cast(expr: Expr, target: SqlType, *, or_null: bool = False) -> Expr:
@@ -100,7 +100,7 @@ def _or_null(convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
 def _converter(source: SqlType, target: SqlType, name: str, spelling: str) -> Function:
     if source.kind == "null" or source.text() == target.text():
         return Function(name, "{0}", spelling)
-    kinds = ["int" if one.is_integer else one.kind for one in (source, target)]
+    kinds = ["int" if side.is_integer else side.kind for side in (source, target)]
     if (code := _CODE.get((kinds[0], kinds[1]))) is None:
         raise UnsupportedSqlError(f"views cannot cast {source.text()} to {target.text()}")
     if source.text() == "decimal" and target.kind == "varchar":
@@ -129,7 +129,7 @@ def checked(code: str, kind: SqlType) -> str:
 
 
 def is_text_literal(expr: Expr) -> bool:
-    """Such a literal takes the type that its place needs."""
+    """Whether it is a text literal, which takes the type that its place needs."""
     return isinstance(expr, Constant) and expr.type.kind == "varchar"
 
 
@@ -158,29 +158,29 @@ def unified(exprs: Sequence[Expr], *, to_compare: bool = False) -> list[Expr]:
         raise UnsupportedSqlError(
             f"views cannot compare values of type {target.text()}", hint="compare their parts"
         )
-    if to_compare and target.kind == "decimal" and len({one.type.text() for one in exprs}) > 1:
+    if to_compare and target.kind == "decimal" and len({expr.type.text() for expr in exprs}) > 1:
         target = DECIMAL
-    return [implicit(one, target) for one in exprs]
+    return [implicit(expr, target) for expr in exprs]
 
 
 def common_type(exprs: Sequence[Expr]) -> SqlType:
     """The type that holds the values of all."""
-    typed = [one for one in exprs if not is_text_literal(one) and one.type.kind != "null"]
+    typed = [expr for expr in exprs if not is_text_literal(expr) and expr.type.kind != "null"]
     if not typed:
         return VARCHAR if any(map(is_text_literal, exprs)) else NULL
-    literals = {one for one in typed if isinstance(one, Constant) and type(one.value) is int}
-    if others := [one.type for one in typed if one not in literals]:
+    literals = {expr for expr in typed if isinstance(expr, Constant) and type(expr.value) is int}
+    if others := [expr.type for expr in typed if expr not in literals]:
         narrow = reduce(_wider, others)
-        if narrow.is_integer and all(one.value in narrow.integers for one in literals):
+        if narrow.is_integer and all(literal.value in narrow.integers for literal in literals):
             return narrow
-    return reduce(_wider, [one.type for one in typed])
+    return reduce(_wider, [expr.type for expr in typed])
 
 
 def _wider(a: SqlType, b: SqlType) -> SqlType:
     if a.text() == b.text():
         return _with_nulls_of(a, b)
     if a.is_integer and b.is_integer:
-        return max(a, b, key=lambda one: INTEGER_BITS[one.kind])
+        return max(a, b, key=lambda integer: INTEGER_BITS[integer.kind])
     if a.is_exact and b.is_exact:
         if "decimal" in (a.text(), b.text()):
             return DECIMAL
@@ -191,17 +191,17 @@ def _wider(a: SqlType, b: SqlType) -> SqlType:
     if a.is_number and b.is_number:
         return DOUBLE if "double" in (a.kind, b.kind) else FLOAT
     if a.kind in MOMENTS and b.kind in MOMENTS:
-        return max(a, b, key=lambda one: MOMENTS.index(one.kind))
+        return max(a, b, key=lambda moment: MOMENTS.index(moment.kind))
     raise UnsupportedSqlError(
         f"{a.text()} and {b.text()} have no common type", hint="cast one of them, as in x::varchar"
     )
 
 
 def _with_nulls_of(a: SqlType, b: SqlType) -> SqlType:
-    """For types that differ only in where they have NULL."""
+    """Merge two types that differ only in where they allow NULL."""
     pairs = zip(a.fields, b.fields, strict=True)
     return replace(
         a.or_null(a.nullable or b.nullable),
         item=a.item and b.item and _with_nulls_of(a.item, b.item),
-        fields=tuple((name, _with_nulls_of(one, other)) for (name, one), (_, other) in pairs),
+        fields=tuple((name, _with_nulls_of(in_a, in_b)) for (name, in_a), (_, in_b) in pairs),
     )

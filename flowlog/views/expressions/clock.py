@@ -22,17 +22,17 @@ CLOCK_KINDS: Final = {
     **dict.fromkeys(("localtimestamp", "current_localtimestamp"), "timestamp"),
     **dict.fromkeys(("currentdate", "today"), "date"),
 }
-"""By the name of the function, or of SQLGlot's class."""
+"""The type of each clock function, by its name or that of SQLGlot's class."""
 
 
 def clock_value(kind: str, node: Any) -> Expr:
-    """`node`: what a refusal points at."""
+    """The current time as a value of this kind. A refusal points at `node`."""
     now = replace(NOW, function=replace(NOW.function, bound=node))
     return now if kind == NOW.type.kind else cast(now, SqlType(kind))
 
 
 def reads_clock(expr: Expr) -> bool:
-    return any(one == NOW for one in expr.walk())
+    return any(part == NOW for part in expr.walk())
 
 
 def is_same_for_all(expr: Expr) -> bool:
@@ -42,4 +42,6 @@ def is_same_for_all(expr: Expr) -> bool:
 
 def clock_node(expr: Expr) -> Any:
     """Where the SQL of this expression first reads the clock."""
-    return next(one.function.bound for one in expr.walk() if isinstance(one, Call) and one == NOW)
+    return next(
+        part.function.bound for part in expr.walk() if isinstance(part, Call) and part == NOW
+    )

@@ -63,8 +63,10 @@ class ClassInput:
     @property
     def columns(self) -> tuple[Column, ...]:
         return tuple(
-            Column(one.name, one.type.or_null(one.type.nullable or self.may_be_none), self.table)
-            for one in columns_of(self.declared)
+            Column(
+                field.name, field.type.or_null(field.type.nullable or self.may_be_none), self.table
+            )
+            for field in columns_of(self.declared)
         )
 
 
@@ -102,14 +104,14 @@ def compile_row(
     if where is not None:
         condition = writer.truth(where)
         writer.lines.append(f"if not {condition}: return None")
-    values = [writer.value(one).code for one in exprs]
+    values = [writer.value(expr).code for expr in exprs]
     writer.calls_the_app |= into not in (tuple, dict)
     if into is tuple or not names:
-        row = f"({''.join(f'{one}, ' for one in values)})"
+        row = f"({''.join(f'{value}, ' for value in values)})"
     elif into is not dict and all(map(_is_name, names)):
-        row = f"({', '.join(f'{n}={one}' for n, one in zip(names, values, strict=True))})"
+        row = f"({', '.join(f'{name}={value}' for name, value in zip(names, values, strict=True))})"
     else:
-        items = (f"{writer.bind(n)}: {one}" for n, one in zip(names, values, strict=True))
+        items = (f"{writer.bind(name)}: {value}" for name, value in zip(names, values, strict=True))
         row = f"({'' if into is dict else '**'}{{{', '.join(items)}}})"
     return writer.finish(row if into in (tuple, dict) else writer.bind(into) + row, as_pair)
 
@@ -143,14 +145,17 @@ class _Value(NamedTuple):
 
 
 class _Writer:
-    """Columns are read into variables, by `lines`. All else is expressions, so CASE and AND are lazy."""
+    """Writes and compiles the source of one function.
+
+    Columns are read into variables, by `lines`. All else is expressions, so CASE and AND are lazy.
+    """
 
     def __init__(self, inputs: Inputs, *, folds: bool = True) -> None:
         self.lines: list[str] = []
         self.calls_the_app = False
         self._inputs = [inputs] if isinstance(inputs, TupleInput | ClassInput) else list(inputs)
         self._declared = [
-            {one.name: one for one in columns_of(source.declared)}
+            {column.name: column for column in columns_of(source.declared)}
             if isinstance(source, ClassInput)
             else {}
             for source in self._inputs
@@ -163,7 +168,7 @@ class _Writer:
         self._computes_times = False
 
     def finish(self, result: str, as_pair: bool) -> Callable[..., Any]:
-        rows = ", ".join(f"row{at}" for at in range(len(self._inputs)))
+        rows = ", ".join(f"row{index}" for index in range(len(self._inputs)))
         lines = [*([f"{rows}, = pair"] if as_pair else []), *self.lines, f"return {result}"]
         if self._computes_times:
             lines = ["try:", *(f"    {line}" for line in lines), "except OverflowError as error:"]
@@ -180,7 +185,7 @@ class _Writer:
         return function
 
     def bind(self, value: Any) -> str:
-        """The name of a new global."""
+        """Make the value a global of the generated code, and return its name."""
         self._globals[name := f"k{next(self._numbers)}"] = value
         return name
 
@@ -195,8 +200,8 @@ class _Writer:
             with suppress(SqlValueError):  # It fails only for the rows that reach it.
                 value = value_of(expr)
                 return _Value(self.bind(value), value is None)
-        if found := self._declared_place(expr):
-            return self._converted(*found)
+        if place := self._declared_place(expr):
+            return self._converted(*place)
         if isinstance(expr, Column):
             return self._tuple_item(expr)
         assert isinstance(expr, Call), expr
@@ -208,7 +213,7 @@ class _Writer:
             return self._call(expr)
         if expr.name == "case":
             return self._case(expr.args)
-        args = [self.value(one) for one in expr.args]
+        args = [self.value(arg) for arg in expr.args]
         return self._coalesce(args) if expr.name == "coalesce" else self._logic(expr.name, args)
 
     # Columns
@@ -224,28 +229,34 @@ class _Writer:
         return _Value(self._variable(guarded), nullable or whole.nullable)
 
     def _tuple_item(self, column: Column) -> _Value:
-        for at, source in enumerate(self._inputs):
-            for index, one in enumerate(source.columns if isinstance(source, TupleInput) else ()):
-                if (one.table, one.name) == (column.table, column.name):
-                    row = _Value(f"row{at}", source.may_be_none)
+        for input_index, source in enumerate(self._inputs):
+            for index, candidate in enumerate(
+                source.columns if isinstance(source, TupleInput) else ()
+            ):
+                if (candidate.table, candidate.name) == (column.table, column.name):
+                    row = _Value(f"row{input_index}", source.may_be_none)
                     is_bare = isinstance(source, TupleInput) and source.is_bare
                     code = row.code if is_bare else f"{row.code}[{index}]"
-                    return self._part(row, code, one.type.nullable or column.type.nullable)
+                    return self._part(row, code, candidate.type.nullable or column.type.nullable)
         raise AssertionError(f"no input has the column {column.text()}")
 
     def _declared_place(self, expr: Expr) -> tuple[_Value, DeclaredColumn] | None:
         """The Python value of a class's column, or of a field within one, whose struct is not built."""
         if isinstance(expr, Column):
-            for at, source in enumerate(self._inputs):
+            for index, source in enumerate(self._inputs):
                 is_own = isinstance(source, ClassInput) and source.table == expr.table
-                if is_own and (column := self._declared[at].get(expr.name)):
+                if is_own and (column := self._declared[index].get(expr.name)):
                     if isinstance(source, ClassInput) and source.local_time == column.name:
                         column = replace(column, convert=local_in_utc)
-                    return self._attribute(_Value(f"row{at}", source.may_be_none), column), column
+                    return self._attribute(
+                        _Value(f"row{index}", source.may_be_none), column
+                    ), column
         elif isinstance(expr, Call) and expr.name == "struct_extract":
             struct = self._declared_place(expr.args[0])
             if struct and struct[1].fields:
-                field = next(one for one in struct[1].fields if one.name == expr.function.bound)
+                field = next(
+                    member for member in struct[1].fields if member.name == expr.function.bound
+                )
                 return self._attribute(struct[0], field), field
         return None
 
@@ -284,47 +295,47 @@ class _Writer:
         return f"({name} := {value.code})", name
 
     def _call(self, call: Call) -> _Value:
-        function, args = call.function, [self.value(one) for one in call.args]
+        function, args = call.function, [self.value(arg) for arg in call.args]
         if isinstance(function.code, str):
             template = function.code
         else:
-            holes = ", ".join(f"{{{at}}}" for at in range(len(args)))
+            holes = ", ".join(f"{{{index}}}" for index in range(len(args)))
             template = f"{self.bind(function.code)}({holes})"
         tests, names = [], []
-        for at, arg in enumerate(args):
+        for index, arg in enumerate(args):
             name, is_tested = arg.code, arg.nullable and not function.takes_nulls
-            if is_tested or (template.count(f"{{{at}}}") > 1 and not name.isidentifier()):
+            if is_tested or (template.count(f"{{{index}}}") > 1 and not name.isidentifier()):
                 first, name = self._named(arg)
                 tests.append(f"{first} is {'UNSET' if function.takes_nulls else None}")
             names.append(name)
         bound = self.bind(function.bound) if "{k}" in template else ""
         code = template.format(*names, t=f"t{next(self._numbers)}", k=bound)
         nullable = function.nulls == "maybe" or (
-            function.nulls != "never" and any(one.nullable for one in args)
+            function.nulls != "never" and any(arg.nullable for arg in args)
         )
         return _Value(
             f"(None if {' or '.join(tests)} else {code})" if tests else f"({code})", nullable
         )
 
     def _case(self, args: Sequence[Expr]) -> _Value:
-        results = [self.value(one) for one in args[1::2]]
+        results = [self.value(arg) for arg in args[1::2]]
         last = self.value(args[-1]) if len(args) % 2 else _Value("None", True)
         branches = (
             f"{result.code} if {self.truth(condition)} else "
             for condition, result in zip(args[::2], results, strict=False)
         )
-        nullable = any(one.nullable for one in (*results, last))
+        nullable = any(result.nullable for result in (*results, last))
         return _Value(f"({''.join(branches)}{last.code})", nullable)
 
     def _coalesce(self, args: Sequence[_Value]) -> _Value:
         named = map(self._named, args[:-1])
         branches = "".join(f"{name} if {first} is not None else " for first, name in named)
-        return _Value(f"({branches}{args[-1].code})", all(one.nullable for one in args))
+        return _Value(f"({branches}{args[-1].code})", all(arg.nullable for arg in args))
 
     def _logic(self, name: str, args: Sequence[_Value]) -> _Value:
-        if not any(one.nullable for one in args):
-            return _Value("(" + f" {name} ".join(one.code for one in args) + ")", False)
-        decides, named = name == "or", [self._named(one) for one in args]
+        if not any(arg.nullable for arg in args):
+            return _Value("(" + f" {name} ".join(arg.code for arg in args) + ")", False)
+        decides, named = name == "or", [self._named(arg) for arg in args]
         decided = " or ".join(f"{first} is {decides}" for first, _ in named)
         unknown = " or ".join(f"{later} is None" for _, later in named)
         return _Value(f"({decides} if {decided} else None if {unknown} else {not decides})", True)

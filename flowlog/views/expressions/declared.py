@@ -1,4 +1,4 @@
-"""Between declared Python types and SQL's: the columns of a class, and how their values are read."""
+"""Maps declared Python types to SQL's and back: a class's columns, and how they are read."""
 
 from __future__ import annotations
 
@@ -105,8 +105,8 @@ def _column(name: str, described: DataType, **place: Any) -> DeclaredColumn:
         root = _field(described, described.fields[0])
         kind, convert = root.type, root.read
     elif fields := _fields(described):
-        kind = SqlType("struct", fields=tuple((one.name, one.type) for one in fields))
-        convert = lambda value: {one.name: one.read(value) for one in fields}  # noqa: E731
+        kind = SqlType("struct", fields=tuple((field.name, field.type) for field in fields))
+        convert = lambda value: {field.name: field.read(value) for field in fields}  # noqa: E731
     elif described.kind in ("list", "set", "tuple") and len(set(described.items)) == 1:
         kind, convert = _list(described)
     else:
@@ -116,24 +116,25 @@ def _column(name: str, described: DataType, **place: Any) -> DeclaredColumn:
 
 
 def _fields(described: DataType) -> tuple[DeclaredColumn, ...]:
-    """Those of a class. A union of classes has the fields of all, as far as their types agree."""
+    """The columns of a class. A union of classes has the fields of all, as far as their types agree."""
     if described.kind == "record":
         if described.cls is None and described.annotation is not None:
             raise UnsupportedSqlError(
                 f"views cannot read {described.name}, a class of Protobuf",
                 hint="map it to a class of your own, in a step before the view",
             )
-        return (*_tag(described), *(_field(described, one) for one in described.fields))
+        return (*_tag(described), *(_field(described, field) for field in described.fields))
     members = described.items if described.kind == "union" else ()
     if not all(
-        one.kind == "record" and one.cls and not issubclass(one.cls, dict) for one in members
+        member.kind == "record" and member.cls and not issubclass(member.cls, dict)
+        for member in members
     ):
         return ()
     by_name: dict[str, dict[type, DeclaredColumn]] = {}
     for member in members:
         for column in _fields(member):
             by_name.setdefault(column.name, {})[member.cls] = column
-    return tuple(_of_union(name, same, len(members)) for name, same in by_name.items())
+    return tuple(_of_union(name, by_class, len(members)) for name, by_class in by_name.items())
 
 
 def _of_union(name: str, by_class: dict[type, DeclaredColumn], members: int) -> DeclaredColumn:
@@ -141,10 +142,12 @@ def _of_union(name: str, by_class: dict[type, DeclaredColumn], members: int) -> 
         column = by_class.get(type(value))
         return column.read(value) if column else None
 
-    kind, *others = {one.type.or_null(): None for one in by_class.values()}
+    kind, *others = {column.type.or_null(): None for column in by_class.values()}
     if others:
-        return DeclaredColumn(name, SqlType("json", True), convert=lambda one: _plain(read(one)))
-    nullable = len(by_class) < members or any(one.type.nullable for one in by_class.values())
+        return DeclaredColumn(
+            name, SqlType("json", True), convert=lambda value: _plain(read(value))
+        )
+    nullable = len(by_class) < members or any(column.type.nullable for column in by_class.values())
     return DeclaredColumn(name, kind.or_null(nullable), convert=read)
 
 
@@ -171,7 +174,7 @@ def _list(described: DataType) -> tuple[SqlType, Convert]:
 
 
 def _set_order(item: SqlType) -> Convert:
-    return (lambda one: (one is None, one)) if item.is_ordered else repr
+    return (lambda value: (value is None, value)) if item.is_ordered else repr
 
 
 def _scalar(described: DataType) -> tuple[SqlType, Convert | None]:
@@ -179,7 +182,9 @@ def _scalar(described: DataType) -> tuple[SqlType, Convert | None]:
     if stored.kind == "decimal":
         kind = SqlType("decimal", precision=stored.precision, scale=stored.scale)
         fit = numbers.to_decimal(kind)
-        return kind, (lambda x: fit(Decimal(str(x)))) if described.kind == "union" else fit
+        return kind, (
+            lambda number: fit(Decimal(str(number)))
+        ) if described.kind == "union" else fit
     if stored.kind == "datetime":
         if stored.has_zone is False:
             return SqlType("timestamp"), times.without_zone
@@ -207,8 +212,8 @@ def _plain(value: Any) -> Any:
 def copy_of(value: Any) -> Any:
     """A copy of lists and dicts, in which tuples are lists."""
     if type(value) is dict:
-        return {key: copy_of(one) for key, one in value.items()}
-    return [copy_of(one) for one in value] if type(value) in (list, tuple) else value
+        return {key: copy_of(member) for key, member in value.items()}
+    return [copy_of(element) for element in value] if type(value) in (list, tuple) else value
 
 
 def _plain_time(value: time) -> time:
@@ -229,7 +234,7 @@ def python_type(kind: SqlType) -> Any:
     if kind.item is not None:
         bare = GenericAlias(list, python_type(kind.item))
     elif kind.kind == "struct":
-        fields = {name: python_type(one) for name, one in kind.fields}
+        fields = {name: python_type(field_type) for name, field_type in kind.fields}
         struct = typing.TypedDict("struct", fields)  # type: ignore[misc]  # made at run time
         bare = struct
     elif kind.scale is not None:

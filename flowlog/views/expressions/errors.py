@@ -39,9 +39,12 @@ class SqlLimitError(SqlValueError):
 
 
 def _position(node: Any) -> tuple[int, int]:
-    """Only names and literals know their tokens, and a token's column is that of its end."""
+    """The line and column at which a node begins; (0, 0) if they are not known.
+
+    Only names and literals know their tokens, and a token's column is that of its end.
+    """
     while node is not None:
-        if tokens := [one.meta for one in node.walk() if one.meta.get("line")]:
+        if tokens := [part.meta for part in node.walk() if part.meta.get("line")]:
             first = min(tokens, key=lambda token: token["start"])
             return first["line"], max(1, first["col"] - (first["end"] - first["start"]))
         node = node.parent

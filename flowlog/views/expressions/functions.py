@@ -20,7 +20,7 @@ from .tree import Call, Expr, Function, constant
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """A function for some types.
+    """One signature of a function, with its code.
 
     constants: the places of the arguments that must be constant. If there are any, `code` is called with
         their values at the declaration, and gives the function of the other arguments.
@@ -178,13 +178,16 @@ def _forms() -> dict[str, list[Form]]:
             takes = tuple(SqlType(word.rstrip("!?")) for word in words)
             gives = SqlType("list", item=SqlType(result[:-2])) if "[" in result else SqlType(result)
             for size in range(sum("?" not in word for word in words), len(words) + 1):
-                constants = tuple(at for at in range(size) if "!" in words[at])
+                constants = tuple(index for index in range(size) if "!" in words[index])
                 forms.setdefault(name, []).append(Form(takes[:size], gives, code, constants))
     return forms
 
 
 def _days_between(name: str, args: Sequence[Expr]) -> Expr | None:
-    """Only for the difference of two times. To DuckDB, `interval 36 hours` has no days."""
+    """The rule for `day()` of the difference of two times.
+
+    Other intervals are left out: to DuckDB, `interval 36 hours` has no days.
+    """
     [length] = args
     if not (isinstance(length, Call) and (length.name, length.type.kind) == ("-", "interval")):
         return None
@@ -237,33 +240,39 @@ def call(name: str, *args: Expr) -> Expr:
         hint = f"{USE_PYTHON}. If it is an aggregate, use app.table with fl.agg"
         raise UnsupportedSqlError(f"views have no function {name}", hint=hint)
     rule, counts = _RULES.get(name, (None, ()))
-    if rule and len(args) in counts and (found := rule(name, args)):
-        return found
+    if rule and len(args) in counts and (expr := rule(name, args)):
+        return expr
     for form in FORMS.get(name, ()):
         if len(form.takes) == len(args) and _takes(name, form, args):
             return _apply(name, form, args)
-    types = ", ".join(one.type.text() for one in args)
+    types = ", ".join(arg.type.text() for arg in args)
     raise UnsupportedSqlError(
         f"views have no {name} for ({types})", hint=f"cast the arguments, or {USE_PYTHON}"
     )
 
 
 def _takes(name: str, form: Form, args: Sequence[Expr]) -> bool:
-    """A text literal may stand for a time beside another time, as in date_diff('day', '2025-01-01', t)."""
+    """Whether a form accepts these arguments.
+
+    A text literal may stand for a time beside another time, as in date_diff('day', '2025-01-01',
+    t).
+    """
     if form.gives.kind == "float" and args[0].type.kind != "float":  # NULL is taken for a double.
         return False
-    moments = {one.type.kind.replace("date", "timestamp") for one in args} & {*MOMENTS}
+    moments = {arg.type.kind.replace("date", "timestamp") for arg in args} & {*MOMENTS}
     return all(
-        widens(one, kind)
-        or (name in _DIFFERENCES and is_text_literal(one) and kind.kind in moments)
-        for one, kind in zip(args, form.takes, strict=True)
+        widens(arg, kind)
+        or (name in _DIFFERENCES and is_text_literal(arg) and kind.kind in moments)
+        for arg, kind in zip(args, form.takes, strict=True)
     )
 
 
 def _apply(name: str, form: Form, args: Sequence[Expr]) -> Expr:
-    args = [implicit(one, kind) for one, kind in zip(args, form.takes, strict=True)]
+    args = [implicit(arg, kind) for arg, kind in zip(args, form.takes, strict=True)]
     if not form.constants:
         return (Function if name.isidentifier() else infix)(name, form.code).of(args, form.gives)
-    bound = form.code(*(fixed(args[at], f"argument {at + 1} of {name}") for at in form.constants))
-    others = ", ".join(f"{{{at}}}" for at in range(len(args)) if at not in form.constants)
+    bound = form.code(
+        *(fixed(args[index], f"argument {index + 1} of {name}") for index in form.constants)
+    )
+    others = ", ".join(f"{{{index}}}" for index in range(len(args)) if index not in form.constants)
     return Function(name, f"{{k}}({others})", bound=bound).of(args, form.gives)

@@ -19,17 +19,22 @@ _ESCAPE: Final = re.compile(r"\\u[0-9a-f]{4}|\\.")
 
 
 class _Object(list[tuple[str, Any]]):
-    """Its members. Of two with the same name, the first counts and both are shown."""
+    """A JSON object, as a list of members.
+
+    Of two with one name, the first counts and both are shown.
+    """
 
 
 class _Number(str):
-    """With the spelling that it gets as text."""
+    """A JSON number, spelled as DuckDB shows it."""
 
     __slots__ = ()
 
 
 def json_field(document: Expr, path: Sequence[str | int], number: SqlType | None = None) -> Expr:
-    """`document` is text, or a column without a declared type. `path` has names and indexes from 0.
+    """The expression that reads a field of a JSON document as text.
+
+    `document` is text, or a column without a declared type. `path` has names and indexes from 0.
 
     Args:
         number: the text is to be cast to this type, and must give what the JSON value would.
@@ -46,7 +51,7 @@ def json_field(document: Expr, path: Sequence[str | int], number: SqlType | None
         for step in path:
             if isinstance(step, str):
                 members = value if type(value) is _Object else ()
-                value = next((one for name, one in members if name == step), None)
+                value = next((member for name, member in members if name == step), None)
             else:
                 value = value[step] if type(value) is list and step < len(value) else None
         if value is None:
@@ -60,7 +65,7 @@ def json_field(document: Expr, path: Sequence[str | int], number: SqlType | None
             raise SqlValueError(f"{given!r:.80} has half of a character")
         return text
 
-    steps = (f".{json.dumps(one)}" if isinstance(one, str) else f"[{one}]" for one in path)
+    steps = (f".{json.dumps(step)}" if isinstance(step, str) else f"[{step}]" for step in path)
     shown = constant("$" + "".join(steps))
     name = "json_extract_string" if number is None else "json_extract"
     function = Function(name, "{k}({0})", bound=read, nulls="maybe")
@@ -97,8 +102,10 @@ def _as_text(value: Any) -> str:
     if type(value) is _Number:
         return str(value)
     if type(value) is _Object:
-        return "{" + ",".join(f"{_as_text(name)}:{_as_text(one)}" for name, one in value) + "}"
+        return (
+            "{" + ",".join(f"{_as_text(name)}:{_as_text(member)}" for name, member in value) + "}"
+        )
     if type(value) is list:
         return "[" + ",".join(map(_as_text, value)) + "]"
     text = json.dumps(value, ensure_ascii=False)
-    return _ESCAPE.sub(lambda found: found[0][:2] + found[0][2:].upper(), text)
+    return _ESCAPE.sub(lambda escape: escape[0][:2] + escape[0][2:].upper(), text)

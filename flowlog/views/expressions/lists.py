@@ -20,8 +20,8 @@ SERIES_MAX: Final = 100_000
 
 def list_of(items: Sequence[Expr]) -> Expr:
     items = unified(items)
-    kind = items[0].type.or_null(any(one.type.nullable for one in items))
-    code = "[" + ", ".join(f"{{{at}}}" for at in range(len(items))) + "]"
+    kind = items[0].type.or_null(any(expr.type.nullable for expr in items))
+    code = "[" + ", ".join(f"{{{index}}}" for index in range(len(items))) + "]"
     function = Function("list_value", code, nulls="never", takes_nulls=True)
     return function.of(items, SqlType("list", item=kind))
 
@@ -40,7 +40,7 @@ def with_items_cast(items: Expr, target: SqlType) -> Expr:
 
 
 def sliced(whole: Expr, first: Expr, last: Expr) -> Expr:
-    """Of text or a list. Both ends are included, and negative ones count from the end."""
+    """A slice of text or a list. Both ends are included, and negative ones count from the end."""
     if whole.type.kind not in ("varchar", "list") or not (
         first.type.is_integer and last.type.is_integer
     ):
@@ -65,17 +65,17 @@ def series(start: Expr, end: Expr, step: Expr, *, is_exclusive: bool) -> Expr:
     plus: Callable[[Any, Any], Any] = times.add_months if step.type.kind == "months" else add
 
     def values(value: Any, last: Any, length: Any) -> list[Any]:
-        found: list[Any] = []
+        elements: list[Any] = []
         rises = length > length * 0
         while length and (not is_exclusive if value == last else (value < last) == rises):
-            if len(found) == SERIES_MAX:
+            if len(elements) == SERIES_MAX:
                 raise SqlLimitError(f"a series in a view has at most {SERIES_MAX} values")
-            found.append(value)
+            elements.append(value)
             value = plus(value, length)
-        return found
+        return elements
 
     function = Function("range" if is_exclusive else "generate_series", values)
-    return function.of([*(cast(one, kind) for one in ends), step], SqlType("list", item=kind))
+    return function.of([*(cast(bound, kind) for bound in ends), step], SqlType("list", item=kind))
 
 
 def is_calendar(items: Expr) -> bool:

@@ -42,7 +42,7 @@ def divide_by_zero(a: float, zero: float) -> float:
 
 
 def quotient(a: int, b: int) -> int:
-    """Rounds towards zero."""
+    """Divide integers, rounding towards zero."""
     if not b:
         _by_zero(a)
     return a // b if (a < 0) == (b < 0) else -(-a // b)
@@ -53,7 +53,7 @@ def float_quotient(a: float, b: float) -> float:
 
 
 def remainder(a: int, b: int) -> int:
-    """Has the sign of `a`."""
+    """The remainder of `a / b`, with the sign of `a`."""
     if not b:
         _by_zero(a)
     return a % abs(b) if a >= 0 else -(-a % abs(b))
@@ -68,7 +68,7 @@ def float_remainder(a: float, b: float) -> float:
 
 
 def wide_remainder(a: float, b: float) -> float:
-    """Of decimals that have too many digits for a common type."""
+    """The remainder of decimals that have too many digits for a common type."""
     return math.fmod(a, b) if b else _by_zero(a)
 
 
@@ -78,7 +78,7 @@ def whole(to_int: Callable[[float], int]) -> Callable[[float], float]:
 
 
 def _nearest(x: float) -> float:
-    """Halves go away from zero."""
+    """Round to a whole number. Halves go away from zero."""
     if not isfinite(x):
         return x
     fraction, below = math.modf(abs(x))
@@ -159,7 +159,7 @@ def float_as_decimal(x: float, scale: int | None) -> Decimal:
 
 
 def float_as_integer(x: float) -> int:
-    """Halves go to the even number, unlike those of decimals."""
+    """Round a double to an integer. Halves go to the even number, unlike those of decimals."""
     return round(x) if isfinite(x) else bad_cast(x, "an integer")
 
 
@@ -207,7 +207,10 @@ def double_as_single(x: float) -> float:
 
 
 def exact_as_single(x: int | Decimal) -> float:
-    """Rounding twice could make a tie. So an inexact double is first made odd, which no tie is."""
+    """Round an integer or a decimal to single precision.
+
+    Rounding twice could make a tie. So an inexact double is first made odd, which no tie is.
+    """
     near = float(x)
     if near and isfinite(near) and not near / math.ulp(near) % 2:
         exact = Decimal.from_float(near)
@@ -221,7 +224,10 @@ def parse_single(text: str) -> float:
 
 
 def single_as_text(x: float) -> str:
-    """With the fewest digits that give `x` back. If either rounding is a tie, with a double's digits."""
+    """The text of a `float`, with the fewest digits that give `x` back.
+
+    If either rounding is a tie, the text has a double's digits.
+    """
     for digits in range(9):
         short = float(f"{x:.{digits}e}")
         below, above = (single(math.nextafter(short, end)) for end in (-inf, inf))

@@ -30,7 +30,7 @@ _COMPARISONS: Final = {
     ">": ("{0} > {1}", "{0} > {1} or {0} != {0} and {1} == {1}"),
     ">=": ("{0} >= {1}", "{0} >= {1} or {0} != {0}"),
 }
-"""The second is for doubles: NaN equals itself, and is greater than all else."""
+"""Two templates for each comparison. The second is for doubles: NaN equals itself, and is greatest."""
 _ROUNDINGS: Final = {
     "round": ROUND_HALF_UP,
     "floor": ROUND_FLOOR,
@@ -68,8 +68,8 @@ def condition(expr: Expr) -> Expr:
 def _logic(name: str, args: Args) -> Expr:
     parts = [
         part
-        for one in args
-        for part in (one.args if isinstance(one, Call) and one.name == name else [condition(one)])
+        for arg in args
+        for part in (arg.args if isinstance(arg, Call) and arg.name == name else [condition(arg)])
     ]
     return infix(name).of(parts, BOOLEAN) if len(parts) > 1 else parts[0]
 
@@ -87,11 +87,15 @@ def _is(name: str, args: Args) -> Expr:
 
 
 def _comparable(args: Args) -> list[Expr]:
-    """Text or a boolean that is equated with whole literals, as in `is_paid = 1`, is cast to their type."""
-    literals = [one for one in args if isinstance(one, Constant) and one.type.is_integer]
-    others = [one for one in args if one not in literals]
+    """The arguments of an equality, cast to one type.
+
+    Text or a boolean that is equated with whole literals, as in `is_paid = 1`, is cast to their
+    type.
+    """
+    literals = [arg for arg in args if isinstance(arg, Constant) and arg.type.is_integer]
+    others = [arg for arg in args if arg not in literals]
     if literals and len(others) == 1 and others[0].type.kind in ("boolean", "varchar"):
-        args = [implicit(one, common_type(literals)) for one in args]
+        args = [implicit(arg, common_type(literals)) for arg in args]
     return unified(args, to_compare=True)
 
 
@@ -105,13 +109,13 @@ def _compare(name: str, args: Args) -> Expr:
 
 
 def _in(name: str, args: Args) -> Expr:
-    tested, *items = args = _comparable(args)
+    tested, *choices = args = _comparable(args)
     with suppress(SqlValueError):
-        values = frozenset(value_of(one) if is_constant(one) else None for one in items)
-        if all(one is not None and one == one for one in values):
+        values = frozenset(value_of(choice) if is_constant(choice) else None for choice in choices)
+        if all(value is not None and value == value for value in values):
             function = Function(name, "{0} in {k}", _in_text, values, is_operator=True)
             return function.of(args, BOOLEAN)
-    return _logic("or", [_compare("=", [tested, one]) for one in items])
+    return _logic("or", [_compare("=", [tested, choice]) for choice in choices])
 
 
 def _in_text(parts: Sequence[str]) -> str:
@@ -119,16 +123,21 @@ def _in_text(parts: Sequence[str]) -> str:
 
 
 def _case(name: str, args: Args) -> Expr:
-    """The arguments are conditions and results in turn, and then perhaps the result of ELSE."""
-    places = [at for at in range(len(args)) if at % 2 or at == len(args) - 1]
-    results = [args[at] for at in places]
+    """The rule for CASE.
+
+    The arguments are conditions and results in turn, and then perhaps the result of ELSE.
+    """
+    places = [index for index in range(len(args)) if index % 2 or index == len(args) - 1]
+    results = [args[index] for index in places]
     cast = dict(zip(places, unified(results), strict=True))
-    typed = [cast[at] if at in cast else condition(one) for at, one in enumerate(args)]
+    typed = [cast[index] if index in cast else condition(arg) for index, arg in enumerate(args)]
     return Function(name, "", _case_text, nulls="branches").of(typed, common_type(results))
 
 
 def _case_text(parts: Sequence[str]) -> str:
-    branches = "".join(f" when {a} then {b}" for a, b in zip(parts[::2], parts[1::2], strict=False))
+    branches = "".join(
+        f" when {test} then {result}" for test, result in zip(parts[::2], parts[1::2], strict=False)
+    )
     return f"case{branches}{f' else {parts[-1]}' if len(parts) % 2 else ''} end"
 
 
@@ -153,7 +162,7 @@ def _extreme(name: str, args: Args) -> Expr | None:
 
 
 def _arithmetic(name: str, args: Args) -> Expr | None:
-    if not all(one.type.is_number or one.type.kind == "null" for one in args):
+    if not all(arg.type.is_number or arg.type.kind == "null" for arg in args):
         return None
     kind = common_type(args)
     kind = BIGINT if kind.kind == "null" else kind
@@ -168,20 +177,23 @@ def _arithmetic(name: str, args: Args) -> Expr | None:
         kind, code = floating, "numbers.float_quotient({0}, {1})"
     elif kind.kind == "decimal":
         return _decimal_arithmetic(
-            name, [implicit(x, kind) if x.type.kind == "null" else x for x in args]
+            name, [implicit(arg, kind) if arg.type.kind == "null" else arg for arg in args]
         )
     elif name == "%":
         code = "numbers.float_remainder({0}, {1})"
     if kind.kind == "float":
         code = f"numbers.single({code})"
-    return infix(name, code).of([implicit(one, kind) for one in args], kind)
+    return infix(name, code).of([implicit(arg, kind) for arg in args], kind)
 
 
 def _decimal_arithmetic(name: str, args: Args) -> Expr:
-    """The context's methods take integers too. `fma` adds 0, so that no product is -0."""
+    """Build `+`, `-`, `*` or `%` for decimals, with DuckDB's precision and scale.
+
+    The context's methods take integers too. `fma` adds 0, so that no product is -0.
+    """
     kind, may_overflow = DECIMAL, True
-    if all(one.type.text() != "decimal" for one in args):
-        wholes, scales = zip(*(digits_of(one.type) for one in args), strict=True)
+    if all(arg.type.text() != "decimal" for arg in args):
+        wholes, scales = zip(*(digits_of(arg.type) for arg in args), strict=True)
         scale = sum(scales) if name == "*" else max(scales)
         needed = scale + (sum(wholes) if name == "*" else max(wholes) + (name != "%"))
         if scale > DECIMAL_PRECISION:
@@ -190,7 +202,7 @@ def _decimal_arithmetic(name: str, args: Args) -> Expr:
                 hint="cast a factor to double, or to a decimal with a smaller scale",
             )
         if name == "%" and needed > DECIMAL_PRECISION:
-            doubles = [implicit(one, DOUBLE) for one in args]
+            doubles = [implicit(arg, DOUBLE) for arg in args]
             return infix(name, numbers.wide_remainder).of(doubles, DOUBLE)
         is_small = (
             name == "*" and scale < 18 and max(map(sum, zip(wholes, scales, strict=True))) <= 18
@@ -212,7 +224,7 @@ def _bits(name: str, args: Args) -> Expr | None:
 
 
 def _signed(name: str, args: Args) -> Expr | None:
-    """Negation and abs."""
+    """The rule for negation and `abs`."""
     kind, is_abs = args[0].type, name == "abs"
     code = "abs({0})" if is_abs else "-{0}"
     if kind.is_integer:
@@ -225,7 +237,7 @@ def _signed(name: str, args: Args) -> Expr | None:
 
 
 def _round(name: str, args: Args) -> Expr | None:
-    """For decimals and integers. The table of functions has the forms for doubles."""
+    """The rule for rounding decimals and integers. The table of functions has the forms for doubles."""
     kind = args[0].type
     if not kind.is_exact or (kind.is_integer and name in ("floor", "ceil")):
         return None
@@ -247,7 +259,7 @@ def _round(name: str, args: Args) -> Expr | None:
 
 
 def _concat(name: str, args: Args) -> Expr:
-    args = [implicit(one, VARCHAR) for one in args]
+    args = [implicit(arg, VARCHAR) for arg in args]
     if name == "||":
         return infix(name, "{0} + {1}").of(args, VARCHAR)
     if name == "concat":
@@ -256,7 +268,7 @@ def _concat(name: str, args: Args) -> Expr:
 
 
 def _like(name: str, args: Args) -> Expr | None:
-    if any(one.type.kind not in ("varchar", "null") for one in args):
+    if any(arg.type.kind not in ("varchar", "null") for arg in args):
         return None
     code: str | Callable[..., Any] = texts.like if name == "like" else texts.ilike
     bound: Any = None
@@ -279,7 +291,7 @@ def _field(name: str, args: Args) -> Expr | None:
     if args[0].type.kind != "struct" or args[1].type.kind != "varchar":
         return None
     wanted, fields = fixed(args[1], "the name of a field"), dict(args[0].type.fields)
-    similar = (one for one in fields if one.lower() == wanted.lower())
+    similar = (field for field in fields if field.lower() == wanted.lower())
     if (own := wanted if wanted in fields else next(similar, None)) is None:
         raise UnsupportedSqlError(
             f"{args[0].text()} has no field {wanted}", hint=f"its fields are {', '.join(fields)}"
@@ -318,7 +330,7 @@ def _list_contains(name: str, args: Args) -> Expr | None:
 
 
 def _split(name: str, args: Args) -> Expr | None:
-    if any(one.type.kind not in ("varchar", "null") for one in args):
+    if any(arg.type.kind not in ("varchar", "null") for arg in args):
         return None
     code = "None if {0} is None else [{0}] if {1} is None else texts.split({0}, {1})"
     return Function(name, code, takes_nulls=True).of(args, SqlType("list", item=VARCHAR))
@@ -357,4 +369,4 @@ RULES: Final[dict[str, tuple[Rule, Sequence[int]]]] = {
     "length": (_list_length, [1]),
     **dict.fromkeys(("contains", "list_contains"), (_list_contains, [2])),
 }
-"""Each with the numbers of arguments that it takes."""
+"""The rules by name, each with the numbers of arguments that it takes."""

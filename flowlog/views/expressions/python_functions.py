@@ -27,21 +27,24 @@ _NOT_FROM_TEXT: Final = (bytes, date, datetime, time, timedelta, Decimal, UUID)
 
 
 def call_python(name: str, function: Callable[..., Any], args: Sequence[Expr]) -> Expr:
-    """NULL for a parameter that is not optional gives NULL, and the function is not called."""
+    """Build the call of one of the app's functions.
+
+    NULL for a parameter that is not optional gives NULL, and the function is not called.
+    """
     *hints, result_hint = _hints(name, function, len(args))
-    wanted, result = [whole_value(one).type for one in hints], whole_value(result_hint)
-    args = [_argument(name, one, kind) for one, kind in zip(args, wanted, strict=True)]
-    required = [at for at, kind in enumerate(wanted) if not kind.nullable]
-    builders = [(at, hint) for at, hint in enumerate(hints) if _needs_building(hint)]
+    wanted, result = [whole_value(hint).type for hint in hints], whole_value(result_hint)
+    args = [_argument(name, arg, kind) for arg, kind in zip(args, wanted, strict=True)]
+    required = [index for index, kind in enumerate(wanted) if not kind.nullable]
+    builders = [(index, hint) for index, hint in enumerate(hints) if _needs_building(hint)]
     check = _checker(name, result, result_hint)
 
     def run(*values: Any) -> Any:
-        for at in required:
-            if values[at] is None:
+        for index in required:
+            if values[index] is None:
                 return None
         given = list(values)
-        for at, hint in builders:
-            given[at] = _built(name, given[at], hint)
+        for index, hint in builders:
+            given[index] = _built(name, given[index], hint)
         return check(function(*given))
 
     nulls: Any = "maybe" if result.type.nullable else "any" if required else "never"
@@ -58,10 +61,14 @@ def _hints(name: str, function: Callable[..., Any], count: int) -> list[Any]:
         hints = typing.get_type_hints(function, include_extras=True)
     except (NameError, TypeError, ValueError) as error:
         raise UnsupportedSqlError(f"cannot call {name}: {error}", hint=_ANNOTATE) from None
-    names = [one.name for one in signature.parameters.values() if one.kind in _BY_POSITION][:count]
+    names = [
+        parameter.name
+        for parameter in signature.parameters.values()
+        if parameter.kind in _BY_POSITION
+    ][:count]
     if len(names) < count or not hints.keys() >= {*names, "return"}:
         raise UnsupportedSqlError(f"{name} does not declare its types", hint=_ANNOTATE)
-    return [hints[one] for one in (*names, "return")]
+    return [hints[annotated] for annotated in (*names, "return")]
 
 
 def _argument(name: str, expr: Expr, wanted: SqlType) -> Expr:
@@ -77,7 +84,10 @@ def _argument(name: str, expr: Expr, wanted: SqlType) -> Expr:
 
 
 def _needs_building(hint: Any) -> bool:
-    """Lists and dicts are copied too, so that a function cannot change a row."""
+    """Whether an argument must be converted to its annotated type.
+
+    Lists and dicts are copied too, so that a function cannot change a row.
+    """
     described = describe(hint)
     return bool(described.symbols) or not whole_value(described).type.is_ordered
 

@@ -29,33 +29,38 @@ _NULL_LAST: Final = b"\xff"
 
 
 def row_serde(types: Sequence[SqlType]) -> Serde[tuple[Any, ...]]:
-    """For tuples of such values, as MessagePack arrays. Any of them may be NULL."""
-    row = GenericAlias(tuple, tuple(python_type(one.or_null()) for one in types))
+    """The serde for tuples of such values, as MessagePack arrays. Any value may be NULL."""
+    row = GenericAlias(tuple, tuple(python_type(kind.or_null()) for kind in types))
     return Serde(
-        f"sql row({', '.join(one.text() for one in types)})",
+        f"sql row({', '.join(kind.text() for kind in types)})",
         row,
         packer(has_datetimes=False),  # They are in UTC or have no zone, which MessagePack keeps.
         unpacker(row),
-        is_immutable=all(one.is_ordered for one in types),
+        is_immutable=all(kind.is_ordered for kind in types),
     )
 
 
 def key_of(expr: Expr) -> Expr:
-    """An equal value, which has the same bytes as all that equal it."""
+    """The expression in a normal form, in which equal values have the same bytes."""
     spell = _speller(expr.type)
     return Function("key", spell, "{0}").of([expr], expr.type) if spell else expr
 
 
-def same_group(one: Expr, other: Expr) -> Expr:
+def same_group(left: Expr, right: Expr) -> Expr:
     """An equality of two values of one type, which holds if GROUP BY would put them together."""
-    sides = [one, other]
-    if one.type.nullable or other.type.nullable or one.type.is_floating:
-        sides = [OR_NULL.of([key_of(x)], SqlType("list", item=x.type.or_null())) for x in sides]
+    sides = [left, right]
+    if left.type.nullable or right.type.nullable or left.type.is_floating:
+        sides = [
+            OR_NULL.of([key_of(side)], SqlType("list", item=side.type.or_null())) for side in sides
+        ]
     return infix("=", "{0} == {1}").of(sides, BOOLEAN)
 
 
 def _speller(kind: SqlType) -> Callable[[Any], Any] | None:
-    """Times are in UTC already, and a decimal with a scale has exactly its digits."""
+    """The function that puts a value into its normal form; None if the type needs none.
+
+    Times are in UTC already, and a decimal with a scale has exactly its digits.
+    """
     if kind.kind == "json":
         raise UnsupportedSqlError(
             "views cannot group or join by a value without a declared type",
@@ -64,18 +69,20 @@ def _speller(kind: SqlType) -> Callable[[Any], Any] | None:
     if kind.is_floating:
         return lambda value: value + 0.0 if value == value else nan
     if kind.item is not None and (item := _speller(kind.item)):
-        return lambda items: [None if one is None else item(one) for one in items]
-    if parts := {name: spell for name, one in kind.fields if (spell := _speller(one))}:
+        return lambda items: [None if element is None else item(element) for element in items]
+    if parts := {
+        name: spell for name, field_type in kind.fields if (spell := _speller(field_type))
+    }:
         return lambda struct: {
-            name: parts[name](one) if name in parts and one is not None else one
-            for name, one in struct.items()
+            name: parts[name](value) if name in parts and value is not None else value
+            for name, value in struct.items()
         }
     return one_spelling if kind.text() == "decimal" else None
 
 
 def compile_key(exprs: Sequence[Expr], inputs: Inputs, **options: Any) -> Callable[..., Any]:
     """Like `compile_row`, but equal rows have equal bytes in any serde."""
-    return compile_row([key_of(one) for one in exprs], inputs, **options)
+    return compile_row([key_of(expr) for expr in exprs], inputs, **options)
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +105,7 @@ def order_of(keys: Sequence[SortKey]) -> Expr:
                 f"views cannot sort values of type {key.expr.type.text()}",
                 hint="sort by their parts",
             )
-    ways = [(one.descending, _NULL_FIRST if one.nulls_first else _NULL_LAST) for one in keys]
+    ways = [(key.descending, _NULL_FIRST if key.nulls_first else _NULL_LAST) for key in keys]
 
     def encode(*values: Any) -> bytes:
         encoded = b""
@@ -110,7 +117,7 @@ def order_of(keys: Sequence[SortKey]) -> Expr:
         return encoded
 
     function = Function(f"order {ways}", encode, nulls="never", takes_nulls=True)
-    return function.of([one.expr for one in keys], BLOB)
+    return function.of([key.expr for key in keys], BLOB)
 
 
 def compile_order(

@@ -20,12 +20,12 @@ from typing import Final
 
 INTEGER_BITS: Final = {"tinyint": 8, "smallint": 16, "integer": 32, "bigint": 64, "hugeint": 128}
 MOMENTS: Final = ("date", "timestamp", "timestamptz")
-"""Each is cast to the later ones where they meet."""
+"""The types of points in time. Each is cast to the later ones where they meet."""
 
 
 @dataclass(frozen=True, slots=True)
 class SqlType:
-    """A type.
+    """The type of a SQL value, and whether the value may be NULL.
 
     precision, scale: of a decimal. Both are None if it declares none: it then keeps all its digits.
     item, fields: of a list, and of a struct.
@@ -74,7 +74,7 @@ class SqlType:
         if self.item is not None:
             return f"{self.item.text()}[]"
         if self.kind == "struct":
-            return f"struct({', '.join(f'{quoted(n)} {one.text()}' for n, one in self.fields)})"
+            return f"struct({', '.join(f'{quoted(name)} {kind.text()}' for name, kind in self.fields)})"
         return self.kind if self.scale is None else f"decimal({self.precision}, {self.scale})"
 
 

@@ -32,7 +32,9 @@ _TIMES: Final = (*MOMENTS, "time", "interval")
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """What such an aggregate's `Function` has as `bound`. Its name has all its constants.
+    """How an aggregate is computed from all values of a group.
+
+    This is the `bound` of the aggregate's `Function`, whose name has all its constants.
 
     compute: from the sorted values, of which there is at least one, and their counts. It must not fail.
     ways: for each argument after the first, whether it sorts `descending`, and `nulls_first`.
@@ -44,7 +46,7 @@ class Summary:
     split_at: Callable[[int], int] | None = None
 
     def order(self, args: Sequence[Expr]) -> list[SortKey]:
-        keys = [SortKey(one, *way) for one, way in zip(args[1:], self.ways, strict=True)]
+        keys = [SortKey(arg, *way) for arg, way in zip(args[1:], self.ways, strict=True)]
         return keys or [SortKey(args[0])]
 
 
@@ -56,13 +58,13 @@ class First:
 
 
 def mode(value: Expr, nulls: Any) -> Call:
-    """Of equally frequent values, it is the least."""
+    """Build the call of `mode`. Of equally frequent values, the least wins."""
     summary = Summary(lambda values, counts: values[counts.index(max(counts))])
     return Function("mode", "", "", summary, nulls, is_aggregate=True).of([value], value.type)
 
 
 def distinct_total(name: str, value: Expr, kind: SqlType, nulls: Any) -> Call:
-    """`sum` or `avg`, whose result has this type."""
+    """Build the call of `sum(distinct ...)` or `avg(distinct ...)`, with a result of type `kind`."""
     plus: Any = numbers.EXACT.add if value.type.kind == "decimal" else add
 
     def compute(values: Sequence[Any], _counts: Sequence[int]) -> Any:
@@ -78,7 +80,7 @@ def distinct_total(name: str, value: Expr, kind: SqlType, nulls: Any) -> Call:
 
 
 def quantile(name: str, value: Expr, level: Expr | None, nulls: Any) -> Call:
-    """`median`, which has no level, `quantile_cont` or `quantile_disc`."""
+    """Build the call of `quantile_cont`, `quantile_disc`, or `median`, which has no level."""
     kind, share = value.type, 0.5 if level is None else fixed(level, "the level of a quantile")
     if level is not None and not (level.type.is_number and 0 <= share <= 1):
         raise UnsupportedSqlError("the level of a quantile is from 0 to 1", hint="0.95 for the p95")
@@ -112,10 +114,13 @@ def _one_of(share: float | Fraction, values: Sequence[Any], counts: Sequence[int
 
 
 def _between(share: float, kind: SqlType, values: Sequence[Any], counts: Sequence[int]) -> Any:
-    """DuckDB's roundings differ by type, and go through doubles even for decimals."""
+    """A continuous quantile, interpolated between the two values beside it.
+
+    DuckDB's roundings differ by type, and go through doubles even for decimals.
+    """
     ends = list(accumulate(counts))
     place = (ends[-1] - 1) * share
-    low, high = (values[bisect_right(ends, at)] for at in (floor(place), ceil(place)))
+    low, high = (values[bisect_right(ends, index)] for index in (floor(place), ceil(place)))
     part, exact = place % 1, numbers.EXACT
     if not part:
         return float(low) if kind.is_floating else low
@@ -125,7 +130,7 @@ def _between(share: float, kind: SqlType, values: Sequence[Any], counts: Sequenc
         return numbers.single(_fused(high - low, part, low))
     if kind.scale is None or kind.precision is None:
         return exact.fma(exact.subtract(high, low), Decimal(f"{part:.15g}"), low)
-    low, high = (int(exact.scaleb(one, kind.scale)) for one in (low, high))
+    low, high = (int(exact.scaleb(bound, kind.scale)) for bound in (low, high))
     if kind.precision > 18:
         units = low + int((high - low) * part)
     else:
@@ -144,10 +149,10 @@ def _fused(a: float, b: float, c: float) -> float:
 def joined_text(
     value: Expr, separator: str, order: Sequence[SortKey], *, is_distinct: bool, nulls: Any
 ) -> Call:
-    """`string_agg`."""
+    """Build the call of `string_agg`."""
 
     def compute(values: Sequence[str], counts: Sequence[int]) -> str:
-        copies = (one for one, count in zip(values, counts, strict=True) for _ in range(count))
+        copies = (text for text, count in zip(values, counts, strict=True) for _ in range(count))
         return separator.join(values if is_distinct else copies)
 
     start = "string_agg(" + "distinct " * is_distinct, f", {constant(separator).text()}"
@@ -155,18 +160,18 @@ def joined_text(
 
 
 def listed(value: Expr, order: Sequence[SortKey], *, is_distinct: bool, nulls: Any) -> Call:
-    """`list`. Each value comes in a list of its own, so that a NULL is kept."""
+    """Build the call of `list`. Each value comes in a list of its own, so that a NULL is kept."""
 
     def compute(values: Sequence[list[Any]], counts: Sequence[int]) -> list[Any]:
         pairs = zip(values, counts, strict=True)
-        return [one for [one], count in pairs for _ in range(1 if is_distinct else count)]
+        return [element for [element], count in pairs for _ in range(1 if is_distinct else count)]
 
     start = "list(" + "distinct " * is_distinct, ""
     return _ordered(start, value, order, partial(Summary, compute), nulls, value.type)
 
 
 def first(value: Expr, order: Sequence[SortKey], nulls: Any) -> Call:
-    """Its value comes as for `listed`."""
+    """Build the call of `first`. Each value comes in a list of its own, so that a NULL is kept."""
     assert value.type.item is not None, value
     nulls = "maybe" if value.type.item.nullable else nulls
     return _ordered(("first(", ""), value, order, First, nulls, value.type.item)
@@ -184,12 +189,12 @@ def _ordered(
 
     def spelling(texts: Sequence[str]) -> str:
         keys = (
-            x + key.text().removeprefix(key.expr.text())
-            for x, key in zip(texts[1:], order, strict=True)
+            text + key.text().removeprefix(key.expr.text())
+            for text, key in zip(texts[1:], order, strict=True)
         )
         return f"{texts[0].join(around)} order by {', '.join(keys)})"
 
-    ways = tuple((one.descending, one.nulls_first) for one in order)
+    ways = tuple((key.descending, key.nulls_first) for key in order)
     name = spelling(["_"] * (1 + len(order)))
     function = Function(name, "", spelling, bound(ways), nulls, is_aggregate=True)
-    return function.of([value, *(one.expr for one in order)], kind)
+    return function.of([value, *(key.expr for key in order)], kind)

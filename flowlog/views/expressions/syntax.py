@@ -137,12 +137,12 @@ def bind_condition(node: Node, resolve: Resolve, functions: Functions) -> Expr:
 def parts_of(node: Node, names: str) -> list[Node]:
     """The parts with these names, of which the last may be missing. Any other part is refused."""
     known = names.split()
-    given = {key: one for key, one in node.args.items() if one not in (None, False, [])}
+    given = {key: part for key, part in node.args.items() if part not in (None, False, [])}
     present = [key for key in known if key in given]
     if given.keys() - _MARKS - {*known} or present != known[: len(present)]:
         raise UnsupportedSqlError(f"views cannot run this form of {_shown(node)}", node=node)
-    found = [given[key] if isinstance(given[key], list) else [given[key]] for key in present]
-    return [one for several in found for one in several]
+    part_lists = [given[key] if isinstance(given[key], list) else [given[key]] for key in present]
+    return [part for parts in part_lists for part in parts]
 
 
 def _shown(node: Node) -> str:
@@ -155,24 +155,26 @@ def _class_of(node: Node) -> str:
 
 
 class _Binder:
+    """Turns SQLGlot's nodes into typed expressions; see `bind`."""
+
     def __init__(self, resolve: Resolve, functions: Functions) -> None:
         self._resolve = resolve
-        self._functions = {name.lower(): one for name, one in functions.items()}
+        self._functions = {name.lower(): function for name, function in functions.items()}
 
     def bind(self, node: Node) -> Expr:
         try:
-            found = self._resolve(node)
-            return self._bind(node) if found is None else found
+            resolved = self._resolve(node)
+            return self._bind(node) if resolved is None else resolved
         except UnsupportedSqlError as error:
             raise error.at(node) from None
 
     def _args(self, node: Node, names: str) -> list[Expr]:
-        return [self.bind(one) for one in parts_of(node, names)]
+        return [self.bind(part) for part in parts_of(node, names)]
 
     def _bind(self, node: Node) -> Expr:
         kind = _class_of(node)
         if kind == "Anonymous" and node.name.lower() in self._functions:
-            args = [self.bind(one) for one in parts_of(node, "this expressions")[1:]]
+            args = [self.bind(part) for part in parts_of(node, "this expressions")[1:]]
             return call_python(node.name.lower(), self._functions[node.name.lower()], args)
         called = (node.name if kind == "Anonymous" else kind).lower()
         if called in CLOCK_KINDS:
@@ -186,11 +188,11 @@ class _Binder:
             )
         self._check_not_hidden(node)
         if (
-            found := self._in_list(kind, node)
+            expr := self._in_list(kind, node)
             or self._list(kind, node)
             or self._part_of_age(kind, node)
         ):
-            return found
+            return expr
         if kind in _CALLS:
             name, parts = _CALLS[kind]
             args = self._args(node, parts)
@@ -201,15 +203,16 @@ class _Binder:
                     else args[1]
                 )
             return call(name, *args)
-        found = (
-            self._literal(kind, node) or self._operator(kind, node) or self._function(kind, node)
-        )
-        if found is None:
+        expr = self._literal(kind, node) or self._operator(kind, node) or self._function(kind, node)
+        if expr is None:
             raise UnsupportedSqlError(f"views cannot run {_shown(node)} here")
-        return found
+        return expr
 
     def _check_not_hidden(self, node: Node) -> None:
-        """SQLGlot gives its own node for a function that it knows, whatever the app means by the name."""
+        """Refuse a call whose name is both one of the app's functions and one of SQL's.
+
+        SQLGlot gives its own node for a function that it knows, whatever the app means by the name.
+        """
         is_call = hasattr(node, "sql_names") and _class_of(node) != "Anonymous"
         names = {*node.sql_names(), _CALLS.get(_class_of(node), ("",))[0]} if is_call else ()
         if hidden := sorted(self._functions.keys() & {name.lower() for name in names}):
@@ -218,7 +221,7 @@ class _Binder:
             )
 
     def _in_list(self, kind: str, node: Node) -> Expr | None:
-        """`x = any(array[1, 2])`."""
+        """Bind `x = any(array[1, 2])` as IN; return None for any other node."""
         if kind != "EQ" or _class_of(node.expression) != "Any":
             return None
         if _class_of(items := node.expression.this.unnest()) != "Array":
@@ -228,7 +231,7 @@ class _Binder:
     def _list(self, kind: str, node: Node) -> Expr | None:
         match kind:
             case "Array" if node.expressions:
-                return lists.list_of([self.bind(one) for one in node.expressions])
+                return lists.list_of([self.bind(element) for element in node.expressions])
             case "GenerateSeries":
                 defaults = {"start": 0, "end": 0, "step": 1}
                 start, end, step = (
@@ -272,7 +275,7 @@ class _Binder:
         unit = times.unit_named(part or "")
         if not is_age or "age" in self._functions or unit not in ("year", "month"):
             return None
-        ends = [self.bind(one) for one in age.expressions]
+        ends = [self.bind(arg) for arg in age.expressions]
         ends = [clock_value("date", age), *ends] if len(ends) == 1 else ends
         return part_of_age(unit, *ends) if len(ends) == 2 else None
 
@@ -298,7 +301,7 @@ class _Binder:
                 amount, *unit = parts_of(node, "this unit")
                 count = self.bind(amount)
                 if isinstance(count, Constant) and is_text_literal(count):
-                    return _interval(" ".join([count.value, *(one.name for one in unit)]))
+                    return _interval(" ".join([count.value, *(word.name for word in unit)]))
                 if unit and count.type.is_integer:
                     return call("*", _interval(f"1 {unit[0].name}"), implicit(count, BIGINT))
         return None
@@ -344,7 +347,7 @@ class _Binder:
             case "Pi":
                 return constant(pi)
             case "Format":
-                args = [self.bind(one) for one in (node.this, *node.expressions)]
+                args = [self.bind(arg) for arg in (node.this, *node.expressions)]
                 return formatted("format" if node.args.get("is_fmt") else "printf", args)
             case "ToDays":
                 return call("*", _interval("1 day"), *self._args(node, "this"))
@@ -355,7 +358,7 @@ class _Binder:
             case "Trim":
                 side = {"LEADING": "l", "TRAILING": "r"}.get(node.args.get("position"), "")
                 parts = [node.this, node.expression]
-                return call(f"{side}trim", *(self.bind(one) for one in parts if one is not None))
+                return call(f"{side}trim", *(self.bind(part) for part in parts if part is not None))
             case "Pad":
                 parts = parts_of(node, "this expression fill_pattern is_left")[:3]
                 return call("lpad" if node.args["is_left"] else "rpad", *map(self.bind, parts))
@@ -381,7 +384,7 @@ class _Binder:
     def _json_field(
         self, node: Node, later: list[str | int], number: SqlType | None = None
     ) -> Expr:
-        """`a -> 'b' ->> 'c'` is one path."""
+        """Bind a chain such as `a -> 'b' ->> 'c'` as one path."""
         document, path = parts_of(node, _TWO)
         steps = [*_json_path(path), *later]
         while _class_of(document) == "Paren":
@@ -408,7 +411,9 @@ class _Binder:
         if not owner or _class_of(field) != "Identifier":
             raise UnsupportedSqlError(f"there is no column {_shown(node)}", hint="check its name")
         keys = ("this", "table", "db")
-        shorter = type(node)(**{k: one.copy() for k, one in zip(keys, owner[::-1], strict=False)})
+        shorter = type(node)(
+            **{key: part.copy() for key, part in zip(keys, owner[::-1], strict=False)}
+        )
         shorter.parent = node.parent
         try:
             struct = self.bind(shorter)
@@ -426,16 +431,19 @@ def _negated(node: Node, expr: Expr) -> Expr:
 
 
 def _json_path(path: Node) -> list[str | int]:
-    """A name of digits or with a wildcard means different things in different places of DuckDB."""
+    """The names and indexes of a constant JSON path.
+
+    A name of digits or with a wildcard means different things in different places of DuckDB.
+    """
     root, *parts = path.expressions if _class_of(path) == "JSONPath" else [path]
     steps = [
-        one.this
-        for one in parts
-        if (_class_of(one) == "JSONPathSubscript" and type(one.this) is int and one.this >= 0)
+        part.this
+        for part in parts
+        if (_class_of(part) == "JSONPathSubscript" and type(part.this) is int and part.this >= 0)
         or (
-            _class_of(one) == "JSONPathKey"
-            and type(one.this) is str
-            and _JSON_NAME.fullmatch(one.this)
+            _class_of(part) == "JSONPathKey"
+            and type(part.this) is str
+            and _JSON_NAME.fullmatch(part.this)
         )
     ]
     if _class_of(root) != "JSONPathRoot" or len(steps) < len(parts):
@@ -463,7 +471,7 @@ def _cast(expr: Expr, target: SqlType, *, or_null: bool) -> Expr:
 def _type(node: Node) -> SqlType:
     name = getattr(node.this, "name", "")
     if name == "DECIMAL":
-        precision, scale, *_ = [int(one.name) for one in node.expressions] + [0, 0]
+        precision, scale, *_ = [int(parameter.name) for parameter in node.expressions] + [0, 0]
         if 0 <= scale <= precision <= DECIMAL_PRECISION and precision:
             return SqlType("decimal", precision=precision, scale=scale)
     elif name in _TYPES and not node.expressions:

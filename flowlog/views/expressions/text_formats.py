@@ -38,18 +38,23 @@ _HINTS: Final = {
 def formatted(name: str, args: Sequence[Expr]) -> Expr:
     pattern, *values = args
     pieces = _PLACEHOLDERS[name].split(fixed(implicit(pattern, VARCHAR), f"the format of {name}"))
-    places = [at for at in range(1, len(pieces), 2) if pieces[at] not in ("%%", "{{", "}}")]
+    places = [
+        index for index in range(1, len(pieces), 2) if pieces[index] not in ("%%", "{{", "}}")
+    ]
     if len(places) != len(values):
         raise UnsupportedSqlError(f"{name} needs one value for each placeholder", hint=_HINTS[name])
-    values = [implicit(x, DOUBLE) if x.type.kind in ("decimal", "float") else x for x in values]
-    specs = [_spec(name, pieces[at], one) for at, one in zip(places, values, strict=True)]
-    pieces[1::2] = (one[0] for one in pieces[1::2])
+    values = [
+        implicit(value, DOUBLE) if value.type.kind in ("decimal", "float") else value
+        for value in values
+    ]
+    specs = [_spec(name, pieces[index], value) for index, value in zip(places, values, strict=True)]
+    pieces[1::2] = (placeholder[0] for placeholder in pieces[1::2])
 
     def fill(_pattern: str, *given: Any) -> str:
-        if any(type(one) is float and _EXACT_BELOW <= abs(one) < inf for one in given):
+        if any(type(value) is float and _EXACT_BELOW <= abs(value) < inf for value in given):
             raise SqlLimitError(f"{name} in a view takes fractions below {_EXACT_BELOW}")
         filled = dict(zip(places, map(format, given, specs), strict=True))
-        return "".join(filled.get(at, piece) for at, piece in enumerate(pieces))
+        return "".join(filled.get(index, piece) for index, piece in enumerate(pieces))
 
     return Function(name, fill).of([pattern, *values], VARCHAR)
 
@@ -57,9 +62,9 @@ def formatted(name: str, args: Sequence[Expr]) -> Expr:
 def _spec(name: str, placeholder: str, value: Expr) -> str:
     kinds = {"varchar": "text", "double": "fraction"}
     kind = "whole" if value.type.is_integer else kinds.get(value.type.kind)
-    if not (kind and (found := re.fullmatch(_SPECS[name][kind], placeholder, re.ASCII))):
+    if not (kind and (match := re.fullmatch(_SPECS[name][kind], placeholder, re.ASCII))):
         raise UnsupportedSqlError(
             f"views cannot show a {value.type.text()} as {placeholder}",
             hint=f"{_HINTS[name]}; cast anything else to varchar",
         )
-    return found[1] or ""
+    return match[1] or ""

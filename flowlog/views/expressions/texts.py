@@ -32,14 +32,14 @@ _UUID: Final = re.compile(r"[0-9a-fA-F]{32}")
 
 
 def upper(text: str) -> str:
-    """Each letter stays one letter."""
+    """The text in upper case. Each letter stays one letter."""
     return text.upper() if text.isascii() else "".join(map(_upper_letter, text))
 
 
 def _upper_letter(letter: str) -> str:
     if letter == "ß":
         return "ẞ"
-    return next(one for one in (letter.upper(), letter.title(), letter) if len(one) == 1)
+    return next(form for form in (letter.upper(), letter.title(), letter) if len(form) == 1)
 
 
 def lower(text: str) -> str:
@@ -51,11 +51,14 @@ def trimmer(strip: Callable[[str, str], str]) -> Callable[..., str]:
 
 
 def substring(text: str, start: int, length: int = 2**32 - 1) -> str:
-    """A negative start counts from the end, and a negative length goes back from the start."""
+    """SQL's `substring`.
+
+    A negative start counts from the end, and a negative length goes back from the start.
+    """
     if not (-(2**32) <= start < 2**32 and -(2**32) <= length < 2**32):
         raise SqlValueError(f"substring({start}, {length}) is out of range")
-    at = start - 1 if start >= 0 else len(text) + start
-    low, high = (at, at + length) if length >= 0 else (at + length, at)
+    position = start - 1 if start >= 0 else len(text) + start
+    low, high = (position, position + length) if length >= 0 else (position + length, position)
     return text[max(low, 0) : max(high, 0)]
 
 
@@ -71,22 +74,25 @@ def splitter(pattern: str) -> Callable[[str], list[str]]:
     compiled = regex(pattern, "")
 
     def split_by_pattern(text: str) -> list[str]:
-        parts, at = [], 0
-        while at < len(text) and (found := compiled.search(text, at)):
-            start, end = found.span()
-            if end == at:  # An empty match here takes one letter.
-                start = end = at + 1
+        parts, position = [], 0
+        while position < len(text) and (match := compiled.search(text, position)):
+            start, end = match.span()
+            if end == position:  # An empty match here takes one letter.
+                start = end = position + 1
                 if end == len(text):
                     break
-            parts.append(text[at:start])
-            at = end
-        return [*parts, text[at:]]
+            parts.append(text[position:start])
+            position = end
+        return [*parts, text[position:]]
 
     return split_by_pattern if pattern else list
 
 
 def reverse(text: str) -> str:
-    """DuckDB keeps the parts of a grapheme together, and Python does not know its bounds."""
+    """Reverse a text, or fail if it has combined letters.
+
+    DuckDB keeps the parts of a grapheme together, and Python does not know its bounds.
+    """
     if not text.isascii() and (_JOINING.search(text) or any(map(_is_mark, text))):
         raise SqlLimitError(f"views cannot reverse {text!r:.80}, which has combined letters")
     return text[::-1]
@@ -101,7 +107,7 @@ def split_part(text: str, separator: str, position: int) -> str:
 
 
 def element(items: list[Any], position: int) -> Any:
-    """A negative position counts from the end."""
+    """The element at a position from 1 on, or None. A negative position counts from the end."""
     return items[position - (position > 0)] if 0 < abs(position) <= len(items) else None
 
 
@@ -120,8 +126,10 @@ def repeat(text: str, count: int) -> str:
 
 
 def translate(text: str, old: str, new: str) -> str:
-    """The first place of a letter in `old` counts."""
-    return "".join(x if (at := old.find(x)) < 0 else new[at : at + 1] for x in text)
+    """Replace each letter of `old` by its partner in `new`. Its first place in `old` counts."""
+    return "".join(
+        letter if (index := old.find(letter)) < 0 else new[index : index + 1] for letter in text
+    )
 
 
 def concat(*parts: str | None) -> str:
@@ -129,12 +137,16 @@ def concat(*parts: str | None) -> str:
 
 
 def concat_ws(separator: str | None, *parts: str | None) -> str | None:
-    return None if separator is None else separator.join(x for x in parts if x is not None)
+    return None if separator is None else separator.join(part for part in parts if part is not None)
 
 
 def joined(items: list[str | None], separator: str) -> str | None:
-    """It is NULL if there are items, and all are NULL."""
-    return None if items and not any(x is not None for x in items) else concat_ws(separator, *items)
+    """Join the texts of a list. The result is NULL if there are items, and all are NULL."""
+    return (
+        None
+        if items and not any(text is not None for text in items)
+        else concat_ws(separator, *items)
+    )
 
 
 def md5_of(text: str) -> str:
@@ -142,8 +154,8 @@ def md5_of(text: str) -> str:
 
 
 def parse_boolean(text: str) -> bool:
-    found = _BOOLEANS.get(text.lower())
-    return bad_cast(text, "boolean") if found is None else found
+    value = _BOOLEANS.get(text.lower())
+    return bad_cast(text, "boolean") if value is None else value
 
 
 def parse_uuid(text: str) -> UUID:
@@ -161,7 +173,10 @@ def ilike(text: str, pattern: str, escape: str = "") -> bool:
 
 @lru_cache(maxsize=256)
 def like_matcher(pattern: str, escape: str) -> Callable[[str], Any]:
-    """Each piece between two % takes its first match and keeps it, so no pattern is slow."""
+    """Compile a pattern of LIKE.
+
+    Each piece between two % takes its first match and keeps it, so no pattern is slow.
+    """
     if len(escape) > 1:
         raise SqlValueError(f"the escape {escape!r:.80} is longer than one letter")
     pieces, letters = [""], iter(pattern)
@@ -180,7 +195,7 @@ def like_matcher(pattern: str, escape: str) -> Callable[[str], Any]:
 
 
 def regex(pattern: str, flags: str) -> Any:
-    """DuckDB has RE2 too."""
+    """Compile a regular expression with RE2, as DuckDB does."""
     if set(flags) - set("cis"):
         raise UnsupportedSqlError(f"views lack the options {flags!r}", hint="use c, i or s")
     options = re2.Options()
@@ -198,7 +213,7 @@ def extractor(pattern: str, group: int = 0, flags: str = "") -> Callable[[str], 
     compiled = regex(pattern, flags)
     if not 0 <= group <= min(compiled.groups, 9):
         raise UnsupportedSqlError(f"the pattern has no group {group}", hint="0 is the whole match")
-    return lambda text: (found.group(group) or "") if (found := compiled.search(text)) else ""
+    return lambda text: (match.group(group) or "") if (match := compiled.search(text)) else ""
 
 
 def replacer(pattern: str, new: str, flags: str = "") -> Callable[[str], str]:
@@ -207,20 +222,20 @@ def replacer(pattern: str, new: str, flags: str = "") -> Callable[[str], str]:
     if not {"\\", *map(str, range(compiled.groups + 1))}.issuperset(pieces[1::2]):
         raise UnsupportedSqlError(f"{new!r} names no group", hint=r"\1 is a group, and \\ is \ ")
 
-    def filled(found: Any) -> str:
+    def filled(match: Any) -> str:
         return "".join(
-            found.group(int(piece)) or "" if at % 2 and piece != "\\" else piece
-            for at, piece in enumerate(pieces)
+            match.group(int(piece)) or "" if index % 2 and piece != "\\" else piece
+            for index, piece in enumerate(pieces)
         )
 
     def replace(text: str) -> str:
         parts: list[str] = []
         end = 0
-        for found in compiled.finditer(text):
-            if parts and found.end() == end:  # RE2 skips an empty match directly after another.
+        for match in compiled.finditer(text):
+            if parts and match.end() == end:  # RE2 skips an empty match directly after another.
                 continue
-            parts += text[end : found.start()], filled(found)
-            end = found.end()
+            parts += text[end : match.start()], filled(match)
+            end = match.end()
             if "g" not in flags:
                 break
         return "".join(parts) + text[end:]

@@ -13,7 +13,7 @@ from .sql_types import SqlType
 from .times import MONTH_NAMES
 from .tree import Expr, Function
 
-_MONTHS: Final = [one[:3].lower() for one in MONTH_NAMES]
+_MONTHS: Final = [name[:3].lower() for name in MONTH_NAMES]
 _FIELDS: Final = {
     "Y": ("year", r"\d{1,4}+"),
     "y": ("year", r"\d{1,2}+"),
@@ -36,7 +36,7 @@ _SPECIAL: Final = re.compile(r"\s*(-?infinity|epoch)", re.IGNORECASE)
 
 def strptime(name: str, args: Sequence[Expr]) -> Expr | None:
     """The rule for `strptime` and `try_strptime`."""
-    if any(one.type.kind != "varchar" for one in args):
+    if any(arg.type.kind != "varchar" for arg in args):
         return None
     layout, or_null = fixed(args[1], "the format"), name == "try_strptime"
     pieces = re.split(r"%-?(.?)", layout)
@@ -47,25 +47,26 @@ def strptime(name: str, args: Sequence[Expr]) -> Expr | None:
 
 def _parser(layout: str, pieces: list[str], *, or_null: bool) -> Callable[[str], datetime | None]:
     letters = pieces[1::2]
-    if unknown := [one for one in letters if one not in _FIELDS]:
-        known = " ".join(f"%{one}" for one in _FIELDS)
+    if unknown := [letter for letter in letters if letter not in _FIELDS]:
+        known = " ".join(f"%{letter}" for letter in _FIELDS)
         raise UnsupportedSqlError(
             f"views cannot read the format %{unknown[0]}", hint=f"use {known}"
         )
-    if len({_FIELDS[one][0] for one in letters}) < len(letters):
+    if len({_FIELDS[letter][0] for letter in letters}) < len(letters):
         raise UnsupportedSqlError(f"{layout!r} has a part of the time twice", hint="leave one out")
     texts = [
-        r"\s++".join(map(re.escape, re.split(r"\s+", one, flags=re.ASCII))) for one in pieces[::2]
+        r"\s++".join(map(re.escape, re.split(r"\s+", piece, flags=re.ASCII)))
+        for piece in pieces[::2]
     ]
-    fields = [f"(?P<{one}>{_FIELDS[one][1]})" for one in letters]
+    fields = [f"(?P<{letter}>{_FIELDS[letter][1]})" for letter in letters]
     body = "".join(text + field for text, field in zip(texts, [*fields, ""], strict=True))
     pattern = re.compile(rf"\s*+{body}\s*", re.ASCII)
 
     def parse(text: str) -> datetime | None:
-        found = pattern.fullmatch(text)
-        if found and (moment := _moment(found.groupdict())):
+        match = pattern.fullmatch(text)
+        if match and (moment := _moment(match.groupdict())):
             return moment
-        if _SPECIAL.match(text) or (not found and "z" in letters and pattern.match(text)):
+        if _SPECIAL.match(text) or (not match and "z" in letters and pattern.match(text)):
             raise SqlLimitError(f"views cannot read the time {text!r:.80}")
         if or_null:
             return None
@@ -75,7 +76,7 @@ def _parser(layout: str, pieces: list[str], *, or_null: bool) -> Callable[[str],
 
 
 def _moment(texts: dict[str, str]) -> datetime | None:
-    """None if there is no such time."""
+    """The time that these fields give, by their format letters; None if there is no such time."""
     given = {letter: int(text) for letter, text in texts.items() if text.isdigit()}
     year, month = given.get("Y", 1900), given.get("m", 1)
     if not year:

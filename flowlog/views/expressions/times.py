@@ -84,7 +84,7 @@ def unit_named(name: str) -> str:
 
 
 def in_utc(moment: datetime) -> datetime:
-    """A time without a zone is taken to be in UTC."""
+    """The same time in UTC. A time without a zone is taken to be in UTC."""
     return moment.replace(tzinfo=UTC) if moment.tzinfo is None else moment.astimezone(UTC)
 
 
@@ -101,13 +101,16 @@ def since_epoch(moment: datetime) -> timedelta:
 
 
 def epoch(moment: datetime) -> float:
-    """With a zone, DuckDB adds two parts, which can change the last digit."""
+    """The seconds since 1970.
+
+    With a zone, DuckDB adds two parts, which can change the last digit.
+    """
     micros = since_epoch(moment) // MICROSECOND
     return micros // 1000 / 1000 + micros % 1000 / 1e6 if moment.tzinfo else micros / 1e6
 
 
 def epoch_ms(moment: datetime) -> int:
-    """Halves go away from zero."""
+    """The milliseconds since 1970. Halves go away from zero."""
     micros = since_epoch(moment) // MICROSECOND
     return (micros + 499 + (micros > 0)) // 1000
 
@@ -189,7 +192,7 @@ def whole_units(unit: str, start: datetime, end: datetime) -> int:
 
 
 def whole_days(length: timedelta) -> int:
-    """Towards zero, as DuckDB divides the difference of two times into days and the rest."""
+    """The whole days in an interval, rounded towards zero as DuckDB does."""
     return length.days if length.days >= 0 else -(-length).days
 
 
@@ -203,7 +206,10 @@ def _zone(name: str) -> ZoneInfo:
 
 
 def from_local(name: str) -> Callable[[datetime], datetime]:
-    """When the clocks change, a time has two readings, and the later one counts."""
+    """The function that converts a local time in this zone to UTC.
+
+    When the clocks change, a time has two readings, and the later one counts.
+    """
     zone = _zone(name)
     return lambda local: max(local.replace(tzinfo=zone, fold=n).astimezone(UTC) for n in (0, 1))
 
@@ -219,16 +225,16 @@ def _clock(hour: str | None, minute: str | None, second: str | None, part: str |
 
 
 def parse_moment(text: str) -> datetime:
-    """ISO 8601, with the offset that the text has, or else in UTC.
+    """Parse a time in ISO 8601, with the offset that the text has, or else in UTC.
 
     Raises:
         SqlLimitError: DuckDB may read the text, so not even `try_cast` may give NULL for it.
     """
-    if not (found := _MOMENT.fullmatch(bare := text.strip(SPACES))):
+    if not (match := _MOMENT.fullmatch(bare := text.strip(SPACES))):
         if _OTHER_MOMENT.match(bare):
             raise SqlLimitError(f"views read times like '2025-01-31 12:00:00+01', not {text!r:.80}")
         bad_cast(text, "a date or a timestamp")
-    year, _, month, day, hour, minute, second, part, sign, hours, minutes = found.groups()
+    year, _, month, day, hour, minute, second, part, sign, hours, minutes = match.groups()
     if year == "0000" or hour == "24":
         raise SqlLimitError(f"views have no year 0 and no hour 24, as in {text!r}")
     offset = timedelta(hours=int(hours or 0), minutes=int(minutes or 0))
@@ -241,12 +247,12 @@ def parse_moment(text: str) -> datetime:
 
 
 def parse_time(text: str) -> time:
-    if not (found := _TIME.fullmatch(text.strip(SPACES))):
+    if not (match := _TIME.fullmatch(text.strip(SPACES))):
         return parse_moment(text).time()
-    if found[1] == "24":
+    if match[1] == "24":
         raise SqlLimitError(f"views have no hour 24, as in {text!r}")
     try:
-        return _clock(*found.groups()[:4])
+        return _clock(*match.groups()[:4])
     except ValueError:
         bad_cast(text, "time")
 
@@ -293,13 +299,13 @@ _FIELDS: Final[dict[str, tuple[int, Callable[[datetime], Any]]]] = {
 
 
 def formatter(layout: str) -> Callable[[datetime], str]:
-    """strftime. Python's own depends on the locale and the system."""
+    """Compile a format of `strftime`. Python's own depends on the locale and the system."""
     pieces = re.split(r"%(-?.?)", layout)
-    if unknown := [one for one in pieces[1::2] if one not in _FIELDS]:
-        known = " ".join(f"%{one}" for one in _FIELDS)
+    if unknown := [letter for letter in pieces[1::2] if letter not in _FIELDS]:
+        known = " ".join(f"%{letter}" for letter in _FIELDS)
         raise UnsupportedSqlError(f"views lack the format %{unknown[0]}", hint=f"use {known}")
-    fields = [_FIELDS[one] for one in pieces[1::2]]
-    texts = [one.replace("{", "{{").replace("}", "}}") for one in pieces[::2]]
+    fields = [_FIELDS[letter] for letter in pieces[1::2]]
+    texts = [piece.replace("{", "{{").replace("}", "}}") for piece in pieces[::2]]
     holes = [f"{{:0{width}}}" if width else "{}" for width, _ in fields]
     fill = "".join(text + hole for text, hole in zip(texts, [*holes, ""], strict=True)).format
     return lambda moment: fill(*[read(moment) for _, read in fields])

@@ -42,7 +42,7 @@ class Function:
 
     def of(self, args: Sequence[Expr], result: SqlType) -> Call:
         """A call, whose type has NULL if the arguments allow it."""
-        nullable = [one.type.nullable for one in args]
+        nullable = [arg.type.nullable for arg in args]
         if self.nulls == "branches":
             nullable = [*nullable[1::2], len(args) % 2 == 0 or nullable[-1]]
         fixed = {"all": all(nullable), "maybe": True, "never": False}
@@ -63,19 +63,19 @@ class Expr:
         """This expression, and all within it."""
         yield self
         if isinstance(self, Call):
-            for one in self.args:
-                yield from one.walk()
+            for arg in self.args:
+                yield from arg.walk()
 
     def columns(self) -> tuple[Column, ...]:
         """The columns that it reads, each once, from left to right."""
-        return tuple(dict.fromkeys(one for one in self.walk() if isinstance(one, Column)))
+        return tuple(dict.fromkeys(part for part in self.walk() if isinstance(part, Column)))
 
     def substitute(self, new: Mapping[Any, Expr]) -> Expr:
         """Replace the outermost parts that are keys of `new`. Types may differ only in having NULL."""
         if self in new:
             return new[self]
         if isinstance(self, Call):
-            return self.function.of([one.substitute(new) for one in self.args], self.type)
+            return self.function.of([arg.substitute(new) for arg in self.args], self.type)
         return self
 
 
@@ -116,7 +116,7 @@ class Constant(Expr):
             return f"interval '{value} months'"
         if kind == "interval":
             count = value // timedelta(microseconds=1)
-            unit, size = next(one for one in _UNITS if count % one[1] == 0)
+            unit, size = next(candidate for candidate in _UNITS if count % candidate[1] == 0)
             return f"interval '{count // size} {unit}'"
         return f"{self.type.text()} '{value}'"
 
@@ -145,7 +145,7 @@ class Call(Expr):
 
     def text(self) -> str:
         spelling = self.function.spelling
-        texts = [_operand(one) if self.function.is_operator else one.text() for one in self.args]
+        texts = [_operand(arg) if self.function.is_operator else arg.text() for arg in self.args]
         if callable(spelling):
             return spelling(texts)
         return spelling.format(*texts) if spelling else f"{self.name}({', '.join(texts)})"
@@ -162,7 +162,11 @@ def _operand(expr: Expr) -> str:
 def constant(value: bool | int | float | Decimal | str | timedelta | None) -> Constant:
     """A literal, with the type that DuckDB gives it."""
     if type(value) is int:
-        fitting = (one for one in (INTEGER, BIGINT, HUGEINT) if abs(value) in one.integers)
+        fitting = (
+            candidate
+            for candidate in (INTEGER, BIGINT, HUGEINT)
+            if abs(value) in candidate.integers
+        )
         kind = next(fitting, None)
         return Constant(value, kind) if kind else Constant(float(value), DOUBLE)
     if isinstance(value, Decimal):

@@ -46,7 +46,7 @@ def sets_of(node: Node) -> list[list[Node]]:
     check_parts(node, "expressions all")
     parts = list(map(sets_of, node.expressions))
     if isinstance(node, exp.GroupingSets):
-        return [one for part in parts for one in part]
+        return [key_set for part in parts for key_set in part]
     count = prod(map(len, parts))
     if count > SETS_MAX or (isinstance(node, exp.Cube) and 2 ** len(parts) > SETS_MAX):
         raise refusal(node, f"list at most {SETS_MAX} sets, with GROUPING SETS")
@@ -58,30 +58,32 @@ def sets_of(node: Node) -> list[list[Node]]:
         if isinstance(node, exp.Rollup):
             chosen = [terms[:size] for size in sizes]
         else:
-            chosen = [some for size in sizes for some in combinations(terms, size)]
-    return [[one for term in terms for one in term] for terms in chosen]
+            chosen = [subset for size in sizes for subset in combinations(terms, size)]
+    return [[key for term in terms for key in term] for terms in chosen]
 
 
 def grouped_by_sets(
     namer: Namer, plan: Plan, sets: Sets, calls: Sequence[Expr], origin: Node
 ) -> tuple[Plan, dict[Expr, Expr]]:
     """The groups of several sets, and what stands there for each key, each call, and `SET_NUMBER`."""
-    keys = list(dict.fromkeys(key for one in sets for key in one))
-    if any(is_constant(key) and any(key not in one for one in sets) for key in keys):
+    keys = list(dict.fromkeys(key for key_set in sets for key in key_set))
+    if any(is_constant(key) and any(key not in key_set for key_set in sets) for key in keys):
         raise UnsupportedSqlError(
             "a constant is in only some of the grouping sets",
             hint="select it in a subquery, and group by that column",
             node=origin,
         )
     plan = reusable(plan, namer)
-    branches = [_total(namer, plan, keys, at, calls) for at, one in enumerate(sets) if not one]
-    if numbered := {at: one for at, one in enumerate(sets) if one}:
+    branches = [
+        _total(namer, plan, keys, index, calls) for index, key_set in enumerate(sets) if not key_set
+    ]
+    if numbered := {index: key_set for index, key_set in enumerate(sets) if key_set}:
         branches.insert(0, _groups(namer, plan, keys, numbered, calls, origin))
     meant = (*keys, SET_NUMBER, *calls)
     if len(branches) == 1:
         return branches[0][0], dict(zip(meant, branches[0][1], strict=True))
     inputs, picks = zip(*branches, strict=True)
-    columns = [namer.output(one)[0] for one in meant]
+    columns = [namer.output(expr)[0] for expr in meant]
     columns[: len(keys)] = map(or_null, columns[: len(keys)])
     return Union(inputs, tuple(columns), picks), dict(zip(meant, columns, strict=True))
 
@@ -97,14 +99,14 @@ def _groups(
     number: Expr = constant(min(sets))
     if len(sets) > 1:
         number = column = namer.output(SET_NUMBER)[0]
-        picks = tuple((*plan.columns, constant(at)) for at in sets)
+        picks = tuple((*plan.columns, constant(index)) for index in sets)
         plan = Union((plan,) * len(sets), (*plan.columns, column), picks)
 
     def in_its_sets(key: Expr) -> Expr:
-        own = [constant(at) for at, one in sets.items() if key in one]
+        own = [constant(index) for index, key_set in sets.items() if key in key_set]
         return key if len(own) == len(sets) else call("case", call("in", number, *own), key)
 
-    groups = (*(namer.output(in_its_sets(one)) for one in keys), namer.output(number))
+    groups = (*(namer.output(in_its_sets(key)) for key in keys), namer.output(number))
     result = Aggregate(plan, groups, tuple(map(namer.output, calls)), origin=origin)
     return result, result.columns
 
@@ -113,18 +115,27 @@ def _total(
     namer: Namer, plan: Plan, keys: Sequence[Expr], number: int, calls: Sequence[Expr]
 ) -> tuple[Plan, tuple[Expr, ...]]:
     result = Aggregate(plan, (), tuple(map(namer.output, calls)))
-    nulls = (cast(constant(None), one.type) for one in keys)
+    nulls = (cast(constant(None), key.type) for key in keys)
     return result, (*nulls, constant(number), *result.columns)
 
 
 def grouping_value(grouping: Call, sets: Sets, number: Expr | None, origin: Node) -> Expr:
-    """`grouping(a, b)` has a bit for each argument that the row's set lacks. One set needs no `number`."""
-    if not all(any(arg in one for one in sets) for arg in grouping.args):
+    """The value of a call of `grouping`.
+
+    `grouping(a, b)` has a bit for each argument that the row's set lacks. One set needs no
+    `number`.
+    """
+    if not all(any(arg in key_set for key_set in sets) for arg in grouping.args):
         raise UnsupportedSqlError(
             "grouping() has an argument that is not in GROUP BY", hint="add it there", node=origin
         )
-    bits = [sum((x not in one) << at for at, x in enumerate(grouping.args[::-1])) for one in sets]
+    bits = [
+        sum((arg not in key_set) << bit for bit, arg in enumerate(grouping.args[::-1]))
+        for key_set in sets
+    ]
     if number is None:
         return cast(constant(0), BIGINT)
-    cases = [(call("=", number, constant(at)), constant(one)) for at, one in enumerate(bits[:-1])]
-    return cast(call("case", *(x for case in cases for x in case), constant(bits[-1])), BIGINT)
+    cases = [
+        (call("=", number, constant(index)), constant(mask)) for index, mask in enumerate(bits[:-1])
+    ]
+    return cast(call("case", *(arg for case in cases for arg in case), constant(bits[-1])), BIGINT)

@@ -27,7 +27,7 @@ class Item:
 
 
 def items_of(node: Node, select: Select) -> Iterator[Item]:
-    """A query that is no SELECT has all its columns."""
+    """The columns of a select list. A query that is no SELECT has all its columns."""
     terms = node.expressions if isinstance(node, exp.Select) else [exp.Star()]
     if not terms:
         raise refusal(node, "name at least one column")
@@ -58,20 +58,22 @@ def position_in(items: Sequence[Item], node: Node) -> int | None:
 
 def _star(star: Node, table: str, select: Select) -> Iterator[Item]:
     check_parts(star, "except_ replace")
-    entries = [one for one in select.scope.entries if one.in_star]
+    entries = [entry for entry in select.scope.entries if entry.in_star]
     if table:
-        own = [one for one in select.scope.entries if one.table.lower() == table.lower()]
-        entries = [one for one in own if one.in_star or (one.needs_table and one.name != "_key")]
+        own = [entry for entry in select.scope.entries if entry.table.lower() == table.lower()]
+        entries = [
+            entry for entry in own if entry.in_star or (entry.needs_table and entry.name != "_key")
+        ]
     if not entries:
         raise refusal(star.parent, f"there is no table {table}")
     left_out, replaced = star.args.get("except_") or [], star.args.get("replace") or []
     for node in [*left_out, *replaced]:
-        if not any(_means(node, one.table, one.name) for one in entries):
+        if not any(_means(node, entry.table, entry.name) for entry in entries):
             raise Scope(entries).missing(node.alias_or_name).at(node)
-    for one in entries:
-        if not any(_means(node, one.table, one.name) for node in left_out):
-            new = [node.this for node in replaced if _means(node, one.table, one.name)]
-            yield Item(one.name, select.bind(new[0], "groups") if new else one.value)
+    for entry in entries:
+        if not any(_means(node, entry.table, entry.name) for node in left_out):
+            new = [node.this for node in replaced if _means(node, entry.table, entry.name)]
+            yield Item(entry.name, select.bind(new[0], "groups") if new else entry.value)
 
 
 def _means(node: Node, table: str, name: str) -> bool:
@@ -89,5 +91,5 @@ def _name_of(node: Node, value: Expr, scope: Scope) -> str:
         return ""
     if not value.args:
         return "count_star()"
-    names = [one.name for one in scope.entries if (one.value,) == value.args]
+    names = [entry.name for entry in scope.entries if (entry.value,) == value.args]
     return f"{value.name}({names[0]})" if names and isinstance(value.args[0], Column) else ""

@@ -91,22 +91,25 @@ class _Window:
     order: tuple[SortKey, ...]
 
     def column(self, call: Call, span: Span | None = None, in_time: Frame | None = None) -> Column:
-        """`in_time`: the same frame, if a stream could compute the call."""
+        """The column with a call's value over this window.
+
+        `in_time`: the same frame, if a stream could compute the call.
+        """
         select = self.select
         if in_time is not None and not select.has_sets:
             return over_in_time(select, self.node, self.partition, self.order, in_time, call)
-        if (known := (self.partition, self.order, span, call)) not in select.windows:
+        if (window_key := (self.partition, self.order, span, call)) not in select.windows:
             column = select.reader.namer.output(call)[0]
             column = or_null(column) if select.has_sets and call.args else column
 
             def add(plan: Plan, lift: Lift) -> Plan:
-                keys = tuple(replace(one, expr=lift(one.expr)) for one in self.order)
-                lifted = call.function.of([lift(one) for one in call.args], call.type)
+                keys = tuple(replace(key, expr=lift(key.expr)) for key in self.order)
+                lifted = call.function.of([lift(arg) for arg in call.args], call.type)
                 calls, partition = (OverCall(column, lifted, span),), map(lift, self.partition)
                 return TableOver(plan, tuple(partition), keys, calls, origin=self.node)
 
-            select.windows[known] = column, add
-        return select.windows[known][0]
+            select.windows[window_key] = column, add
+        return select.windows[window_key][0]
 
     def rank(self, function: Node) -> Expr:
         check_parts(function, "this" if isinstance(function, exp.Ntile) else "")
@@ -122,7 +125,7 @@ class _Window:
         return Function("ntile", _tile).of([self.column(ROW_NUMBER), size, tiles], BIGINT)
 
     def shift(self, function: Node, *, skips_nulls: bool) -> Column:
-        """`lag` or `lead`."""
+        """The column of `lag` or `lead`."""
         check_parts(function, "this offset default")
         given = function.args.get("offset")
         offset = 1 if given is None else self._number(given)
@@ -138,7 +141,7 @@ class _Window:
         return self.column(_picking(name, Pick(place, True), args), span)
 
     def pick(self, function: Node, *, skips_nulls: bool) -> Column:
-        """`first_value`, `last_value` or `nth_value`."""
+        """The column of `first_value`, `last_value` or `nth_value`."""
         check_parts(function, "this offset")
         place = None if isinstance(function, exp.LastValue | exp.Last) else 1
         if isinstance(function, exp.NthValue):
@@ -157,7 +160,9 @@ class _Window:
         if (kind := str(spec.args.get("kind")).lower()) not in ("rows", "range"):
             raise refusal(self.node, _FRAMES)
         takes_number = kind == "rows" or self.order[0].expr.type.is_integer
-        start, end = (self._end_of(spec, x, takes_number=takes_number) for x in ("start", "end"))
+        start, end = (
+            self._end_of(spec, which, takes_number=takes_number) for which in ("start", "end")
+        )
         return Span("rows" if kind == "rows" else "range", start, end)
 
     def _end_of(self, spec: Node, which: str, *, takes_number: bool) -> int | None:
@@ -184,8 +189,8 @@ class _Window:
 
     def _value_and_default(self, function: Node) -> list[Expr]:
         value, default = (
-            constant(None) if one is None else self.select.bind(one, "groups")
-            for one in (function.this, function.args.get("default"))
+            constant(None) if arg is None else self.select.bind(arg, "groups")
+            for arg in (function.this, function.args.get("default"))
         )
         args = list(unified([value, default]))
         if args[0].type.text() != value.type.text():
@@ -202,7 +207,7 @@ def _percent_rank(rank: int, size: int) -> float:
 
 
 def _tile(number: int, size: int, tile_count: int) -> int:
-    """The first tiles have one row more than the others."""
+    """A row's tile for `ntile`. The first tiles have one row more than the others."""
     small, large_count = divmod(size, tile_count)
     if number <= (in_large := large_count * (small + 1)):
         return (number - 1) // (small + 1) + 1

@@ -29,13 +29,16 @@ def is_over_partition(node: Node) -> bool:
         return False
     if (spec := node.args.get("spec")) is None:
         return not node.args.get("order")
-    ends = [str(spec.args.get(x)).lower() for x in ("start", "start_side", "end", "end_side")]
+    ends = [str(spec.args.get(part)).lower() for part in ("start", "start_side", "end", "end_side")]
     is_unbounded = ends == ["unbounded", "preceding", "unbounded", "following"]
     return is_unbounded and not spec.args.get("exclude")
 
 
 class Partitions:
-    """Those of one SELECT. The aggregates over one partition share a fold and a join."""
+    """Collects one SELECT's aggregates over whole partitions.
+
+    The aggregates over one partition share a fold and a join.
+    """
 
     def __init__(self, select: Select) -> None:
         self._select = select
@@ -44,7 +47,7 @@ class Partitions:
 
     @property
     def refs(self) -> set[Ref]:
-        return {ref(one) for columns in self._columns.values() for one in columns.values()}
+        return {ref(column) for columns in self._columns.values() for column in columns.values()}
 
     def read(self, node: Node) -> Column:
         """The column of a function that `is_over_partition`."""
@@ -58,26 +61,28 @@ class Partitions:
             list(select.sort_keys(order, bind))
         terms = dict.fromkeys(map(bind, node.args.get("partition_by") or ()))
         function = bind_aggregate(node.this, bind, select.reader.functions)
-        columns = self._columns.setdefault(tuple(x for x in terms if not is_constant(x)), {})
+        columns = self._columns.setdefault(
+            tuple(term for term in terms if not is_constant(term)), {}
+        )
         if function not in columns:
             column = select.reader.namer.output(function)[0]
             columns[function] = or_null(column) if select.has_sets else column
         return columns[function]
 
     def add(self, plan: Plan, lift: Lift) -> Plan:
-        """An `Addition`."""
+        """Join each partition's aggregates to the plan. This method is an `Addition`."""
         if not self._columns:
             return plan
-        read = [x for partition, calls in self._columns.items() for x in (*partition, *calls)]
+        read = [expr for partition, calls in self._columns.items() for expr in (*partition, *calls)]
         if not self.refs.isdisjoint(plan.outer_refs | refs(read)):
             raise refusal(self._origin, "compute it in a subquery, and use its result outside")
         namer = self._select.reader.namer
         plan = rows = reusable(plan, namer)
         for partition, columns in self._columns.items():
-            keys = tuple(namer.output(lift(one)) for one in partition)
+            keys = tuple(namer.output(lift(term)) for term in partition)
             calls = tuple(
-                (column, one.function.of([lift(x) for x in one.args], one.type))
-                for one, column in columns.items()
+                (column, call.function.of([lift(arg) for arg in call.args], call.type))
+                for call, column in columns.items()
             )
             groups = keys or (namer.output(constant(True)),)
             totals = Aggregate(rows, groups, calls, origin=self._origin)

@@ -31,45 +31,51 @@ def read_pivot(reader: Reader, node: Node, rows: Relation, scope: Scope) -> Quer
         tests, totals = node.expressions, node.args.get("using") or [exp.Count(this=exp.Star())]
     if len(tests) != 1 or not (isinstance(test := tests[0], exp.In) and test.expressions):
         raise refusal(node, "a view's columns are fixed: pivot on one column, with IN ('a', 'b')")
-    if len(totals) > 1 and not all(isinstance(one, exp.Alias) for one in totals):
+    if len(totals) > 1 and not all(isinstance(total, exp.Alias) for total in totals):
         raise refusal(node, "name each aggregate with AS")
     if group := node.args.get("group"):
         check_parts(group, "expressions")
-        groups = [one.copy() for one in group.expressions]
+        groups = [term.copy() for term in group.expressions]
     else:
-        read = {x.name.lower() for one in (test.this, *totals) for x in one.find_all(exp.Column)}
-        others = (one for one in rows.entries if one.in_star and one.name.lower() not in read)
-        groups = [exp.column(one.name, quoted=True) for one in others]
+        read = {
+            column.name.lower()
+            for term in (test.this, *totals)
+            for column in term.find_all(exp.Column)
+        }
+        others = (
+            entry for entry in rows.entries if entry.in_star and entry.name.lower() not in read
+        )
+        groups = [exp.column(entry.name, quoted=True) for entry in others]
     kind = scope.within(rows.entries).bind(test.this, reader.functions).type
     cells = [
-        exp.alias_(_only_for(one.unalias(), test.this, value), name + suffix, quoted=True)
+        exp.alias_(_only_for(total.unalias(), test.this, value), name + suffix, quoted=True)
         for name, value in _values(test, kind)
-        for one in totals
-        for suffix in [f"_{one.alias}" if isinstance(one, exp.Alias) else ""]
+        for total in totals
+        for suffix in [f"_{total.alias}" if isinstance(total, exp.Alias) else ""]
     ]
     select = exp.Select(expressions=[*groups, *cells])
     select.parent = node  # Aggregates look at the query around them.
     if groups:
-        select.set("group", exp.Group(expressions=[one.copy() for one in groups]))
+        select.set("group", exp.Group(expressions=[term.copy() for term in groups]))
     return Select(reader, select, rows, scope).query()
 
 
 def _values(test: Node, kind: SqlType) -> Iterator[tuple[str, Node]]:
-    """Each with the name of its column. A bare name stands for its text."""
-    for one in test.expressions:
-        value = one.this if isinstance(one, exp.Alias) else one
+    """The values of a pivot, each with the name of its column. A bare name stands for its text."""
+    for choice in test.expressions:
+        value = choice.this if isinstance(choice, exp.Alias) else choice
         is_text = value.is_string or (isinstance(value, exp.Column) and not value.table)
         if not (kind.kind == "varchar" if is_text else value.is_int and kind.is_integer):
             raise refusal(test, f"list texts for text, or integers for integers; or {_BY_HAND}")
         name = value.name if is_text else value.sql()
-        yield one.alias or name, exp.Literal.string(name) if is_text else value
+        yield choice.alias or name, exp.Literal.string(name) if is_text else value
 
 
 def _only_for(total: Node, column: Node, value: Node) -> Node:
-    calls = [one for one in total.walk() if is_aggregate(one)]
+    calls = [node for node in total.walk() if is_aggregate(node)]
     if len(calls) != 1:
         raise refusal(total, f"give it one aggregate without FILTER, or {_BY_HAND}")
     where = exp.Where(this=exp.EQ(this=column.copy(), expression=value.copy()))
     return total.transform(
-        lambda one: exp.Filter(this=one.copy(), expression=where) if is_aggregate(one) else one
+        lambda node: exp.Filter(this=node.copy(), expression=where) if is_aggregate(node) else node
     )

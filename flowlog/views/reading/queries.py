@@ -52,7 +52,7 @@ class Reader:
         self.namer = Namer()
 
     def query(self, node: Node, scope: Scope) -> Query:
-        """The plan may read the columns of the scope. Its names are distinct."""
+        """Read a query, whose plan may use the scope's columns. Its column names are distinct."""
         scope = _with_ctes(node, scope)
         if isinstance(node, exp.Select):
             check_parts(
@@ -77,7 +77,10 @@ class Reader:
         return Select(self, node, Relation(query.plan, entries), scope).query()
 
     def use_of(self, cte: Cte) -> Query:
-        """A CTE without a store is read again for each use, which lets filters into it."""
+        """The query for one use of a CTE.
+
+        A CTE without a store is read again for each use, which lets filters into it.
+        """
         if cte.shared is None:
             query = self.query(cte.node.this, cte.scope)
             query = renamed(query, cte.node.args["alias"])
@@ -96,7 +99,7 @@ class Reader:
             )
         left, right = self.query(node.this, scope), self.query(node.expression, scope)
         if node.args.get("by_name"):
-            names = [*left.names, *(x for x in right.names if _place(x, left) is None)]
+            names = [*left.names, *(name for name in right.names if _place(name, left) is None)]
             left, right = self._by_names(left, names), self._by_names(right, names)
         if len(left.columns) != len(right.columns):
             raise UnsupportedSqlError(
@@ -108,20 +111,23 @@ class Reader:
             pairs = [unified(pair) for pair in zip(left.columns, right.columns, strict=True)]
         except UnsupportedSqlError as error:
             raise error.at(node.expression) from None
-        types = (one.type.or_null(one.type.nullable or other.type.nullable) for one, other in pairs)
-        columns = tuple(self.namer.output(one)[0] for one in map(Column, left.names, types))
+        types = (
+            first.type.or_null(first.type.nullable or second.type.nullable)
+            for first, second in pairs
+        )
+        columns = tuple(self.namer.output(column)[0] for column in map(Column, left.names, types))
         plan = Union((left.plan, right.plan), columns, tuple(zip(*pairs, strict=True)))
         if not isinstance(node, exp.Union):
             return Query(self._by_sides(plan, node), left.names, columns)
         if node.args.get("distinct"):
-            groups = tuple((one, one) for one in columns)
+            groups = tuple((column, column) for column in columns)
             return Query(Aggregate(plan, groups, origin=node), left.names, columns)
         return Query(plan, left.names, columns)
 
     def _by_names(self, query: Query, names: Sequence[str]) -> Query:
-        """For UNION BY NAME. A column that the query lacks is NULL."""
+        """Arrange a query's columns for UNION BY NAME. A column that the query lacks is NULL."""
         places = (_place(name, query) for name in names)
-        values = (constant(None) if at is None else query.columns[at] for at in places)
+        values = (constant(None) if index is None else query.columns[index] for index in places)
         plan = projected(query.plan, map(self.namer.output, values, names))
         return Query(plan, tuple(names), plan.columns)
 
@@ -130,31 +136,43 @@ class Reader:
         side = self.namer.output(constant(True), "is left")[0]
         picks = (*both.picks[0], constant(True)), (*both.picks[1], constant(False))
         rows = Union(both.branches, (*both.results, side), picks)
-        some, every = (self.namer.output(aggregate(x, side)) for x in ("bool_or", "bool_and"))
-        groups = Aggregate(rows, tuple((x, x) for x in both.results), (some, every), origin=node)
+        some, every = (self.namer.output(aggregate(name, side)) for name in ("bool_or", "bool_and"))
+        groups = Aggregate(
+            rows, tuple((column, column) for column in both.results), (some, every), origin=node
+        )
         is_except = isinstance(node, exp.Except)
         return Filter(groups, (every[0],) if is_except else (some[0], call("not", every[0])))
 
 
 def _place(name: str, query: Query) -> int | None:
-    return next((at for at, one in enumerate(query.names) if one.lower() == name.lower()), None)
+    return next(
+        (index for index, candidate in enumerate(query.names) if candidate.lower() == name.lower()),
+        None,
+    )
 
 
 def _with_ctes(node: Node, scope: Scope) -> Scope:
     if (clause := node.args.get("with_")) is None:
         return scope
     check_parts(clause, "expressions")
-    used = [one.name.lower() for one in node.find_all(exp.Table)]
-    for one in clause.expressions:
-        check_parts(one, "this alias materialized")
-        name = one.alias.lower()
-        scope = replace(scope, ctes={**scope.ctes, name: Cte(one, scope, used.count(name) > 1)})
+    used = [table.name.lower() for table in node.find_all(exp.Table)]
+    for definition in clause.expressions:
+        check_parts(definition, "this alias materialized")
+        name = definition.alias.lower()
+        scope = replace(
+            scope, ctes={**scope.ctes, name: Cte(definition, scope, used.count(name) > 1)}
+        )
     return scope
 
 
 def _is_worth_sharing(query: Query) -> bool:
-    """A `row_number()` without a limit may get one from each use."""
+    """Whether a CTE should be computed once for all its uses.
+
+    One with an unlimited `row_number()` is not shared, because each use may give that a limit.
+    """
     nodes = list(query.plan.walk())
-    has_store = not all(isinstance(one, Scan | Values | Filter | Project | Union) for one in nodes)
-    is_open = any(isinstance(one, Top) and one.size is None for one in nodes)
+    has_store = not all(
+        isinstance(node, Scan | Values | Filter | Project | Union) for node in nodes
+    )
+    is_open = any(isinstance(node, Top) and node.size is None for node in nodes)
     return has_store and not is_open and not query.plan.outer_refs

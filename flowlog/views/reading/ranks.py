@@ -39,7 +39,7 @@ def read_window(select: Select, node: Node) -> Expr:
         rank = _new_rank(select)
 
         def add(plan: Plan, lift: Lift) -> Plan:
-            keys = tuple(replace(one, expr=lift(one.expr)) for one in order)
+            keys = tuple(replace(key, expr=lift(key.expr)) for key in order)
             return Top(plan, tuple(map(lift, partition)), keys, None, rank, origin=node)
 
         select.windows[partition, order] = rank, add
@@ -47,10 +47,12 @@ def read_window(select: Select, node: Node) -> Expr:
 
 
 def _written_out(node: Node, named: Sequence[Node]) -> Node:
-    """With the parts of the WINDOW that it names. A WINDOW may name an earlier one."""
+    """An OVER with the parts of the WINDOW that it names. A WINDOW may name an earlier one."""
     if not node.alias:
         return node
-    places = [at for at, one in enumerate(named) if one.name.lower() == node.alias.lower()]
+    places = [
+        index for index, declared in enumerate(named) if declared.name.lower() == node.alias.lower()
+    ]
     if len(places) != 1:
         raise refusal(node, f"declare it once, as in WINDOW {node.alias} AS (PARTITION BY ...)")
     window, whole = _written_out(named[places[0]], named[: places[0]]).copy(), node.copy()

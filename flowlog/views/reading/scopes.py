@@ -35,7 +35,7 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Relation:
-    """What FROM gives."""
+    """The result of FROM: a plan, and the names of its columns."""
 
     plan: Plan
     entries: tuple[Entry, ...]
@@ -64,24 +64,27 @@ class Scope:
         return Scope(entries, self.ctes, self)
 
     def own(self, name: str, table: str = "") -> Entry | None:
-        """Raises UnsupportedSqlError if several columns of this query have the name."""
-        found = [
-            one
-            for one in self.entries
-            if one.name.lower() == name.lower()
-            and (one.table.lower() == table.lower() if table else not one.needs_table)
+        """The column of this query that a name means, if any.
+
+        Raises UnsupportedSqlError if several columns of this query have the name.
+        """
+        matches = [
+            entry
+            for entry in self.entries
+            if entry.name.lower() == name.lower()
+            and (entry.table.lower() == table.lower() if table else not entry.needs_table)
         ]
-        is_taken = not all(one.is_fallback for one in found) or self._is_outer(name, table)
-        found = [one for one in found if not (one.is_fallback and is_taken)]
-        if len(found) > 1:
-            meanings = " or ".join(f"{one.table}.{one.name}" for one in found)
+        is_taken = not all(entry.is_fallback for entry in matches) or self._is_outer(name, table)
+        matches = [entry for entry in matches if not (entry.is_fallback and is_taken)]
+        if len(matches) > 1:
+            meanings = " or ".join(f"{entry.table}.{entry.name}" for entry in matches)
             raise UnsupportedSqlError(f"{name} is ambiguous", hint=f"write {meanings}")
-        return found[0] if found else None
+        return matches[0] if matches else None
 
     def _is_outer(self, name: str, table: str) -> bool:
         if table or self.outer is None:
             return False
-        is_there = any(one.name.lower() == name.lower() for one in self.outer.entries)
+        is_there = any(entry.name.lower() == name.lower() for entry in self.outer.entries)
         return is_there or self.outer._is_outer(name, table)
 
     def find(self, name: str, table: str = "") -> Entry | None:
@@ -92,9 +95,9 @@ class Scope:
         """The value of a column; None if its last part may be a field of a struct."""
         if column.is_star or column.catalog or (column.db and self._has_name(column.db)):
             return None
-        if (found := self.find(column.name, column.table)) is None and not column.table:
+        if (entry := self.find(column.name, column.table)) is None and not column.table:
             raise self.missing(column.name)
-        return None if found is None else found.value
+        return None if entry is None else entry.value
 
     def bind(self, node: Node, functions: Functions) -> Expr:
         """An expression of FROM that has no subquery."""
@@ -107,12 +110,17 @@ class Scope:
         return bind(node, resolve, functions)
 
     def _has_name(self, name: str) -> bool:
-        """Whether a table or a column has it. If not, it is a schema, as in `main.orders.total`."""
-        is_own = any(name.lower() in (one.table.lower(), one.name.lower()) for one in self.entries)
+        """Whether a table or a column has this name.
+
+        If not, it is a schema, as in `main.orders.total`.
+        """
+        is_own = any(
+            name.lower() in (entry.table.lower(), entry.name.lower()) for entry in self.entries
+        )
         return is_own or (self.outer is not None and self.outer._has_name(name))
 
     def missing(self, name: str) -> UnsupportedSqlError:
-        names = list(dict.fromkeys(one.name for one in self.entries))
+        names = list(dict.fromkeys(entry.name for entry in self.entries))
         close = get_close_matches(name, names, n=1)
         hint = f"did you mean {close[0]}?" if close else f"there are {', '.join(names)}"
         return UnsupportedSqlError(f"there is no column {name}", hint=hint)
@@ -120,23 +128,23 @@ class Scope:
 
 def seen_through(plan: Plan, entries: Iterable[Entry]) -> tuple[Entry, ...]:
     """The entries with the types that their columns have in a plan, such as an outer join."""
-    columns = {ref(one): one for one in plan.columns}
-    return tuple(replace(one, value=inlined(one.value, columns)) for one in entries)
+    columns = {ref(column): column for column in plan.columns}
+    return tuple(replace(entry, value=inlined(entry.value, columns)) for entry in entries)
 
 
 def distinct_names(names: Iterable[str]) -> tuple[str, ...]:
-    """As in DuckDB, the second `id` is `id_1`."""
+    """Make the names distinct. As in DuckDB, the second `id` is `id_1`."""
     taken: dict[str, str] = {}
     for name in names:
         choices = (f"{name}_{number}" if number else name for number in count())
-        free = next(one for one in choices if one.lower() not in taken)
+        free = next(choice for choice in choices if choice.lower() not in taken)
         taken[free.lower()] = free
     return tuple(taken.values())
 
 
 def renamed(query: Query, alias: Node) -> Query:
-    """With the names of an alias such as `t(a, b)` for its first columns."""
-    names = [one.name for one in alias.columns] if alias else []
+    """The query, with the names of an alias such as `t(a, b)` for its first columns."""
+    names = [column.name for column in alias.columns] if alias else []
     if len(names) > len(query.names):
         raise refusal(alias, f"there are only {len(query.names)} columns")
     return replace(query, names=distinct_names([*names, *query.names[len(names) :]]))

@@ -50,18 +50,18 @@ _UNNEST_IN_FROM: Final = "put unnest into FROM, as in from orders, unnest(tags) 
 
 
 class Select:
-    """A SELECT; or the ORDER BY and LIMIT of another kind of query, as if after `select *`."""
+    """Reads a SELECT; or the ORDER BY and LIMIT of another kind of query, as if after `select *`."""
 
     def __init__(self, reader: Reader, node: Node, source: Relation, outer: Scope) -> None:
         self.reader, self.scope = reader, outer.within(source.entries)
         self.partitions = Partitions(self)
         self.named_windows: Sequence[Node] = node.args.get("windows") or ()
         self.windows: dict[object, tuple[Column, Addition]] = {}
-        """By anything that is equal for equal window functions."""
+        """The window functions, by a key that is equal for equal ones."""
         self._node, self._source = node, source.plan
         self._items: list[Item] = []
         self._additions: dict[Addition, tuple[Clause, set[Ref]]] = {}
-        """Those of the subqueries, each with its place and the columns that it makes."""
+        """The additions for subqueries, each with its place and the columns that it makes."""
         self._set_terms = sets_of(group) if (group := node.args.get("group")) else [[]]
         self._sets: list[list[Expr]] = []
         self._groups: list[Expr] = []
@@ -74,20 +74,21 @@ class Select:
         return len(self._set_terms) > 1
 
     def query(self) -> Query:
+        """Bind all clauses, and build their plan in the order in which SQL applies them."""
         for item in items_of(self._node, self):  # A later item may use the alias of an earlier one.
             self._items.append(item)
         where = self._conditions("where", "rows")
         self._sets = self._group_by()
-        self._groups = list(dict.fromkeys(key for one in self._sets for key in one))
+        self._groups = list(dict.fromkeys(key for key_set in self._sets for key in key_set))
         having, qualify = (
             self._conditions("having", "having"),
             self._conditions("qualify", "groups"),
         )
         distinct_on, order = self._distinct_on(), self._order_by()
-        values = [one.value for one in self._items]
+        values = [selected.value for selected in self._items]
 
         lists = [] if self._unnest is None else [self._unnest[1]]
-        later = [*values, *having, *qualify, *distinct_on, *(x.expr for x in order), *lists]
+        later = [*values, *having, *qualify, *distinct_on, *(key.expr for key in order), *lists]
         calls = self._calls(later)
         is_early = self._unnests_before_groups([*where, *calls], [*having, *qualify])
         self._move_before_groups([*where, *self._groups, *calls, *(lists if is_early else ())])
@@ -97,15 +98,21 @@ class Select:
         plan = self._added(plan, self._window_additions(), lift)
         plan = filtered(plan, map(lift, qualify))
         plan = plan if is_early else self._unnested(plan, lift)
-        values, order = list(map(lift, values)), [replace(x, expr=lift(x.expr)) for x in order]
+        values, order = (
+            list(map(lift, values)),
+            [replace(key, expr=lift(key.expr)) for key in order],
+        )
         if distinct_on:
             plan = Top(plan, tuple(map(lift, distinct_on)), tuple(order), 1, origin=self._node)
         elif self._node.args.get("distinct") and isinstance(self._node, exp.Select):
             distinct, columns = self._aggregate(plan, list(dict.fromkeys(values)), [])
             plan, lift = distinct, self._lift(columns, plan.refs - distinct.refs, "SELECT DISTINCT")
-            values, order = list(map(lift, values)), [replace(x, expr=lift(x.expr)) for x in order]
+            values, order = (
+                list(map(lift, values)),
+                [replace(key, expr=lift(key.expr)) for key in order],
+            )
         plan = ranks.limited(self, plan, self._node, order)
-        names = distinct_names(one.name for one in self._items)
+        names = distinct_names(selected.name for selected in self._items)
         result = projected(plan, map(self.reader.namer.output, values, names))
         return Query(result, names, result.columns)
 
@@ -117,7 +124,10 @@ class Select:
     def condition_with_subqueries(self, node: Node) -> tuple[Expr, list[Callable[[Plan], Plan]]]:
         """A condition, and the functions that add the values of its subqueries to a plan."""
         condition = bind_condition(node, partial(self._resolve, "rows"), self.reader.functions)
-        added = (partial(self._added, additions=[x], lift=_same) for x in self._subqueries("rows"))
+        added = (
+            partial(self._added, additions=[addition], lift=_same)
+            for addition in self._subqueries("rows")
+        )
         return condition, list(added)
 
     # Expressions
@@ -127,11 +137,11 @@ class Select:
 
     def sort_keys(self, order: Node, bind_term: Callable[[Node], Expr]) -> Iterator[SortKey]:
         check_parts(order, "expressions")
-        for one in order.expressions:
-            check_parts(one, "this desc nulls_first")
-            way = bool(one.args.get("desc")), bool(one.args.get("nulls_first"))
-            is_all = isinstance(one.this, exp.Var) and one.this.name.upper() == "ALL"
-            values = [item.value for item in self._items] if is_all else [bind_term(one.this)]
+        for term in order.expressions:
+            check_parts(term, "this desc nulls_first")
+            way = bool(term.args.get("desc")), bool(term.args.get("nulls_first"))
+            is_all = isinstance(term.this, exp.Var) and term.this.name.upper() == "ALL"
+            values = [item.value for item in self._items] if is_all else [bind_term(term.this)]
             yield from (SortKey(value, *way) for value in values)
 
     def add(self, clause: Clause, addition: Addition, *columns: Column) -> None:
@@ -151,7 +161,7 @@ class Select:
             if isinstance(node, exp.Grouping | exp.GroupingId):
                 if not 0 < len(node.expressions) < 32:
                     raise refusal(node, "give it columns of GROUP BY")
-                return GROUPING.of([self.bind(one, "rows") for one in node.expressions], BIGINT)
+                return GROUPING.of([self.bind(arg, "rows") for arg in node.expressions], BIGINT)
             rows, is_total = partial(self._resolve, "rows"), not self._node.args.get("group")
             is_total = is_total or self._may_lack_groups()
             call = bind_aggregate(node, rows, self.reader.functions, may_be_empty=is_total)
@@ -173,19 +183,21 @@ class Select:
         """Whether GROUP BY ALL, or one of the grouping sets, may stand for no column."""
         if not self._node.args["group"].args.get("all"):
             return not all(self._set_terms)
-        plain = (one for one in self._node.expressions if not any(map(is_aggregate, one.walk())))
-        aliases = {one.alias.lower() for one in self._node.expressions}
-        names = (one.name.lower() for item in plain for one in item.find_all(exp.Column))
+        plain = (term for term in self._node.expressions if not any(map(is_aggregate, term.walk())))
+        aliases = {term.alias.lower() for term in self._node.expressions}
+        names = (column.name.lower() for term in plain for column in term.find_all(exp.Column))
         return not any(name not in aliases or self.scope.own(name) for name in names)
 
     def _check_own(self, call: Expr, node: Node) -> None:
-        """In SQL, an aggregate of only the outer query's columns belongs to that query."""
-        tables = {one.table for one in call.columns()}
+        """Refuse an aggregate of only the outer query's columns, which in SQL belongs to that query."""
+        tables = {column.table for column in call.columns()}
         if tables and "" not in tables and refs([call]).isdisjoint(self._source.refs):
             raise refusal(node, "compute the aggregate in the query that has its columns")
 
     def _column(self, node: Node, clause: Clause) -> Expr | None:
-        named = [one for one in self._items if one.alias.lower() == node.name.lower()]
+        named = [
+            selected for selected in self._items if selected.alias.lower() == node.name.lower()
+        ]
         if node.table or not named:
             return self.scope.resolve(node)
         own, value = self.scope.own(node.name), named[-1].value
@@ -203,13 +215,17 @@ class Select:
         return bool(aggregates_in([value]) or refs([value]) & windows)
 
     def _term(self, node: Node) -> Expr:
-        """Of ORDER BY or DISTINCT ON, where a name of the select list comes before a column."""
+        """Bind a term of ORDER BY or DISTINCT ON, where a name of the select list hides a column."""
         node = bare(node)
-        if (at := position_in(self._items, node)) is not None:
-            return self._items[at].value
+        if (index := position_in(self._items, node)) is not None:
+            return self._items[index].value
         if isinstance(node, exp.Column) and not node.table:
-            named = [one for one in self._items if one.alias.lower() == node.name.lower()]
-            named = named[::-1] or [x for x in self._items if x.name.lower() == node.name.lower()]
+            named = [
+                selected for selected in self._items if selected.alias.lower() == node.name.lower()
+            ]
+            named = named[::-1] or [
+                selected for selected in self._items if selected.name.lower() == node.name.lower()
+            ]
             if named:
                 return named[0].value
         return self.bind(node, "groups")
@@ -233,18 +249,22 @@ class Select:
     def _group_by(self) -> list[list[Expr]]:
         """The keys of each grouping set."""
         if (group := self._node.args.get("group")) is not None and group.args.get("all"):
-            values = (one.value for one in self._items)
-            plain = [x for x in values if not (self._needs_groups(x) or is_same_for_all(x))]
+            values = (selected.value for selected in self._items)
+            plain = [
+                value
+                for value in values
+                if not (self._needs_groups(value) or is_same_for_all(value))
+            ]
             if any(columns & refs(plain) for _, columns in self._additions.values()):
                 raise refusal(group, "beside a subquery, list the groups, as in GROUP BY 1, 2")
             return [plain]
-        terms = {id(node): node for one in self._set_terms for node in one}
-        keys = {known: self._key(node) for known, node in terms.items()}
-        return [[keys[id(node)] for node in one] for one in self._set_terms]
+        terms = {id(node): node for set_terms in self._set_terms for node in set_terms}
+        keys = {node_id: self._key(node) for node_id, node in terms.items()}
+        return [[keys[id(node)] for node in set_terms] for set_terms in self._set_terms]
 
     def _key(self, node: Node) -> Expr:
-        at = position_in(self._items, node)
-        value = self.bind(node, "rows") if at is None else self._items[at].value
+        index = position_in(self._items, node)
+        value = self.bind(node, "rows") if index is None else self._items[index].value
         if self._needs_groups(value):
             raise refusal(node, "GROUP BY cannot have an aggregate or a window function")
         return value
@@ -265,10 +285,13 @@ class Select:
     # The plan
 
     def _subqueries(self, clause: Clause) -> list[Addition]:
-        return [one for one, (place, _) in self._additions.items() if place == clause]
+        return [addition for addition, (place, _) in self._additions.items() if place == clause]
 
     def _window_additions(self) -> list[Addition]:
-        """The whole partitions come first, because a rank takes its limit only from right above it."""
+        """The additions for all functions with OVER.
+
+        The whole partitions come first, because a rank takes its limit only from right above it.
+        """
         return [self.partitions.add, *(addition for _, addition in self.windows.values())]
 
     def _unnests_before_groups(self, early: Sequence[Expr], late: Sequence[Expr]) -> bool:
@@ -280,7 +303,7 @@ class Select:
         additions = [*self._subqueries("groups"), *self._window_additions()]
         before = [*early, *self._read_by(self._subqueries("rows"), self._source)]
         before += [] if is_early else [*late, *self._read_by(additions, self._source)]
-        is_shown = ref(column) in refs(one.value for one in self._items)
+        is_shown = ref(column) in refs(selected.value for selected in self._items)
         if ref(column) in refs(before) or not is_shown or (is_early and self._needs_groups(items)):
             raise refusal(self._node, _UNNEST_IN_FROM)
         return is_early
@@ -292,7 +315,7 @@ class Select:
         return Unnested(plan, column, lift(items), origin=self._node)
 
     def _move_before_groups(self, early: Sequence[Expr]) -> None:
-        """A subquery of the select list is needed earlier if these expressions read it, by an alias."""
+        """Move before GROUP BY the subqueries of the select list that `early` reads by an alias."""
         read = refs(early)
         for addition, (clause, columns) in reversed(self._additions.items()):
             if clause == "rows" or columns & read:
@@ -303,6 +326,7 @@ class Select:
                 read |= refs(values)
 
     def _read_by(self, additions: Sequence[Addition], plan: Plan) -> list[Expr]:
+        """The expressions that these additions read, found by a trial run."""
         seen: list[Expr] = []
 
         def note(expr: Expr) -> Expr:
@@ -322,16 +346,18 @@ class Select:
         is_grouped = group is not None and (self._groups or not group.args.get("all"))
         if not (calls or is_grouped or self._node.args.get("having")):
             return plan, _same
-        folded = [one for one in calls if one.function != GROUPING]
+        folded = [call for call in calls if call.function != GROUPING]
         if self.has_sets:
             result, columns = grouped_by_sets(
                 self.reader.namer, plan, self._sets, folded, self._node
             )
         else:
             result, columns = self._aggregate(plan, self._groups, folded)
-        for one in calls:
-            if one.function == GROUPING:
-                columns[one] = grouping_value(one, self._sets, columns.get(SET_NUMBER), self._node)
+        for call in calls:
+            if call.function == GROUPING:
+                columns[call] = grouping_value(
+                    call, self._sets, columns.get(SET_NUMBER), self._node
+                )
         return result, self._lift(columns, plan.refs - result.refs, "GROUP BY")
 
     def _calls(self, later: Sequence[Expr]) -> list[Call]:
@@ -342,9 +368,12 @@ class Select:
     def _aggregate(
         self, plan: Plan, groups: Sequence[Expr], calls: Sequence[Expr]
     ) -> tuple[Plan, dict[Expr, Expr]]:
-        """A plain column keeps its `Ref`, so that a later subquery can read it."""
+        """An `Aggregate`, and its column for each group and call.
+
+        A plain column keeps its `Ref`, so that a later subquery can read it.
+        """
         output = self.reader.namer.output
-        keys = tuple((x, x) if isinstance(x, Column) else output(x) for x in groups)
+        keys = tuple((key, key) if isinstance(key, Column) else output(key) for key in groups)
         result = Aggregate(plan, keys, tuple(map(output, calls)), origin=self._node)
         return result, {expr: column for column, expr in (*result.groups, *result.aggregates)}
 
@@ -353,7 +382,7 @@ class Select:
             lifted = expr.substitute(columns)
             for column in lifted.columns():
                 if ref(column) in gone:
-                    names = (one.name for one in self.scope.entries if one.value == column)
+                    names = (entry.name for entry in self.scope.entries if entry.value == column)
                     raise UnsupportedSqlError(
                         f"{next(names, 'a column')} is not in {clause}",
                         hint="add it there, or use an aggregate such as min()",

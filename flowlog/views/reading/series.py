@@ -37,7 +37,7 @@ def unnested_list(node: Node) -> Node | None:
         check_parts(node, "this")
         return node.this
     if isinstance(node, exp.Anonymous) and node.name.lower() == "regexp_split_to_table":
-        parts = [one.copy() for one in node.expressions]
+        parts = [arg.copy() for arg in node.expressions]
         return exp.Anonymous(this="regexp_split_to_array", expressions=parts)
     return None
 
@@ -58,9 +58,9 @@ def list_in_from(item: Node) -> Node | None:
 
 
 def reads_columns(items: Node) -> bool:
-    """Apart from those in its subqueries."""
-    parts = items.walk(prune=lambda one: isinstance(one, exp.Query))
-    return any(isinstance(one, exp.Column) for one in parts)
+    """Whether a list reads any column outside its subqueries."""
+    parts = items.walk(prune=lambda node: isinstance(node, exp.Query))
+    return any(isinstance(part, exp.Column) for part in parts)
 
 
 def item_of(reader: Reader, items: Expr, node: Node) -> Output:
@@ -76,15 +76,15 @@ def item_of(reader: Reader, items: Expr, node: Node) -> Output:
 
 
 def with_series_in_from(reader: Reader, select: Node) -> Node:
-    """`select unnest(range(3))` is `select range from range(3)`."""
-    found = [x for term in select.expressions for x in term.find_all(exp.Explode)]
-    if select.args.get("from_") or len(found) != 1 or found[0].parent_select is not select:
+    """Rewrite `select unnest(range(3))` as `select range from range(3)`."""
+    unnests = [node for term in select.expressions for node in term.find_all(exp.Explode)]
+    if select.args.get("from_") or len(unnests) != 1 or unnests[0].parent_select is not select:
         return select
-    series = found[0].this
-    if found[0].expressions or not _few_values(reader, series):
+    series = unnests[0].this
+    if unnests[0].expressions or not _few_values(reader, series):
         return select
     select, alias = select.copy(), exp.TableAlias(columns=[exp.to_identifier("unnest")])
-    [unnest] = (x for term in select.expressions for x in term.find_all(exp.Explode))
+    [unnest] = (node for term in select.expressions for node in term.find_all(exp.Explode))
     unnest.replace(exp.column("unnest"))
     return select.from_(exp.Table(this=series.copy(), alias=alias), copy=False)
 
@@ -93,7 +93,7 @@ def read_list(reader: Reader, item: Node, items: Node, scope: Scope) -> Relation
     """An item of FROM that does not read the columns before it."""
     if values := _few_values(reader, items):
         column = reader.namer.output(Column(_name(item), values[0].type))[0]
-        plan = Values((column,), tuple((x,) for x in values), origin=items)
+        plan = Values((column,), tuple((value,) for value in values), origin=items)
         query = Query(plan, (_name(item),), (column,))
     else:
         query = reader.query(exp.Select(expressions=[exp.Explode(this=items.copy())]), scope)
@@ -121,7 +121,7 @@ def with_list(reader: Reader, rows: Relation, join: Node, items: Node, scope: Sc
     entries = *rows.entries, *_entries(join.this, Query(plan, ("",), (column,)))
     conditions = [] if on is None or is_left else [on]
     seen = scope.within(entries)
-    tests = (condition(seen.bind(one, reader.functions)) for one in conditions)
+    tests = (condition(seen.bind(node, reader.functions)) for node in conditions)
     return Relation(filtered(plan, tests), entries)
 
 
@@ -132,7 +132,7 @@ def _name(item: Node) -> str:
 
 
 def _entries(item: Node, query: Query) -> tuple[Entry, ...]:
-    """The alias of the table also stands for its only column."""
+    """The names of a list's only column. The alias of the table also stands for it."""
     alias, table, [column] = item.args.get("alias"), item.alias or _name(item), query.columns
     if alias is not None and alias.columns:
         return (Entry(table, renamed(query, alias).names[0], column),)
@@ -142,7 +142,7 @@ def _entries(item: Node, query: Query) -> tuple[Entry, ...]:
 
 
 def _few_values(reader: Reader, node: Node) -> list[Expr]:
-    """Empty unless it is a series with a few constant values."""
+    """The values of a short constant series; empty for any other node."""
     if not isinstance(node, exp.GenerateSeries) or node.find(exp.Column, exp.Query):
         return []
     if not is_constant(items := bind(node, lambda _: None, reader.functions)):
@@ -150,5 +150,5 @@ def _few_values(reader: Reader, node: Node) -> list[Expr]:
     assert items.type.item is not None, items
     with suppress(SqlValueError):
         if len(values := value_of(items) or ()) <= FEW_ROWS:
-            return [Constant(one, items.type.item) for one in values]
+            return [Constant(value, items.type.item) for value in values]
     return []

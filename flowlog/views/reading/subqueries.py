@@ -49,7 +49,7 @@ _COMPARISONS: Final = {
     exp.GT: (">", "<="),
     exp.GTE: (">=", "<"),
 }
-"""Each with its opposite."""
+"""Each comparison's operator, and its opposite."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class _Test:
     """The rows of EXISTS, IN, ANY or ALL.
 
     match: except for EXISTS, the comparison with each of them.
-    unknown: if that may be NULL, the conditions that the tested value is, and that a row's value is.
+    unknown: if `match` may be NULL, two conditions: the tested value is NULL, and a row's value is.
     """
 
     rows: Plan
@@ -113,17 +113,21 @@ def read_filter(select: Select, node: Node, clause: Clause) -> bool:
 def _leave_out_unknown(
     select: Select, node: Node, clause: Clause, rows: Plan, value_is_null: Expr, is_null: Expr
 ) -> None:
-    """NOT IN is not true if the subquery has a NULL, or if the value is NULL and the subquery has a row."""
+    """Add an anti join that drops the rows for which NOT IN is NULL.
+
+    NOT IN is not true if the subquery has a NULL, or if the value is NULL and the subquery has a
+    row.
+    """
     kind = select.reader.namer.output(is_null)
     kinds, unknown = Aggregate(rows, (kind,)), call("or", value_is_null, kind[0])
     select.add(clause, lambda plan, lift: Join(plan, kinds, "anti", (lift(unknown),), origin=node))
 
 
 def read_value(select: Select, node: Node, clause: Clause) -> Expr | None:
-    """The value of a subquery anywhere else; None if the node is none."""
+    """The value of a subquery within an expression; None if the node is no subquery."""
     if _is_test(node):
-        found = _test_value(select, node, clause)
-        return call("not", found) if _is_all(node) else found
+        has_match = _test_value(select, node, clause)
+        return call("not", has_match) if _is_all(node) else has_match
     if not isinstance(node, exp.Query):
         return None
     query = _one_column(select, node)
@@ -139,11 +143,11 @@ def read_value(select: Select, node: Node, clause: Clause) -> Expr | None:
 def _as_total(query: Query, namer: Namer) -> Project:
     """One row, with the value of the subquery's only row. It is NULL without a row, and fails for several."""
     [column] = query.columns
-    found = namer.output(aggregate("min", column, may_be_empty=True))
+    least = namer.output(aggregate("min", column, may_be_empty=True))
     count = namer.output(aggregate("count"))
     is_single = query.plan.most_rows == 1
-    value = found[0] if is_single else _ONLY_ROW.of([found[0], count[0]], column.type)
-    total = Aggregate(query.plan, (), (found, count))
+    value = least[0] if is_single else _ONLY_ROW.of([least[0], count[0]], column.type)
+    total = Aggregate(query.plan, (), (least, count))
     return Project(total, (namer.output(value, title_of(column)),))
 
 
@@ -151,17 +155,17 @@ def _test_value(select: Select, node: Node, clause: Clause) -> Expr:
     test, namer = _test(select, node, clause), select.reader.namer
     rows, match = test.rows if test.unknown is None else reusable(test.rows, namer), test.match
     count = namer.output(aggregate("count"))
-    found = namer.output(call(">", count[0], constant(0)))
+    has_match = namer.output(call(">", count[0], constant(0)))
 
     def add(plan: Plan, lift: Lift) -> Plan:
         matches = filtered(rows, [] if match is None else [lift(match)])
         return Join(
-            plan, Project(Aggregate(matches, (), (count,)), (found,)), "scalar", origin=node
+            plan, Project(Aggregate(matches, (), (count,)), (has_match,)), "scalar", origin=node
         )
 
-    select.add(clause, add, found[0])
+    select.add(clause, add, has_match[0])
     if test.unknown is None:
-        return found[0]
+        return has_match[0]
     # It is NULL without a row, and else says whether one is NULL.
     value_is_null, is_null = test.unknown
     any_null = namer.output(aggregate("bool_or", is_null, may_be_empty=True))
@@ -170,7 +174,7 @@ def _test_value(select: Select, node: Node, clause: Clause) -> Expr:
     select.add(clause, lambda plan, _: Join(plan, nulls, "scalar", origin=node), has_null[0])
     has_rows = call("not", call("is null", has_null[0]))
     unknown = call("or", has_null[0], call("and", has_rows, value_is_null))
-    return call("case", found[0], constant(True), unknown, constant(None), constant(False))
+    return call("case", has_match[0], constant(True), unknown, constant(None), constant(False))
 
 
 def _is_test(node: Node) -> bool:
@@ -182,7 +186,7 @@ def _is_test(node: Node) -> bool:
 
 
 def _is_all(test: Node) -> bool:
-    """Its `_Test` finds the rows for which the comparison is false."""
+    """Whether it is a comparison with ALL, whose `_Test` finds the rows that make it false."""
     return isinstance(test.expression, exp.All)
 
 
@@ -214,21 +218,21 @@ def _test(select: Select, node: Node, clause: Clause, *, null_is_false: bool = F
 def _extremes(query: Query, comparison: str, namer: Namer) -> Query:
     """The value that is most likely to meet the comparison, and a NULL if the query has one."""
     [column] = query.columns
-    found = namer.output(aggregate("min" if ">" in comparison else "max", column))
-    plan = Aggregate(query.plan, (namer.output(call("is null", column)),), (found,))
-    return Query(projected(plan, [(found[0], found[0])]), query.names, (found[0],))
+    extreme = namer.output(aggregate("min" if ">" in comparison else "max", column))
+    plan = Aggregate(query.plan, (namer.output(call("is null", column)),), (extreme,))
+    return Query(projected(plan, [(extreme[0], extreme[0])]), query.names, (extreme[0],))
 
 
 def _row_test(select: Select, node: Node, clause: Clause, *, null_is_false: bool) -> _Test:
-    """`(a, b) IN (SELECT ...)`."""
+    """Read `(a, b) IN (SELECT ...)`."""
     advice = "use EXISTS, with an equality for each column"
     if not isinstance(node, exp.In):
         raise refusal(node, advice)
-    values = [select.bind(one, clause) for one in node.this.expressions]
+    values = [select.bind(term, clause) for term in node.this.expressions]
     query = select.reader.query(node.args["query"], select.scope)
     if len(query.columns) != len(values):
         raise refusal(node, f"the subquery must have {len(values)} columns")
-    has_nulls = select.has_sets or any(one.type.nullable for one in (*values, *query.columns))
+    has_nulls = select.has_sets or any(expr.type.nullable for expr in (*values, *query.columns))
     if has_nulls and not null_is_false:
         raise refusal(node, advice)
     try:
@@ -239,7 +243,7 @@ def _row_test(select: Select, node: Node, clause: Clause, *, null_is_false: bool
 
 
 def _unlimited(query: Node) -> Node:
-    """For EXISTS, it does not matter which rows a LIMIT without an order would keep."""
+    """The query without a LIMIT that makes no difference to EXISTS."""
     limit = query.args.get("limit")
     if limit is None or query.args.get("order") or query.args.get("offset") or not count_in(limit):
         return query

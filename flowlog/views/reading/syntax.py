@@ -29,12 +29,12 @@ _ADVICE: Final = {
 
 
 def parse(text: str) -> Node:
-    """Raises UnsupportedSqlError unless the text is one query."""
+    """Parse a view's SQL. Raises UnsupportedSqlError unless the text is one query."""
     try:
-        trees = [one for one in _statements(text) if one is not None]
+        trees = [tree for tree in _statements(text) if tree is not None]
     except SqlglotError as error:
         raise _syntax_error(error) from None
-    trees = [one for one in trees if not isinstance(one, exp.Semicolon)]
+    trees = [tree for tree in trees if not isinstance(tree, exp.Semicolon)]
     if len(trees) != 1 or not isinstance(trees[0], exp.Query | exp.Pivot):
         raise UnsupportedSqlError(
             "a view is one query",
@@ -43,7 +43,9 @@ def parse(text: str) -> Node:
         )
     for rule in list(trees[0].find_all(exp.IgnoreNulls)):
         # SQLGlot gives any_value() this rule, and moves it to an aggregate around that call.
-        rules, owners = (len([*rule.find_all(one)]) for one in (exp.IgnoreNulls, exp.AnyValue))
+        rules, owners = (
+            len([*rule.find_all(node_class)]) for node_class in (exp.IgnoreNulls, exp.AnyValue)
+        )
         if rules <= owners and not isinstance(rule.this, exp.AnyValue):
             rule.replace(rule.this)
     return trees[0]
@@ -52,10 +54,10 @@ def parse(text: str) -> Node:
 def _statements(text: str) -> list[Node]:
     dialect = Dialect.get_or_raise("duckdb")
     tokens = dialect.tokenize(text)
-    for one, following in pairwise(tokens):
+    for token, following in pairwise(tokens):
         # SQLGlot takes a table's alias `map` for the beginning of a literal.
-        if one.text.lower() == "map" and following.token_type == TokenType.DOT:
-            one.token_type = TokenType.IDENTIFIER
+        if token.text.lower() == "map" and following.token_type == TokenType.DOT:
+            token.token_type = TokenType.IDENTIFIER
     return dialect.parser().parse(tokens, text)
 
 
@@ -63,14 +65,17 @@ def _syntax_error(error: SqlglotError) -> UnsupportedSqlError:
     hint = "the dialect is DuckDB's: try the query with flowlog sql"
     if not (isinstance(error, ParseError) and error.errors):
         return UnsupportedSqlError(f"syntax error: {shortened(str(error), 120)}", hint=hint)
-    found, token = error.errors[0], exp.Null()
-    size = len(found["highlight"] or " ")
-    token.meta.update(line=found["line"], col=found["col"], start=0, end=size - 1)
-    return UnsupportedSqlError(f"syntax error at {found['highlight']!r}", hint=hint, node=token)
+    details, token = error.errors[0], exp.Null()
+    size = len(details["highlight"] or " ")
+    token.meta.update(line=details["line"], col=details["col"], start=0, end=size - 1)
+    return UnsupportedSqlError(f"syntax error at {details['highlight']!r}", hint=hint, node=token)
 
 
 def bare(node: Node) -> Node:
-    """Without its parentheses, which mean nothing to DuckDB: `order by (2)` is by the second column."""
+    """The node without its parentheses.
+
+    They mean nothing to DuckDB: `order by (2)` is by the second column.
+    """
     while isinstance(node, exp.Paren):
         node = node.this
     return node

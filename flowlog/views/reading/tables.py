@@ -39,7 +39,7 @@ _HOWS: Final[dict[tuple[str, str], How]] = {
     ("", "SEMI"): "semi",
     ("", "ANTI"): "anti",
 }
-"""By side and kind."""
+"""The plan's kind of join, by SQLGlot's side and kind."""
 
 
 def read_from(reader: Reader, select: Node, scope: Scope) -> Relation:
@@ -52,22 +52,22 @@ def read_from(reader: Reader, select: Node, scope: Scope) -> Relation:
 
 
 def _joined(reader: Reader, first: Relation, joins: Sequence[Node], scope: Scope) -> Relation:
-    """A comma binds less tightly than JOIN."""
+    """Apply these joins to the first relation. A comma binds less tightly than JOIN."""
     parts: list[tuple[Relation, Node]] = [(first, None)]
-    for at, node in enumerate(joins):
+    for index, node in enumerate(joins):
         check_parts(node, "this on side kind using method")
         if (items := list_in_from(node.this)) is not None and reads_columns(items):
-            if any(one.side in ("RIGHT", "FULL") or one.method for one in joins[at + 1 :]):
+            if any(later.side in ("RIGHT", "FULL") or later.method for later in joins[index + 1 :]):
                 raise refusal(node, "move it and the tables before it into a subquery")
             whole = _crossed(reader, parts, scope)
             parts = [(with_list(reader, whole, node, items, scope), None)]
             continue
-        scans = (one for one in parts[-1][0].plan.walk() if isinstance(one, Scan))
-        if is_range(node) and any(one.only_grows for one in scans):
+        scans = (plan for plan in parts[-1][0].plan.walk() if isinstance(plan, Scan))
+        if is_range(node) and any(scan.only_grows for scan in scans):
             parts[-1] = repeated(reader, parts[-1][0], node.this), parts[-1][1]
             continue
         if isinstance(node.this, exp.Lateral) and items is None:
-            seen = [one for part, _ in parts for one in part.entries]
+            seen = [entry for part, _ in parts for entry in part.entries]
             right = _lateral(reader, node, scope.within(seen))
         else:
             right = read_item(reader, node.this, scope)
@@ -135,15 +135,15 @@ def _named(reader: Reader, node: Node, scope: Scope) -> Relation:
     columns = tuple(Column(name, kind, label) for name, kind in types.items())
     query = renamed(Query(Scan(source, label, columns, origin=node), tuple(types), columns), alias)
     entries = (
-        Entry(table, name, one, in_star=one.name != KEY)
-        for name, one in zip(query.names, columns, strict=True)
+        Entry(table, name, column, in_star=column.name != KEY)
+        for name, column in zip(query.names, columns, strict=True)
     )
     return Relation(query.plan, tuple(entries))
 
 
 def _values(reader: Reader, node: Node) -> Query:
     rows = [
-        [bind(one, lambda _: None, reader.functions) for one in row.expressions]
+        [bind(cell, lambda _: None, reader.functions) for cell in row.expressions]
         for row in node.expressions
     ]
     if len(rows) > FEW_ROWS:
@@ -154,9 +154,11 @@ def _values(reader: Reader, node: Node) -> Query:
         values = [unified(column) for column in zip(*rows, strict=True)]
     except UnsupportedSqlError as error:
         raise error.at(node) from None
-    names = tuple(f"col{at}" for at in range(len(values)))
-    types = (column[0].type.or_null(any(x.type.nullable for x in column)) for column in values)
-    columns = tuple(reader.namer.output(one)[0] for one in map(Column, names, types))
+    names = tuple(f"col{index}" for index in range(len(values)))
+    types = (
+        column[0].type.or_null(any(value.type.nullable for value in column)) for column in values
+    )
+    columns = tuple(reader.namer.output(column)[0] for column in map(Column, names, types))
     return Query(Values(columns, tuple(zip(*values, strict=True)), origin=node), names, columns)
 
 
@@ -171,7 +173,9 @@ def _join(reader: Reader, left: Relation, right: Relation, node: Node, scope: Sc
         raise refusal(node, "write an inner, left, right, full, semi or anti join")
     pairs = _using(left, right, node)
     try:
-        conditions = [call("=", one.value, other.value) for one, other in pairs]
+        conditions = [
+            call("=", left_entry.value, right_entry.value) for left_entry, right_entry in pairs
+        ]
     except UnsupportedSqlError as error:
         raise error.at(node) from None
     on, seen = node.args.get("on"), scope.within((*left.entries, *right.entries))
@@ -188,34 +192,39 @@ def _join(reader: Reader, left: Relation, right: Relation, node: Node, scope: Sc
     if not plan.has_pairs:
         return Relation(whole, left.entries)
     entries = [*left.entries, *right.entries]
-    for one, other in pairs:
-        value = other.value if node.side == "RIGHT" else one.value
+    for left_entry, right_entry in pairs:
+        value = right_entry.value if node.side == "RIGHT" else left_entry.value
         if how == "outer":
-            value = call("coalesce", one.value, other.value)
-        at = entries.index(one)
-        for merged in one, other:
+            value = call("coalesce", left_entry.value, right_entry.value)
+        index = entries.index(left_entry)
+        for merged in left_entry, right_entry:
             entries[entries.index(merged)] = replace(merged, in_star=False, needs_table=True)
-        entries.insert(at, Entry("", one.name, value, one.in_star))
+        entries.insert(index, Entry("", left_entry.name, value, left_entry.in_star))
     return Relation(whole, seen_through(plan, entries))
 
 
 def _using(left: Relation, right: Relation, node: Node) -> list[tuple[Entry, Entry]]:
     """The columns that USING or NATURAL merges."""
-    names = [one.name for one in node.args.get("using") or ()]
+    names = [identifier.name for identifier in node.args.get("using") or ()]
     if node.method == "NATURAL":
-        shared = {one.name.lower() for one in right.entries if one.in_star}
-        names = [one.name for one in left.entries if one.in_star and one.name.lower() in shared]
+        shared = {entry.name.lower() for entry in right.entries if entry.in_star}
+        names = [
+            entry.name for entry in left.entries if entry.in_star and entry.name.lower() in shared
+        ]
     try:
-        return [(_column(left, x), _column(right, x)) for x in dict.fromkeys(map(str.lower, names))]
+        return [
+            (_column(left, name), _column(right, name))
+            for name in dict.fromkeys(map(str.lower, names))
+        ]
     except UnsupportedSqlError as error:
         raise error.at(node) from None
 
 
 def _column(relation: Relation, name: str) -> Entry:
     scope = Scope(relation.entries)
-    if (found := scope.own(name)) is None:
+    if (entry := scope.own(name)) is None:
         raise scope.missing(name)
-    return found
+    return entry
 
 
 def _condition(reader: Reader, on: Node, scope: Scope) -> Expr:
@@ -228,16 +237,18 @@ def _condition(reader: Reader, on: Node, scope: Scope) -> Expr:
 def _with_subqueries(reader: Reader, join: Join, on: Node, seen: Scope, scope: Scope) -> Plan:
     """The join with an ON that has subqueries."""
     new_select = partial(Select, reader, exp.Select(), Relation(join, tuple(seen.entries)), scope)
-    may_be_key = any(isinstance(one.parent, exp.EQ) for one in on.find_all(exp.Subquery))
-    if (join.how != "inner" or may_be_key) and (found := _joined_to_sides(new_select(), join, on)):
-        return found
+    may_be_key = any(isinstance(subquery.parent, exp.EQ) for subquery in on.find_all(exp.Subquery))
+    if (join.how != "inner" or may_be_key) and (
+        widened := _joined_to_sides(new_select(), join, on)
+    ):
+        return widened
     if join.how != "inner":
         raise refusal(on, "except in an inner join, a subquery in ON may read only one side")
     return new_select().rows_where(on)
 
 
 def _joined_to_sides(select: Select, join: Join, on: Node) -> Join | None:
-    """Each subquery is joined to the side that it reads. None if one reads both."""
+    """Join each subquery of ON to the side that it reads. Return None if one reads both."""
     test, additions = select.condition_with_subqueries(on)
     left, right = join.inputs
     for add in additions:

@@ -32,11 +32,11 @@ def over_in_time(
     function: Call,
 ) -> Column:
     """The column of an aggregate or LAG with OVER. The rewrites check whether its order is event time."""
-    if (known := (partition, order, frame, function)) not in select.windows:
+    if (window_key := (partition, order, frame, function)) not in select.windows:
         column = select.reader.namer.output(function)[0]
 
         def add(plan: Plan, lift: Lift) -> Plan:
-            keys = tuple(replace(one, expr=lift(one.expr)) for one in order)
+            keys = tuple(replace(key, expr=lift(key.expr)) for key in order)
             output = column, replace(function, args=tuple(map(lift, function.args)))
             over = tuple(map(lift, partition)), keys, frame
             is_same = isinstance(plan, Over) and (plan.partition, plan.order, plan.frame) == over
@@ -44,16 +44,20 @@ def over_in_time(
                 return replace(plan, outputs=(*plan.outputs, output))
             return Over(plan, *over, (output,), Timing(), origin=node)
 
-        select.windows[known] = column, add
-    return select.windows[known][0]
+        select.windows[window_key] = column, add
+    return select.windows[window_key][0]
 
 
 def as_of(join: Join, node: Node) -> AsOf:
     """The ASOF JOIN with the sides and conditions of this plain one."""
     left, right = join.left.refs, join.right.refs
-    pairs = {x: equated(x, left, right) for one in join.conditions for x in conjuncts(one)}
+    pairs = {
+        part: equated(part, left, right)
+        for condition in join.conditions
+        for part in conjuncts(condition)
+    }
     equal = tuple(pair for pair in pairs.values() if pair)
-    others = [one for one, pair in pairs.items() if not pair]
+    others = [condition for condition, pair in pairs.items() if not pair]
     if node.side == "RIGHT" or join.how not in ("inner", "left") or node.args.get("using"):
         raise refusal(node, "write ASOF JOIN or ASOF LEFT JOIN, with ON")
     if len(others) == 1 and is_call(order := others[0], ">=", "<="):
@@ -81,7 +85,7 @@ def repeated(reader: Reader, rows: Relation, table: Node) -> Relation:
     check_parts(table, "this alias")
     check_parts(series := table.this, "start end is_end_exclusive")
     ends = [series.args.get("start") or exp.Literal.number(0), series.args.get("end")]
-    if not all(isinstance(one, exp.Literal) and one.is_int for one in ends):
+    if not all(isinstance(end, exp.Literal) and end.is_int for end in ends):
         raise refusal(table, "give it whole numbers, as in range(5)")
     is_exclusive = bool(series.args.get("is_end_exclusive"))
     numbers = range(int(ends[0].name), int(ends[1].name) + (not is_exclusive))

@@ -21,7 +21,10 @@ from .values import without_values
 
 
 def rewritten(query: Query, namer: Namer, timing: Timing) -> Query:
-    """Raises UnsupportedSqlError for a plan that cannot be made to run."""
+    """Apply the rewrites in their order.
+
+    Raises UnsupportedSqlError for a plan that cannot be made to run.
+    """
     plan = without_values(decorrelated(query.plan, namer), namer)
     plan = with_filters_pushed(with_running_numbers(plan, timing))
     reads_clock = has_clock(plan)

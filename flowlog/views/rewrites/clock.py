@@ -48,8 +48,8 @@ class Clocked(Unary):
 
     def line(self, show: Show) -> str:
         parts = {
-            "by": [show(one) for one in self.by],
-            "where": [show(one) for one in self.conditions],
+            "by": [show(key) for key in self.by],
+            "where": [show(condition) for condition in self.conditions],
             "with": [f"{show(expr)} as {show(column)}" for column, expr in self.outputs],
         }
         listed = (f" {word} ({', '.join(texts)})" for word, texts in parts.items() if texts)
@@ -66,7 +66,7 @@ class Clocked(Unary):
     @property
     def expires(self) -> bool:
         """Whether each row leaves for good at some time."""
-        return any(final_truth(one) is False for one in self.conditions)
+        return any(final_truth(condition) is False for condition in self.conditions)
 
     @property
     def streams(self) -> tuple[str, ...]:
@@ -78,11 +78,13 @@ class Clocked(Unary):
 
 
 def has_clock(plan: Plan) -> bool:
-    return any(reads_clock(one) for node in plan.walk() for one in node.expressions)
+    return any(reads_clock(expr) for node in plan.walk() for expr in node.expressions)
 
 
 def with_clocks(plan: Plan, namer: Namer, keys: Sequence[Expr] = ()) -> Plan:
-    """Run it once the conditions are pushed. `keys`: what the next store above groups its rows by.
+    """Move the expressions that read the clock into `Clocked` nodes.
+
+    Run it once the conditions are pushed. `keys`: what the next store above groups its rows by.
 
     Raises:
         UnsupportedSqlError: the clock is in a node that goes by event time, or the like.
@@ -91,22 +93,25 @@ def with_clocks(plan: Plan, namer: Namer, keys: Sequence[Expr] = ()) -> Plan:
         plan = _merged(plan, below)
     if isinstance(plan, Union) and any(map(reads_clock, plan.expressions)):
         pairs = zip(plan.branches, plan.picks, strict=True)
-        branches = tuple(projected(one, map(namer.output, row)) for one, row in pairs)
-        plan = replace(plan, branches=branches, picks=tuple(one.columns for one in branches))
+        branches = tuple(projected(branch, map(namer.output, row)) for branch, row in pairs)
+        plan = replace(plan, branches=branches, picks=tuple(branch.columns for branch in branches))
     if isinstance(plan, Over) and any(map(reads_clock, plan.expressions)):
         plan = as_table_over(plan)  # Its results change, so it cannot go by event time.
     own_keys = _keys_of_inputs(plan, keys)
-    sides = [with_clocks(x, namer, by) for x, by in zip(plan.inputs, own_keys, strict=True)]
+    sides = [with_clocks(child, namer, by) for child, by in zip(plan.inputs, own_keys, strict=True)]
     plan = plan.with_inputs(*sides)
-    if not (timed := [one for one in plan.expressions if reads_clock(one)]):
+    if not (timed := [expr for expr in plan.expressions if reads_clock(expr)]):
         return plan
     if isinstance(plan, Filter):
-        others = [one for one in plan.conditions if one not in timed]
+        others = [condition for condition in plan.conditions if condition not in timed]
         return _clocked(filtered(plan.input, others), keys, conditions=timed)
     later: list[Expr] = []
     if isinstance(plan, Join) and plan.how == "inner":
-        later = [one for one in plan.conditions if one in timed]
-        plan = replace(plan, conditions=tuple(x for x in plan.conditions if x not in later))
+        later = [condition for condition in plan.conditions if condition in timed]
+        plan = replace(
+            plan,
+            conditions=tuple(condition for condition in plan.conditions if condition not in later),
+        )
     outputs: list[dict[Expr, Column]] = [{} for _ in sides]
 
     def computed_below(expr: Expr) -> Expr:
@@ -134,11 +139,14 @@ def with_clocks(plan: Plan, namer: Namer, keys: Sequence[Expr] = ()) -> Plan:
 
 
 def _merged(plan: Aggregate, below: Project) -> Plan:
-    """A subquery's `now() - t` changes each second, and a comparison with it does not."""
+    """Inline a select list that reads the clock into the aggregate above it.
+
+    A subquery's `now() - t` changes each second, and a comparison with it does not.
+    """
     if not any(map(reads_clock, below.expressions)):
         return plan
     values = by_ref(below.outputs)
-    return (_restated(plan, lambda one: inlined(one, values)) or plan).with_inputs(below.input)
+    return (_restated(plan, lambda expr: inlined(expr, values)) or plan).with_inputs(below.input)
 
 
 def _restated(plan: Plan, new: Callable[[Expr], Expr]) -> Plan | None:
@@ -156,16 +164,19 @@ def _restated(plan: Plan, new: Callable[[Expr], Expr]) -> Plan | None:
         case Aggregate():
             return replace(plan, groups=each(plan.groups), aggregates=each(plan.aggregates))
         case Top() | TableOver():
-            order = tuple(replace(one, expr=new(one.expr)) for one in plan.order)
+            order = tuple(replace(key, expr=new(key.expr)) for key in plan.order)
             plan = replace(plan, partition=tuple(map(new, plan.partition)), order=order)
             if isinstance(plan, TableOver):
-                calls = (replace(x, call=with_arguments(x.call)) for x in plan.calls)
+                calls = (
+                    replace(over_call, call=with_arguments(over_call.call))
+                    for over_call in plan.calls
+                )
                 return replace(plan, calls=tuple(calls))
             return plan
         case Unnested(items=Call() as items):
             return replace(plan, items=with_arguments(items))
         case Join():
-            equal = tuple((new(one), new(other)) for one, other in plan.equal)
+            equal = tuple((new(left), new(right)) for left, right in plan.equal)
             return replace(plan, equal=equal, conditions=tuple(map(new, plan.conditions)))
     return None
 
@@ -175,10 +186,10 @@ def _keys_of_inputs(plan: Plan, keys: Sequence[Expr]) -> list[Sequence[Expr]]:
         case Filter():
             return [keys]
         case Project():
-            return [[inlined(one, by_ref(plan.outputs)) for one in keys]]
+            return [[inlined(key, by_ref(plan.outputs)) for key in keys]]
         case Union():
             values = (by_ref(zip(plan.results, row, strict=True)) for row in plan.picks)
-            return [[inlined(one, picks) for one in keys] for picks in values]
+            return [[inlined(key, picks) for key in keys] for picks in values]
         case Aggregate():
             return [[expr for _, expr in plan.groups]]
         case Top() | TableOver():
@@ -205,14 +216,20 @@ def _clocked(
 
 def _erased_by(keys: Sequence[Expr]) -> tuple[Expr, ...]:
     """The key of the next store, if it is one plain value. Old records get here too, and must not fail."""
-    keys = [one for one in keys if one.columns() and not reads_clock(one)]
-    plain = [x for x in keys if (has_exact_values(x.type) or x.type.is_integer) and not can_fail(x)]
+    keys = [key for key in keys if key.columns() and not reads_clock(key)]
+    plain = [
+        key
+        for key in keys
+        if (has_exact_values(key.type) or key.type.is_integer) and not can_fail(key)
+    ]
     return tuple(plain) if len(keys) == 1 else ()
 
 
 @prune.register
 def _(plan: Clocked, needed: Set[Ref], shared: SharedNeeds) -> Plan:
-    plan = replace(plan, outputs=tuple(one for one in plan.outputs if ref(one[0]) in needed))
+    plan = replace(
+        plan, outputs=tuple(output for output in plan.outputs if ref(output[0]) in needed)
+    )
     if not (plan.conditions or plan.outputs):
         return prune(plan.input, needed, shared)
     return prune_stored(plan, needed, shared)

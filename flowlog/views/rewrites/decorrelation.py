@@ -40,16 +40,19 @@ class _CorrelatedError(Exception):
 
 
 def decorrelated(plan: Plan, namer: Namer) -> Plan:
-    """Raises UnsupportedSqlError for a subquery that is no join on equal values."""
+    """Turn each correlated subquery into a plain join.
+
+    Raises UnsupportedSqlError for a subquery that is no join on equal values.
+    """
     plan = _decorrelated(plan, namer)
     if plan.outer_refs:
-        culprits = [one for one in plan.walk() if one.outer_refs and one.origin is not None]
+        culprits = [node for node in plan.walk() if node.outer_refs and node.origin is not None]
         raise _refusal(culprits[-1] if culprits else plan)
     return plan
 
 
 def _decorrelated(plan: Plan, namer: Namer) -> Plan:
-    plan = plan.map_inputs(lambda one: _decorrelated(one, namer))
+    plan = plan.map_inputs(lambda child: _decorrelated(child, namer))
     if not isinstance(plan, Join):
         return plan
     try:
@@ -70,7 +73,10 @@ def _decorrelated(plan: Plan, namer: Namer) -> Plan:
 
 
 def _scalar(join: Join, namer: Namer) -> Plan:
-    """A left join with the groups. Where there is none, counts are 0 and other aggregates NULL."""
+    """Turn a scalar subquery into a left join with its groups.
+
+    For a row without a group, counts are 0 and other aggregates NULL.
+    """
     value = join.right
     assert isinstance(value, Project), value
     total = value.input
@@ -88,13 +94,14 @@ def _scalar(join: Join, namer: Namer) -> Plan:
         joined = Join(join.left, groups, "left", tuple(conditions), origin=join.origin)
         for column, aggregate in total.aggregates:
             is_count = is_call(aggregate, "count", "count distinct")
-            found = or_null(column)
-            values[ref(column)] = call("coalesce", found, constant(0)) if is_count else found
+            nullable = or_null(column)
+            values[ref(column)] = call("coalesce", nullable, constant(0)) if is_count else nullable
     results = [(column, inlined(expr, values)) for column, expr in value.outputs]
-    return Project(joined, (*((one, one) for one in join.left.columns), *results))
+    return Project(joined, (*((kept, kept) for kept in join.left.columns), *results))
 
 
 def _pulled(plan: Plan, namer: Namer) -> Pulled:
+    """Take the conditions that read outer columns out of a plan, or raise `_CorrelatedError`."""
     if not plan.outer_refs:
         return plan, []
     match plan:
@@ -105,7 +112,7 @@ def _pulled(plan: Plan, namer: Namer) -> Pulled:
         case Project() if refs(plan.expressions) <= plan.input.refs:
             below, pulled = _pulled(plan.input, namer)
             read = refs(pulled) - plan.refs
-            more = [(one, one) for one in below.columns if ref(one) in read]
+            more = [(column, column) for column in below.columns if ref(column) in read]
             return projected(below, (*plan.outputs, *more)), pulled
         case Aggregate() if plan.groups:
             return _grouped(plan, namer)
@@ -122,7 +129,10 @@ def _pulled(plan: Plan, namer: Namer) -> Pulled:
 
 
 def _grouped(plan: Aggregate, namer: Namer) -> Pulled:
-    """Each value that must equal an outer one becomes a part of the groups."""
+    """Pull the outer conditions up through an aggregate.
+
+    Each value that must equal an outer one becomes a part of the groups.
+    """
     if not refs(plan.expressions) <= plan.input.refs:
         raise _CorrelatedError
     below, pulled = _pulled(plan.input, namer)
@@ -143,31 +153,36 @@ def _grouped(plan: Aggregate, namer: Namer) -> Pulled:
 
 
 def _by_outer_values(plan: Plan, join: Join, namer: Namer) -> Pulled:
-    """Where conditions cannot leave a subquery, it is computed for each distinct outer value."""
+    """Compute a subquery for each distinct outer value, where its conditions cannot leave it."""
     outer = _source_of(plan.outer_refs, join.left)
     # It is computed a second time, where other records of a stream might win a tie.
-    has_ties = any(isinstance(x, Top | Over | TableOver) and x.has_copies for x in outer.walk())
+    has_ties = any(
+        isinstance(node, Top | Over | TableOver) and node.has_copies for node in outer.walk()
+    )
     if has_ties or outer.outer_refs or not plan.outer_refs <= outer.refs:
         raise _CorrelatedError
-    keys = tuple(namer.output(one) for one in outer.columns if ref(one) in plan.outer_refs)
-    own: dict[Ref, Expr] = {ref(x): key for key, value in keys for x in value.columns()}
+    keys = tuple(namer.output(column) for column in outer.columns if ref(column) in plan.outer_refs)
+    own: dict[Ref, Expr] = {ref(column): key for key, value in keys for column in value.columns()}
     passed = tuple((key, key) for key, _ in keys)
 
     def with_keys(part: Plan) -> Plan:
         match part:
             case Aggregate() if part is plan or (part.groups and part.outer_refs):
-                groups = (*((x, inlined(y, own)) for x, y in part.groups), *passed)
-                aggregates = tuple((x, inlined(y, own)) for x, y in part.aggregates)
+                groups = (*((column, inlined(expr, own)) for column, expr in part.groups), *passed)
+                aggregates = tuple((column, inlined(expr, own)) for column, expr in part.aggregates)
                 return Aggregate(with_keys(part.input), groups, aggregates, origin=part.origin)
             case Project() if part.outer_refs:
-                outputs = (*((x, inlined(y, own)) for x, y in part.outputs), *passed)
+                outputs = (
+                    *((column, inlined(expr, own)) for column, expr in part.outputs),
+                    *passed,
+                )
                 return Project(with_keys(part.input), outputs)
             case Top() if part.outer_refs:
-                partition = (*own.values(), *(inlined(x, own) for x in part.partition))
-                order = tuple(replace(x, expr=inlined(x.expr, own)) for x in part.order)
+                partition = (*own.values(), *(inlined(expr, own) for expr in part.partition))
+                order = tuple(replace(key, expr=inlined(key.expr, own)) for key in part.order)
                 return replace(part, input=with_keys(part.input), partition=partition, order=order)
         rows, pulled = _pulled(part, namer)
-        on = tuple(inlined(one, own) for one in pulled)
+        on = tuple(inlined(condition, own) for condition in pulled)
         return Join(Aggregate(outer, keys), rows, "inner", on, origin=join.origin)
 
     return with_keys(plan), [same_group(value, key) for key, value in keys]
@@ -178,13 +193,16 @@ def _source_of(columns: frozenset[Ref], plan: Plan) -> Plan:
     sides: tuple[Plan, ...] = ()
     if isinstance(plan, Join) and plan.how != "outer":
         sides = plan.inputs if plan.how == "inner" else (plan.left,)
-    elif isinstance(plan, Project) and all(plan.passed.get(one) == one for one in columns):
+    elif isinstance(plan, Project) and all(plan.passed.get(column) == column for column in columns):
         sides = plan.inputs
-    return next((_source_of(columns, one) for one in sides if columns <= one.refs), plan)
+    return next((_source_of(columns, side) for side in sides if columns <= side.refs), plan)
 
 
 def _ranked(plan: Top, namer: Namer) -> Pulled:
-    """Each value that must equal an outer one becomes a part of the partition."""
+    """Pull the outer conditions up through a top N.
+
+    Each value that must equal an outer one becomes a part of the partition.
+    """
     below, pulled = _pulled(plan.input, namer)
     partition = list(plan.partition)
     for condition in pulled:
@@ -198,9 +216,11 @@ def _ranked(plan: Top, namer: Namer) -> Pulled:
 def _split(
     conditions: tuple[Expr, ...], own: frozenset[tuple[str, str]]
 ) -> tuple[list[Expr], list[Expr]]:
-    """Those that read only these columns, and the others."""
-    parts = [part for one in conditions for part in conjuncts(one)]
-    return [x for x in parts if refs([x]) <= own], [x for x in parts if not refs([x]) <= own]
+    """Split the conditions into those that read only these columns, and the others."""
+    parts = [part for condition in conditions for part in conjuncts(condition)]
+    return [part for part in parts if refs([part]) <= own], [
+        part for part in parts if not refs([part]) <= own
+    ]
 
 
 def _refusal(plan: Plan) -> UnsupportedSqlError:

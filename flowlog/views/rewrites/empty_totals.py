@@ -34,7 +34,7 @@ _LEFT_OUT: Final = "view %s leaves out a row until a total has input: %s"
 
 
 def with_empty_totals_excused(plan: Plan, view: str) -> Plan:
-    plan = plan.map_inputs(lambda one: with_empty_totals_excused(one, view))
+    plan = plan.map_inputs(lambda child: with_empty_totals_excused(child, view))
     if isinstance(plan, Project) and (guard := _guard(plan, plan.expressions, view)):
         return replace(plan, input=Filter(plan.input, (guard,)))
     if not (isinstance(plan, Filter | Join) and plan.conditions):
@@ -44,20 +44,32 @@ def with_empty_totals_excused(plan: Plan, view: str) -> Plan:
 
 
 def empty_row_of(query: Query) -> tuple[tuple[str, Any], ...]:
-    """See `Source.empty_row`."""
+    """The columns that come only from totals, with their values before any input."""
     values, named = _empty_values(query.plan), zip(query.names, query.columns, strict=True)
-    return tuple((name, values[ref(one)].value) for name, one in named if ref(one) in values)
+    return tuple(
+        (name, values[ref(column)].value) for name, column in named if ref(column) in values
+    )
 
 
 def _guard(plan: Plan, exprs: Sequence[Expr], view: str) -> Expr | None:
-    """A condition that is false for such rows; None if there can be none."""
-    empty = {at: value for one in plan.inputs for at, value in _empty_values(one).items()}
-    risky = [x for x in exprs if can_fail(x) and any(ref(one) in empty for one in x.columns())]
-    read = dict.fromkeys(one for x in risky for one in x.columns() if ref(one) in empty)
+    """A condition that is false for rows that fail while a total is empty; None if none can."""
+    empty = {
+        column_ref: value
+        for child in plan.inputs
+        for column_ref, value in _empty_values(child).items()
+    }
+    risky = [
+        expr
+        for expr in exprs
+        if can_fail(expr) and any(ref(column) in empty for column in expr.columns())
+    ]
+    read = dict.fromkeys(
+        column for expr in risky for column in expr.columns() if ref(column) in empty
+    )
     if not read:
         return None
     differs = partial(Function, "differs", "{0} != {k}", nulls="never", takes_nulls=True)
-    has_input = [differs(bound=empty[ref(one)].value).of([one], BOOLEAN) for one in read]
+    has_input = [differs(bound=empty[ref(column)].value).of([column], BOOLEAN) for column in read]
     return call("or", joined("and", has_input), catching("works", partial(_works, view), risky))
 
 
@@ -74,12 +86,23 @@ def _empty_values(plan: Plan) -> dict[Ref, Constant]:
     """The columns that come only from totals, with the values that they have before any input."""
     if isinstance(plan, Scan):
         row = dict(plan.source.empty_row)
-        return {ref(x): Constant(row[x.name], x.type) for x in plan.columns if x.name in row}
+        return {
+            ref(column): Constant(row[column.name], column.type)
+            for column in plan.columns
+            if column.name in row
+        }
     if isinstance(plan, Aggregate) and not plan.groups:
-        return {ref(x): Constant(None if x.type.nullable else 0, x.type) for x in plan.columns}
-    values = {at: value for one in plan.inputs for at, value in _empty_values(one).items()}
+        return {
+            ref(column): Constant(None if column.type.nullable else 0, column.type)
+            for column in plan.columns
+        }
+    values = {
+        column_ref: value
+        for child in plan.inputs
+        for column_ref, value in _empty_values(child).items()
+    }
     for column, expr in plan.outputs if values and isinstance(plan, Mapped) else ():
         if expr.columns() and is_constant(known := inlined(expr, values)):
             with suppress(SqlValueError):
                 values[ref(column)] = Constant(value_of(known), column.type)
-    return {at: value for at, value in values.items() if at in plan.refs}
+    return {column_ref: value for column_ref, value in values.items() if column_ref in plan.refs}

@@ -22,17 +22,17 @@ def on_one_key(join: Join, conditions: Sequence[Expr]) -> Join | None:
         # It only matters whether the right side has a row.
         any_row = Aggregate(join.right, ((Column("any row", BOOLEAN), constant(True)),))
         join = replace(join, right=any_row)
-    groups = [_groups_of(one) for one in join.inputs]
+    groups = [_groups_of(side) for side in join.inputs]
     # Without a condition, each pair that a change visits is a row of the result.
     is_grid = all(groups) and not conditions
-    has_periods = any(one and all(map(_is_period, one)) for one in groups)
-    if all(one.most_rows > FEW_ROWS for one in join.inputs) and not (is_grid or has_periods):
+    has_periods = any(keys and all(map(_is_period, keys)) for keys in groups)
+    if all(side.most_rows > FEW_ROWS for side in join.inputs) and not (is_grid or has_periods):
         return None
     return replace(join, equal=ONE_KEY, conditions=tuple(dict.fromkeys(conditions)))
 
 
 def _groups_of(plan: Plan) -> list[Expr]:
-    """What it has at most one row for, if it is the result of GROUP BY or DISTINCT, or a calendar."""
+    """The values that identify a row of a GROUP BY, a DISTINCT or a calendar; else none."""
     if isinstance(plan, Filter | Mapped):
         return _groups_of(plan.input)
     if isinstance(plan, Unnested) and plan.input.most_rows == 1 and is_calendar(plan.items):
@@ -40,10 +40,10 @@ def _groups_of(plan: Plan) -> list[Expr]:
     if not isinstance(plan, Aggregate):
         return []
     values = [value for _, value in plan.groups]
-    for one in plan.input.walk():
-        outputs = one.groups if isinstance(one, Aggregate) else ()
-        made = by_ref(one.outputs if isinstance(one, Mapped) else outputs)
-        values = [inlined(x, made) if isinstance(x, Column) else x for x in values]
+    for node in plan.input.walk():
+        outputs = node.groups if isinstance(node, Aggregate) else ()
+        made = by_ref(node.outputs if isinstance(node, Mapped) else outputs)
+        values = [inlined(value, made) if isinstance(value, Column) else value for value in values]
     return values
 
 

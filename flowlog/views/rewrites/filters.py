@@ -34,7 +34,7 @@ from .few_rows import on_one_key
 
 
 def with_filters_pushed(plan: Plan) -> Plan:
-    """Raises UnsupportedSqlError for a join without an equality."""
+    """Push all conditions down. Raises UnsupportedSqlError for a join without an equality."""
     return push(plan, [])
 
 
@@ -58,7 +58,7 @@ def _(plan: Project, conditions: Sequence[Expr]) -> Plan:
 def _(plan: Union, conditions: Sequence[Expr]) -> Plan:
     values = (by_ref(zip(plan.results, row, strict=True)) for row in plan.picks)
     return plan.with_inputs(
-        *(push(one, _inlined(conditions, next(values))) for one in plan.branches)
+        *(push(branch, _inlined(conditions, next(values))) for branch in plan.branches)
     )
 
 
@@ -70,12 +70,19 @@ def _(plan: Aggregate, conditions: Sequence[Expr]) -> Plan:
 
 @push.register
 def _(plan: Unnested, conditions: Sequence[Expr]) -> Plan:
-    """A condition must not fail for a row with an empty list. But the joins below need their equalities."""
+    """Push the equalities, and the conditions that cannot fail, below `unnest`.
+
+    A condition must not fail for a row with an empty list. But the joins below need their
+    equalities.
+    """
     own, _ = _split(conditions, plan.input.refs)
     below = [
-        x for x in own if not can_fail(x) or (is_call(x, "=") and all(map(Expr.columns, x.args)))
+        condition
+        for condition in own
+        if not can_fail(condition)
+        or (is_call(condition, "=") and all(map(Expr.columns, condition.args)))
     ]
-    above = [one for one in conditions if one not in below]
+    above = [condition for condition in conditions if condition not in below]
     return filtered(plan.with_inputs(push(plan.input, below)), above)
 
 
@@ -98,13 +105,13 @@ def rank_limit(condition: Expr, rank: Column | None) -> tuple[int | None, bool]:
     """The greatest rank that a condition allows, and whether it allows all up to that."""
     if rank is None or not is_call(condition, "<", "<=", "=", ">=", ">"):
         return None, False
-    name, (one, other) = condition.name, condition.args
-    if is_constant(one):
-        name, one, other = name.translate({ord("<"): ">", ord(">"): "<"}), other, one
-    is_rank = isinstance(one, Column) and ref(one) == ref(rank)
-    if not (is_rank and is_constant(other)) or ">" in name or type(value_of(other)) is not int:
+    name, (tested, bound) = condition.name, condition.args
+    if is_constant(tested):
+        name, tested, bound = name.translate({ord("<"): ">", ord(">"): "<"}), bound, tested
+    is_rank = isinstance(tested, Column) and ref(tested) == ref(rank)
+    if not (is_rank and is_constant(bound)) or ">" in name or type(value_of(bound)) is not int:
         return None, False
-    limit = value_of(other) - (name == "<")
+    limit = value_of(bound) - (name == "<")
     return limit, name != "=" or limit == 1
 
 
@@ -123,7 +130,10 @@ def _(plan: Join, conditions: Sequence[Expr]) -> Plan:
 
 
 def _inner_joins(plan: Join, conditions: Sequence[Expr]) -> Plan:
-    """In the order of FROM, except that a relation waits until an equality connects it."""
+    """Arrange adjacent inner joins, and give each its conditions.
+
+    They keep the order of FROM, except that a relation waits until an equality connects it.
+    """
     parts: list[tuple[Plan, Join]] = []
     rest = [*_flattened(plan, plan, parts), *conditions]
     waiting = []
@@ -133,7 +143,9 @@ def _inner_joins(plan: Join, conditions: Sequence[Expr]) -> Plan:
     whole, _ = waiting.pop(0)
     while waiting:
         connected = (
-            one for one in waiting if any(equated(x, whole.refs, one[0].refs) for x in rest)
+            candidate
+            for candidate in waiting
+            if any(equated(condition, whole.refs, candidate[0].refs) for condition in rest)
         )
         waiting.remove(chosen := next(connected, waiting[0]))
         on, rest = _split(rest, whole.refs | chosen[0].refs)
@@ -153,7 +165,9 @@ def _flattened(plan: Plan, join: Join, parts: list[tuple[Plan, Join]]) -> list[E
 
 
 def _on_equal_values(join: Join, conditions: Sequence[Expr]) -> Join:
-    pairs = {one: equated(one, join.left.refs, join.right.refs) for one in conditions}
+    pairs = {
+        condition: equated(condition, join.left.refs, join.right.refs) for condition in conditions
+    }
     if not (equal := tuple(dict.fromkeys(filter(None, pairs.values())))):
         if (with_few_rows := on_one_key(join, conditions)) is not None:
             return with_few_rows
@@ -163,14 +177,20 @@ def _on_equal_values(join: Join, conditions: Sequence[Expr]) -> Join:
             hint=f"add one, such as a.region = b.region; or {JOIN_ALL_ROWS}",
             node=join.origin,
         )
-    return replace(join, equal=equal, conditions=tuple(x for x, pair in pairs.items() if not pair))
+    return replace(
+        join,
+        equal=equal,
+        conditions=tuple(condition for condition, pair in pairs.items() if not pair),
+    )
 
 
 def _inlined(conditions: Iterable[Expr], values: dict[Ref, Expr]) -> list[Expr]:
-    return [part for one in conditions for part in conjuncts(inlined(one, values))]
+    return [part for condition in conditions for part in conjuncts(inlined(condition, values))]
 
 
 def _split(conditions: Sequence[Expr], columns: Iterable[Ref]) -> tuple[list[Expr], list[Expr]]:
-    """Those that read only these columns, and the others."""
+    """Split the conditions into those that read only these columns, and the others."""
     own = set(columns)
-    return [x for x in conditions if refs([x]) <= own], [x for x in conditions if refs([x]) - own]
+    return [condition for condition in conditions if refs([condition]) <= own], [
+        condition for condition in conditions if refs([condition]) - own
+    ]

@@ -13,14 +13,17 @@ from flowlog.views.time_terms import Value, added, is_fine, sum_of
 
 
 def as_interval_join(plan: Join, timing: Timing) -> IntervalJoin | None:
-    """An inner join tests all its conditions again, so its bounds may be too wide. No other join can."""
+    """The join as an `IntervalJoin`; None unless its times are bounded at both ends.
+
+    Only an inner join tests its conditions again, so only its bounds may be too wide.
+    """
     is_exact = plan.how != "inner"
     lowers, uppers, rest, fine = [], [], [], set[Ref]()
     for condition in (*plan.conditions, *(call("=", *pair) for pair in plan.equal)):
-        if (found := _distance(condition, plan)) is None:
+        if (distance := _distance(condition, plan)) is None:
             rest += [condition] if condition in plan.conditions else []
             continue
-        name, ms, columns = found
+        name, ms, columns = distance
         is_strict = name in ("<", ">") and (is_exact or not columns)
         lowers += [ms + is_strict] if "<" not in name else []
         uppers += [ms - is_strict] if ">" not in name else []
@@ -31,26 +34,36 @@ def as_interval_join(plan: Join, timing: Timing) -> IntervalJoin | None:
     if max(lowers) > min(uppers):
         hint = "write the earlier bound first, as in b.t between a.t and a.t + interval 1 hour"
         raise UnsupportedSqlError("no times are within these bounds", hint=hint, node=plan.origin)
-    if is_exact and not all(any(refs([x]) <= one.refs for one in plan.inputs) for x in rest):
+    if is_exact and not all(
+        any(refs([test]) <= side.refs for side in plan.inputs) for test in rest
+    ):
         raise UnsupportedSqlError(
             "an outer join of streams can compare its sides only by equality and by constant bounds"
             " on their event times",
             hint="use an inner join; or leave out grace=, and pass keep_streams=True",
             node=plan.origin,
         )
-    times = tuple(x for one in plan.inputs for x in one.columns if is_exact and ref(x) in fine)
+    times = tuple(
+        column
+        for side in plan.inputs
+        for column in side.columns
+        if is_exact and ref(column) in fine
+    )
     join = replace(plan, conditions=tuple(rest))
     return IntervalJoin(join, times, timing, None, max(lowers), min(uppers), origin=plan.origin)
 
 
 def _distance(condition: Expr, join: Join) -> tuple[str, int, set[Ref]] | None:
-    """For `right time - left time OPERATOR constant`: those two, and the times that may have microseconds."""
+    """Read a condition as `right time - left time OPERATOR constant`, if it has that form.
+
+    Returns the operator, the constant, and the times that may have microseconds.
+    """
     if not is_call(condition, "=", "<", "<=", ">", ">="):
         return None
-    one, other = map(sum_of, condition.args)
-    if one is None or other is None:
+    first, second = map(sum_of, condition.args)
+    if first is None or second is None:
         return None
-    terms = added(one, other, Fraction(-1))
+    terms = added(first, second, Fraction(-1))
     number, name = terms.pop(None, Fraction(0)), condition.name
     factors = {term.column: factor for term, factor in terms.items() if isinstance(term, Value)}
     left, right = (factors.get(side.time_column or ("", "")) for side in join.inputs)

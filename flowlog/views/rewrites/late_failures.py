@@ -39,6 +39,8 @@ def with_late_failures(plan: Plan) -> Plan:
 
 
 class _Mover:
+    """Moves the check of each condition that can fail as far up the plan as it may wait."""
+
     def __init__(self) -> None:
         self._numbers = count(1)
 
@@ -71,29 +73,37 @@ class _Mover:
         column = self._failure_column()
         stand_in = without_failure(column)
         below, waiting = self._moved(
-            plan.input, lambda one: may_wait(_restated(one, plan.outputs) or stand_in)
+            plan.input, lambda condition: may_wait(_restated(condition, plan.outputs) or stand_in)
         )
-        restated = {one: _restated(one, plan.outputs) for one in waiting}
-        lost = [one for one, above in restated.items() if above is None]
+        restated = {condition: _restated(condition, plan.outputs) for condition in waiting}
+        lost = [condition for condition, above in restated.items() if above is None]
         more = [(column, failure_of(joined("and", lost)))] if lost else []
         waiting = list(dict.fromkeys(above or stand_in for above in restated.values()))
         return replace(plan, input=below, outputs=(*plan.outputs, *more)), waiting
 
     def _groups(self, plan: Aggregate, may_wait: MayWait) -> Waiting:
-        """A condition that reads only the groups fails for all rows of a group, or for none."""
+        """Move checks above an aggregate.
+
+        A condition that reads only the groups fails for all rows of a group, or for none.
+        """
 
         def may_pass(condition: Expr) -> bool:
             above = _restated(condition, plan.groups)
             return above is not None and may_wait(above)
 
         below, waiting = self._moved(plan.input, may_pass)
-        return plan.with_inputs(below), [x for one in waiting if (x := _restated(one, plan.groups))]
+        return plan.with_inputs(below), [
+            restated for condition in waiting if (restated := _restated(condition, plan.groups))
+        ]
 
     def _union(self, plan: Union, may_wait: MayWait) -> Waiting:
-        """One branch's condition says nothing about the rows of another, so only errors go on."""
+        """Move checks above a union.
+
+        One branch's condition says nothing about the rows of another, so only errors go on.
+        """
         column = self._failure_column()
         stand_in = without_failure(column)
-        moved = [self._moved(one, lambda _: may_wait(stand_in)) for one in plan.branches]
+        moved = [self._moved(branch, lambda _: may_wait(stand_in)) for branch in plan.branches]
         plan = plan.with_inputs(*(branch for branch, _ in moved))
         if not any(waiting for _, waiting in moved):
             return plan, []
@@ -104,34 +114,51 @@ class _Mover:
         return replace(plan, results=(*plan.results, column), picks=picks), [stand_in]
 
     def _join(self, plan: Join, may_wait: MayWait) -> Waiting:
-        """Except in an inner join, a right row decides what becomes of left rows, and so cannot wait."""
+        """Move checks above a join.
+
+        Except in an inner join, a right row decides what becomes of left rows, and so cannot wait.
+        """
         left, waiting = self._moved(plan.left, may_wait if plan.how == "left" else lambda _: True)
         right, of_right = self._moved(plan.right, lambda _: plan.how == "inner")
-        conditions, own = _lenient(plan.conditions, lambda x: plan.how == "inner" and may_wait(x))
+        conditions, own = _lenient(
+            plan.conditions, lambda condition: plan.how == "inner" and may_wait(condition)
+        )
         plan = replace(plan, left=left, right=right, conditions=conditions)
         return _checking(plan, waiting + of_right + own, may_wait)
 
     def _interval_join(self, plan: IntervalJoin) -> Plan:
-        """The form in which it stores its sides depends on their columns, and on who reads its key."""
-        keys = refs(one for pair in plan.join.equal for one in pair)
+        """Move checks into an interval join, unless they read its key or a column of failures.
+
+        Either would change the form in which the join stores its sides.
+        """
+        keys = refs(expr for pair in plan.join.equal for expr in pair)
 
         def may_wait(condition: Expr) -> bool:
-            return not any(x.table == FAILURES or ref(x) in keys for x in condition.columns())
+            return not any(
+                column.table == FAILURES or ref(column) in keys for column in condition.columns()
+            )
 
-        (left, waiting), (right, of_right) = (self._moved(one, may_wait) for one in plan.inputs)
+        (left, waiting), (right, of_right) = (self._moved(side, may_wait) for side in plan.inputs)
         conditions = (*plan.join.conditions, *map(checked, waiting + of_right))
         return replace(plan, join=replace(plan.join, left=left, right=right, conditions=conditions))
 
 
 def _lenient(conditions: Sequence[Expr], may_wait: MayWait) -> tuple[tuple[Expr, ...], list[Expr]]:
     """The conditions as they are tested here, and those that have to be checked again."""
-    waiting = [one for one in conditions if one.columns() and can_fail(one) and may_wait(one)]
-    return tuple(true_or_failing(one) if one in waiting else one for one in conditions), waiting
+    waiting = [
+        condition
+        for condition in conditions
+        if condition.columns() and can_fail(condition) and may_wait(condition)
+    ]
+    return tuple(
+        true_or_failing(condition) if condition in waiting else condition
+        for condition in conditions
+    ), waiting
 
 
 def _checking(plan: Plan, waiting: Sequence[Expr], may_wait: MayWait) -> Waiting:
     """Check the conditions that can wait no longer."""
-    due = tuple(checked(one) for one in waiting if not may_wait(one))
+    due = tuple(checked(condition) for condition in waiting if not may_wait(condition))
     return Filter(plan, due) if due else plan, list(filter(may_wait, waiting))
 
 

@@ -34,12 +34,12 @@ def pruned(query: Query) -> Query:
 
 
 def _with_keys(plan: Plan) -> Plan:
-    """Each select list also passes on the key of its input."""
+    """Make each select list also pass on the key of its input."""
     plan = plan.map_inputs(_with_keys)
     if not isinstance(plan, Project):
         return plan
     lacking = {*(plan.input.key or ())} - plan.passed.keys()
-    more = ((one, one) for one in plan.input.columns if ref(one) in lacking)
+    more = ((column, column) for column in plan.input.columns if ref(column) in lacking)
     return replace(plan, outputs=(*plan.outputs, *more))
 
 
@@ -47,20 +47,20 @@ def _with_keys(plan: Plan) -> Plan:
 def prune(plan: Plan, needed: Set[Ref], shared: SharedNeeds) -> Plan:
     """A plan with at least the needed columns. The default suits a node that passes its inputs' on."""
     read = needed | refs(plan.expressions)
-    return plan.map_inputs(lambda one: prune(one, read & one.refs, shared))
+    return plan.map_inputs(lambda child: prune(child, read & child.refs, shared))
 
 
 @prune.register(Join)
 @prune.register(Top)
 def prune_stored(plan: Plan, needed: Set[Ref], shared: SharedNeeds) -> Plan:
-    """For a node that stores its inputs' rows: those have no other columns than it reads or passes on."""
+    """Prune a node that stores its inputs' rows, down to the columns that it reads or passes on."""
     read = needed | refs(plan.expressions)
     if isinstance(plan, Top) and plan.rank is not None and ref(plan.rank) not in needed:
         plan = replace(plan, rank=None)
 
     def narrowed(side: Plan) -> Plan:
         side = prune(side, read & side.refs, shared)
-        kept = [(one, one) for one in side.columns if ref(one) in read]
+        kept = [(column, column) for column in side.columns if ref(column) in read]
         return side if len(kept) == len(side.columns) else projected(side, kept)
 
     return plan.map_inputs(narrowed)
@@ -68,8 +68,8 @@ def prune_stored(plan: Plan, needed: Set[Ref], shared: SharedNeeds) -> Plan:
 
 @prune.register
 def _(plan: Scan, needed: Set[Ref], shared: SharedNeeds) -> Plan:
-    """By name, so that the order of a class's fields is no part of the plan."""
-    read = (one for one in plan.read if ref(one) in needed)
+    """Keep the needed columns, sorted so that the order of a class's fields is no part of the plan."""
+    read = (column for column in plan.read if ref(column) in needed)
     return replace(plan, read=tuple(sorted(read, key=ref)))
 
 
@@ -100,11 +100,13 @@ def _(plan: Unnested, needed: Set[Ref], shared: SharedNeeds) -> Plan:
 
 @prune.register
 def _(plan: Union, needed: Set[Ref], shared: SharedNeeds) -> Plan:
-    kept = [at for at, column in enumerate(plan.results) if ref(column) in needed]
-    picks = tuple(tuple(row[at] for at in kept) for row in plan.picks)
-    branches = (prune(x, refs(row), shared) for x, row in zip(plan.branches, picks, strict=True))
-    return Union(tuple(branches), tuple(plan.results[at] for at in kept), picks)
+    kept = [index for index, column in enumerate(plan.results) if ref(column) in needed]
+    picks = tuple(tuple(row[index] for index in kept) for row in plan.picks)
+    branches = (
+        prune(branch, refs(row), shared) for branch, row in zip(plan.branches, picks, strict=True)
+    )
+    return Union(tuple(branches), tuple(plan.results[index] for index in kept), picks)
 
 
 def _needed(outputs: tuple[Output, ...], needed: Set[Ref]) -> tuple[Output, ...]:
-    return tuple(one for one in outputs if ref(one[0]) in needed)
+    return tuple(output for output in outputs if ref(output[0]) in needed)

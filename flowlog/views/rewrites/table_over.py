@@ -19,12 +19,17 @@ def as_table_over(plan: Over) -> TableOver:
     """The same functions, for any input and order."""
     kind, start = plan.frame.kind, plan.frame.size and -plan.frame.size
     span = Span("rows", start, start) if kind == "lag" else Span(kind, start, 0)
-    calls = tuple(OverCall(column, x, span) for column, x in plan.outputs if isinstance(x, Call))
+    calls = tuple(
+        OverCall(column, expr, span) for column, expr in plan.outputs if isinstance(expr, Call)
+    )
     return TableOver(plan.input, plan.partition, plan.order, calls, origin=plan.origin)
 
 
 def with_table_overs(plan: Plan) -> Plan:
-    """Run it after the conditions are pushed, which gives each top N its size."""
+    """Turn each unlimited `row_number` into a `TableOver`, merge those, and limit their ranks.
+
+    Run it after the conditions are pushed, which gives each top N its size.
+    """
     plan = plan.map_inputs(with_table_overs)
     if isinstance(plan, Top) and plan.size is None and plan.rank is not None:
         number = OverCall(plan.rank, ROW_NUMBER)
@@ -32,13 +37,13 @@ def with_table_overs(plan: Plan) -> Plan:
     if isinstance(plan, TableOver):
         return _merged(plan, plan.input) or plan
     if isinstance(plan, Filter) and isinstance(over := plan.input, TableOver):
-        calls = tuple(_limited(one, plan.conditions) for one in over.calls)
+        calls = tuple(_limited(over_call, plan.conditions) for over_call in over.calls)
         return plan.with_inputs(replace(over, calls=calls))
     return plan
 
 
 def _merged(plan: TableOver, below: Plan) -> Plan | None:
-    """The nodes below it, if one with the same order can take its calls. They then agree on ties too."""
+    """Merge the calls into a node below with the same order, if any. They then agree on ties too."""
     if not (isinstance(below, TableOver) and refs(plan.expressions) <= below.input.refs):
         return None
     if (below.partition, below.order) == (plan.partition, plan.order):
@@ -47,14 +52,20 @@ def _merged(plan: TableOver, below: Plan) -> Plan | None:
     return merged and below.with_inputs(merged)
 
 
-def _limited(one: OverCall, conditions: Sequence[Expr]) -> OverCall:
-    """A change then visits no rows beyond the greatest rank that the conditions allow."""
-    limits = (rank_limit(x, one.column)[0] for x in conditions if one.call in RANKS)
-    return replace(one, limit=min((max(0, x) for x in limits if x is not None), default=None))
+def _limited(over_call: OverCall, conditions: Sequence[Expr]) -> OverCall:
+    """Limit a rank to the greatest that the conditions allow, so a change visits no rows beyond it."""
+    limits = (
+        rank_limit(condition, over_call.column)[0]
+        for condition in conditions
+        if over_call.call in RANKS
+    )
+    return replace(
+        over_call, limit=min((max(0, limit) for limit in limits if limit is not None), default=None)
+    )
 
 
 @prune.register
 def _(plan: TableOver, needed: Set[Ref], shared: SharedNeeds) -> Plan:
-    if calls := tuple(one for one in plan.calls if ref(one.column) in needed):
+    if calls := tuple(over_call for over_call in plan.calls if ref(over_call.column) in needed):
         return prune_stored(replace(plan, calls=calls), needed, shared)
     return prune(plan.input, needed, shared)

@@ -48,8 +48,12 @@ _GIVE_GRACE: Final = 'say how late a record may come, as in app.view(..., grace=
 
 
 def with_running_numbers(plan: Plan, timing: Timing) -> Plan:
-    """A `row_number()` by event time never changes, so it needs no limit. Run it before the filters move."""
-    plan = plan.map_inputs(lambda one: with_running_numbers(one, timing))
+    """Turn a `row_number()` by event time into a running count.
+
+    A `row_number()` by event time never changes, so it needs no limit. Run it before the filters
+    move.
+    """
+    plan = plan.map_inputs(lambda child: with_running_numbers(child, timing))
     if timing.grace is None or not isinstance(plan, Top) or plan.size or plan.rank is None:
         return plan
     parts = plan.input, plan.partition, plan.order, Frame("rows", None), ((plan.rank, _COUNT),)
@@ -58,19 +62,26 @@ def with_running_numbers(plan: Plan, timing: Timing) -> Plan:
 
 
 def with_times(plan: Plan, timing: Timing, shown: Sequence[Column]) -> Plan:
-    """Raises UnsupportedSqlError for what needs event time and lacks it, and ConfigError for an idle option."""
+    """Put in the nodes that go by event time, and check the view's time options.
+
+    Raises UnsupportedSqlError for what lacks its event time, and ConfigError for an unused option.
+    """
     if timing.emit not in ("close", "update") or (timing.retention and timing.emit == "close"):
         raise ConfigError('emit= is "close" or "update", and only "update" has a retention=')
     plan = _timed(plan, timing, refs(shown))
     nodes = list(plan.walk())
-    if timing.history is not None and not any(isinstance(one, AsOf) for one in nodes):
+    if timing.history is not None and not any(isinstance(node, AsOf) for node in nodes):
         raise ConfigError("history= is for a view with ASOF JOIN", hint="leave it out")
-    if timing != Timing() and not any(isinstance(x, Windows | TimeJoin | Over) for x in nodes):
-        for one in (x for x in nodes if isinstance(x, TableOver) and x.input.only_grows):
+    if timing != Timing() and not any(
+        isinstance(node, Windows | TimeJoin | Over) for node in nodes
+    ):
+        for over in (
+            node for node in nodes if isinstance(node, TableOver) and node.input.only_grows
+        ):
             raise UnsupportedSqlError(
                 "this OVER does not go by event time, so grace= has no effect",
                 hint=f"leave it out, for a table of all records. {_OVER_IN_TIME}; {_DECLARE_TIME}",
-                node=one.origin,
+                node=over.origin,
             )
         raise UnsupportedSqlError(
             "nothing in it goes by event time, so grace=, late= and idle_close= have no effect",
@@ -93,8 +104,8 @@ def _opened(plan: Plan) -> Plan:
 
 
 def _timed(plan: Plan, timing: Timing, read: Set[Ref]) -> Plan:
-    """`read`: the columns that the nodes above it read."""
-    plan = plan.map_inputs(lambda one: _timed(one, timing, read | refs(plan.expressions)))
+    """Replace the nodes that can go by event time. `read` has the columns that nodes above read."""
+    plan = plan.map_inputs(lambda child: _timed(child, timing, read | refs(plan.expressions)))
     if timing.grace is not None:
         timing = replace(timing, grace=timing.grace_ms + max(map(_lag_ms, plan.inputs), default=0))
     if isinstance(plan, Over) and not plan.is_by_time:
@@ -102,7 +113,7 @@ def _timed(plan: Plan, timing: Timing, read: Set[Ref]) -> Plan:
     if isinstance(plan, Over | AsOf):
         _check(plan, timing)
         return replace(plan, timing=timing)
-    if timing.grace is None or not all(one.only_grows for one in plan.inputs):
+    if timing.grace is None or not all(child.only_grows for child in plan.inputs):
         return plan
     if isinstance(plan, Aggregate):
         return as_windows(plan, timing, read) or plan
@@ -112,7 +123,10 @@ def _timed(plan: Plan, timing: Timing, read: Set[Ref]) -> Plan:
 
 
 def _lag_ms(plan: Plan) -> int:
-    """A pair has its left record's time, which may be so long before the record that has completed it."""
+    """How far the times of a plan's rows may lag behind its input.
+
+    A joined pair has its left record's time, although a later right record may complete it.
+    """
     own_ms = max(plan.upper_ms, 0) if isinstance(plan, IntervalJoin) else 0
     return own_ms + max(map(_lag_ms, plan.inputs), default=0)
 
@@ -120,7 +134,7 @@ def _lag_ms(plan: Plan) -> int:
 def _check(plan: Over | AsOf, timing: Timing) -> None:
     if isinstance(plan, AsOf):
         sides = zip(plan.inputs, plan.times, strict=True)
-        if not all(x.only_grows and is_time(time, x.time_column) for x, time in sides):
+        if not all(side.only_grows and is_time(time, side.time_column) for side, time in sides):
             raise UnsupportedSqlError(
                 "ASOF JOIN needs two streams, and must compare their event times",
                 hint=f"{_DECLARE_TIME}. A table has only its latest rows: declare it with app.topic",
@@ -136,14 +150,14 @@ def _check(plan: Over | AsOf, timing: Timing) -> None:
 
 @push.register
 def _(plan: Repeated, conditions: Sequence[Expr]) -> Plan:
-    below = [one for one in conditions if refs([one]) <= plan.input.refs]
+    below = [condition for condition in conditions if refs([condition]) <= plan.input.refs]
     rows = plan.with_inputs(push(plan.input, below))
-    return filtered(rows, [one for one in conditions if one not in below])
+    return filtered(rows, [condition for condition in conditions if condition not in below])
 
 
 @prune.register
 def _(plan: Windows, needed: Set[Ref], shared: SharedNeeds) -> Plan:
-    aggregates = tuple(one for one in plan.aggregates if ref(one[0]) in needed)
+    aggregates = tuple(output for output in plan.aggregates if ref(output[0]) in needed)
     plan = replace(plan, aggregates=aggregates, kept=frozenset(needed))
     return plan.with_inputs(prune(plan.input, refs(plan.expressions) | _times(plan), shared))
 
@@ -152,9 +166,9 @@ def _(plan: Windows, needed: Set[Ref], shared: SharedNeeds) -> Plan:
 def _(plan: TimeJoin, needed: Set[Ref], shared: SharedNeeds) -> Plan:
     read = needed | refs(plan.expressions) | _times(plan)
     plan = replace(plan, kept=frozenset(needed))
-    return plan.map_inputs(lambda one: prune(one, read & one.refs, shared))
+    return plan.map_inputs(lambda side: prune(side, read & side.refs, shared))
 
 
 def _times(plan: Plan) -> set[Ref]:
     """The event times of its inputs. A join gives its records that time only if it keeps the column."""
-    return {one.time_column for one in plan.inputs if one.time_column}
+    return {child.time_column for child in plan.inputs if child.time_column}

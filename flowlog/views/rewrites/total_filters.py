@@ -1,4 +1,4 @@
-"""Makes a filter of a join that only compares rows with a total, as in `x > (select avg(x) from t)`.
+"""Turns a join that only compares rows with a total into a filter: `x > (select avg(x) from t)`.
 
 Its results do not have the total, so a change of that concerns only the rows between its old and new value.
 """
@@ -25,28 +25,36 @@ class TotalFilter(Join):
 
 
 def with_total_filters(query: Query) -> Query:
-    """Run it once the plan is pruned."""
+    """Replace each join that can be a `TotalFilter`. Run it once the plan is pruned."""
     needed = refs(query.columns) | {*(query.plan.key or ())}
     return replace(query, plan=_rewritten(query.plan, needed, is_guarded=False))
 
 
 def _rewritten(plan: Plan, needed: Set[Ref], *, is_guarded: bool) -> Plan:
-    """`is_guarded`: a node above may leave out a row. Then `late_failures` needs the total there."""
+    """Put `TotalFilter`s into a plan and its inputs.
+
+    `is_guarded`: a node above may leave out a row. Then `late_failures` needs the total there.
+    """
     if isinstance(plan, Shared):  # All its uses must have the same input.
-        return plan.map_inputs(lambda one: _rewritten(one, one.refs, is_guarded=False))
+        return plan.map_inputs(lambda child: _rewritten(child, child.refs, is_guarded=False))
     if isinstance(plan, Join) and not (is_guarded and any(map(can_fail, plan.conditions))):
         plan = _as_filter(plan, needed) or plan
     read, is_guarded = (
         needed | refs(plan.expressions),
         is_guarded or isinstance(plan, Filter | Join),
     )
-    return plan.map_inputs(lambda one: _rewritten(one, read & one.refs, is_guarded=is_guarded))
+    return plan.map_inputs(
+        lambda child: _rewritten(child, read & child.refs, is_guarded=is_guarded)
+    )
 
 
 def _as_filter(join: Join, needed: Set[Ref]) -> TotalFilter | None:
     if (join.how, join.equal, len(join.conditions)) != ("inner", ONE_KEY, 1):
         return None
-    [condition], (total, rows) = join.conditions, sorted(join.inputs, key=lambda x: x.most_rows)
+    [condition], (total, rows) = (
+        join.conditions,
+        sorted(join.inputs, key=lambda side: side.most_rows),
+    )
     if not (total.most_rows == 1 < rows.most_rows and total.refs.isdisjoint(needed)):
         return None
     if not is_call(condition, "<", "<=", ">", ">="):

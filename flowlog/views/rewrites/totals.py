@@ -1,4 +1,4 @@
-"""Has every row of its sources reach an aggregate without GROUP BY, where it may count for nothing.
+"""Makes every source row reach an aggregate without GROUP BY, even a row that does not count.
 
 The sources of a view that it reads count as its own. The fold has its row without that, by its
 `first_key`. But the stored plans of views have this form, and their stores depend on it.
@@ -16,7 +16,7 @@ from flowlog.views.terms import Namer, by_ref, inlined, joined, or_null, ref, re
 
 
 def with_lasting_totals(plan: Plan, namer: Namer) -> Plan:
-    plan = plan.map_inputs(lambda one: with_lasting_totals(one, namer))
+    plan = plan.map_inputs(lambda child: with_lasting_totals(child, namer))
     if not isinstance(plan, Aggregate) or plan.groups or _passes_any_row(plan.input):
         return plan
     below, values = plan.input, {}
@@ -24,12 +24,12 @@ def with_lasting_totals(plan: Plan, namer: Namer) -> Plan:
         values, below = by_ref(below.outputs), below.input
     if isinstance(below, Filter) and _passes_any_row(below.input):
         return _counting_only(plan, below.input, joined("and", below.conditions), values)
-    read = [one for one in plan.input.columns if ref(one) in refs(plan.expressions)]
-    columns = [namer.output(or_null(one))[0] for one in read]
+    read = [column for column in plan.input.columns if ref(column) in refs(plan.expressions)]
+    columns = [namer.output(or_null(column))[0] for column in read]
     is_row = namer.output(constant(True))[0]
     picks = (
         (*read, constant(True)),
-        (*(cast(constant(None), x.type) for x in read), constant(False)),
+        (*(cast(constant(None), column.type) for column in read), constant(False)),
     )
     rows = Union((plan.input, _any_row(plan.input, namer)), (*columns, is_row), picks)
     return _counting_only(plan, rows, is_row, by_ref(zip(read, columns, strict=True)))
@@ -41,8 +41,8 @@ def causes_of(plan: Plan) -> tuple[str, ...]:
 
 
 def _sources(plan: Plan) -> dict[str, Source]:
-    read = (one.source for one in plan.walk() if isinstance(one, Scan))
-    return {one.name: one for source in read for one in source.causes or (source,)}
+    read = (node.source for node in plan.walk() if isinstance(node, Scan))
+    return {cause.name: cause for source in read for cause in source.causes or (source,)}
 
 
 def _passes_any_row(plan: Plan) -> bool:
@@ -69,11 +69,14 @@ def _counting_only(
     def guarded(column: Column, aggregate: Expr) -> tuple[Column, Expr]:
         assert isinstance(aggregate, Call), aggregate
         args = [
-            call("case", condition, inlined(x, values)) for x in aggregate.args or [constant(True)]
+            call("case", condition, inlined(arg, values))
+            for arg in aggregate.args or [constant(True)]
         ]
         function = (
             aggregate.function if aggregate.args else replace(aggregate.function, spelling="")
         )
         return column, function.of(args, aggregate.type)
 
-    return replace(total, input=rows, aggregates=tuple(guarded(*one) for one in total.aggregates))
+    return replace(
+        total, input=rows, aggregates=tuple(guarded(*output) for output in total.aggregates)
+    )

@@ -55,11 +55,11 @@ Branch = tuple[Plan, list[Expr]]
 
 
 def without_values(plan: Plan, namer: Namer) -> Plan:
-    """Raises UnsupportedSqlError if the plan reads nothing but constants."""
+    """Replace all VALUES. Raises UnsupportedSqlError if the plan reads nothing but constants."""
     plan = _without_values(plan, namer)
-    if (values := next((x for x in plan.walk() if isinstance(x, Values)), None)) is None:
+    if (values := next((node for node in plan.walk() if isinstance(node, Values)), None)) is None:
         return plan
-    if (scan := next((x for x in plan.walk() if isinstance(x, Scan)), None)) is None:
+    if (scan := next((node for node in plan.walk() if isinstance(node, Scan)), None)) is None:
         raise UnsupportedSqlError(
             "this query has only constants",
             hint="a view needs FROM, with a topic, a table or a view",
@@ -72,20 +72,27 @@ def without_values(plan: Plan, namer: Namer) -> Plan:
 def _made_from(one_row: Plan, plan: Plan, namer: Namer) -> Plan:
     if rows := constant_rows(plan):
         return _looked_up(Join(one_row, plan, "inner"), rows, namer)
-    return plan.map_inputs(lambda one: _made_from(one_row, one, namer))
+    return plan.map_inputs(lambda child: _made_from(one_row, child, namer))
 
 
 def _without_values(plan: Plan, namer: Namer, above: Sequence[Expr] = ()) -> Plan:
-    """`above`: the equalities that later nodes demand of its rows. A join by a comma has its keys there."""
+    """Replace the joins with constant rows by expressions.
+
+    `above`: the equalities that later nodes demand of its rows. A join by a comma has its keys
+    there.
+    """
     is_inner = isinstance(plan, Join) and plan.how == "inner"
     if is_inner or isinstance(plan, Filter):
-        parts = (part for one in plan.expressions for part in conjuncts(one))
+        parts = (part for expr in plan.expressions for part in conjuncts(expr))
         above = [*above, *filter(_equates_columns, parts)]
     elif not (isinstance(plan, Project) or (isinstance(plan, Join) and plan.how != "outer")):
         above = ()
     inputs = enumerate(plan.inputs)
     plan = plan.with_inputs(
-        *(_without_values(one, namer, above if is_inner or not at else ()) for at, one in inputs)
+        *(
+            _without_values(child, namer, above if is_inner or not index else ())
+            for index, child in inputs
+        )
     )
     if not isinstance(plan, Join) or plan.how == "outer":
         return plan
@@ -93,30 +100,31 @@ def _without_values(plan: Plan, namer: Namer, above: Sequence[Expr] = ()) -> Pla
         plan = plan.with_inputs(plan.right, plan.left)
     if not (rows := constant_rows(plan.right)):
         return plan
-    more = [one for one in above if is_inner and refs([one]) <= plan.refs]
+    more = [condition for condition in above if is_inner and refs([condition]) <= plan.refs]
     conditions = tuple(dict.fromkeys((*plan.conditions, *more)))
     return _looked_up(replace(plan, conditions=conditions), rows, namer)
 
 
 def _equates_columns(condition: Expr) -> bool:
-    """Such a condition cannot fail, so it may be tested early."""
+    """Whether it only equates columns. Such a condition cannot fail, so it may be tested early."""
     parts = list(condition.walk())[1:]
-    is_plain = all(isinstance(one, Column) or is_call(one, IMPLICIT_CAST) for one in parts)
+    is_plain = all(isinstance(part, Column) or is_call(part, IMPLICIT_CAST) for part in parts)
     return is_plain and is_call(condition, "=")
 
 
 def _looked_up(join: Join, rows: Sequence[Row], namer: Namer) -> Plan:
-    left, conditions = join.left, [x for one in join.conditions for x in conjuncts(one)]
+    """Restate a join with constant rows as filters and CASE expressions over its left side."""
+    left, conditions = join.left, [part for test in join.conditions for part in conjuncts(test)]
     if join.how == "inner":  # The joins of the left side may need their equalities.
-        left = filtered(left, [one for one in conditions if refs([one]) <= left.refs])
-        conditions = [one for one in conditions if not refs([one]) <= left.refs]
+        left = filtered(left, [test for test in conditions if refs([test]) <= left.refs])
+        conditions = [test for test in conditions if not refs([test]) <= left.refs]
     condition = all_of(conditions) or constant(True)
 
-    def matches(some: Sequence[Row]) -> Expr:
-        return call("is true", joined("or", [inlined(condition, row) for row in some]))
+    def matches(layer: Sequence[Row]) -> Expr:
+        return call("is true", joined("or", [inlined(condition, row) for row in layer]))
 
-    def value(column: Column, some: Sequence[Row], *, must_match: bool) -> Expr:
-        args = [x for row in some for x in (inlined(condition, row), row[ref(column)])]
+    def value(column: Column, layer: Sequence[Row], *, must_match: bool) -> Expr:
+        args = [arg for row in layer for arg in (inlined(condition, row), row[ref(column)])]
         if must_match:
             del args[-2]
         return cast(call("case", *args) if len(args) > 1 else args[0], column.type)
@@ -126,15 +134,18 @@ def _looked_up(join: Join, rows: Sequence[Row], namer: Namer) -> Plan:
     columns, layers = join.right.columns, _layers(join, conditions, rows)
     branches: list[Branch]
     if join.how == "left" and len(layers) == 1:
-        branches = [(left, [value(one, rows, must_match=False) for one in columns])]
+        branches = [(left, [value(column, rows, must_match=False) for column in columns])]
     else:
         left = reusable(left, namer) if len(layers) > 1 else left
         branches = [
-            (filtered(left, [matches(some)]), [value(x, some, must_match=True) for x in columns])
-            for some in layers
+            (
+                filtered(left, [matches(layer)]),
+                [value(column, layer, must_match=True) for column in columns],
+            )
+            for layer in layers
         ]
         if join.how == "left":
-            nulls = [cast(constant(None), one.type) for one in columns]
+            nulls = [cast(constant(None), column.type) for column in columns]
             branches.append((filtered(left, [call("not", matches(rows))]), nulls))
     picks = tuple((*join.left.columns, *values) for _, values in branches)
     if len(branches) == 1:
@@ -144,14 +155,19 @@ def _looked_up(join: Join, rows: Sequence[Row], namer: Namer) -> Plan:
 
 def _layers(join: Join, conditions: Sequence[Expr], rows: Sequence[Row]) -> list[list[Row]]:
     """Divides the rows so that a left row matches at most one of each part."""
-    pairs = filter(None, (equated(one, join.left.refs, join.right.refs) for one in conditions))
+    pairs = filter(
+        None, (equated(condition, join.left.refs, join.right.refs) for condition in conditions)
+    )
     own = [key_of(value) for _, value in pairs]
-    keys = [[inlined(one, row) for one in own] for row in rows]
+    keys = [[inlined(expr, row) for expr in own] for row in rows]
     with suppress(SqlValueError):
-        if all(is_constant(one) for key in keys for one in key):
+        if all(is_constant(part) for key in keys for part in key):
             by_key = defaultdict[object, list[Row]](list)
             for key, row in zip(keys, rows, strict=True):
                 by_key[tuple(map(value_of, key))].append(row)
             count = max(map(len, by_key.values()))
-            return [[same[at] for same in by_key.values() if at < len(same)] for at in range(count)]
+            return [
+                [equal_rows[index] for equal_rows in by_key.values() if index < len(equal_rows)]
+                for index in range(count)
+            ]
     return [[row] for row in rows]

@@ -13,7 +13,7 @@ from flowlog.views.time_terms import Bucket, Sum, Value, added, is_time, sum_of
 
 
 def as_windows(plan: Aggregate, timing: Timing, read: Set[Ref]) -> Windows | None:
-    """`read`: the columns that other nodes read."""
+    """The aggregate as `Windows`, if it groups by them. `read` has the columns that others read."""
     below, values = _below_select(plan.input)
     groups, aggregates = _inlined(plan.groups, values), _inlined(plan.aggregates, values)
     plan = Aggregate(below, groups, aggregates, origin=plan.origin)
@@ -31,7 +31,9 @@ def _inlined(outputs: Sequence[Output], values: dict[Ref, Expr]) -> tuple[Output
 def _as_hops(plan: Aggregate, timing: Timing) -> Windows | None:
     below, groups, aggregates = plan.input, plan.groups, plan.aggregates
     sums = [sum_of(expr) or {} for _, expr in groups]
-    for bucket in dict.fromkeys(x for terms in sums for x in terms if isinstance(x, Bucket)):
+    for bucket in dict.fromkeys(
+        term for terms in sums for term in terms if isinstance(term, Bucket)
+    ):
         for rows, hops, start in _starts(below, bucket):
             rests = [added(terms, start, Fraction(-1)) for terms in sums]
             edges = {
@@ -39,7 +41,7 @@ def _as_hops(plan: Aggregate, timing: Timing) -> Windows | None:
                 for (column, _), rest in zip(groups, rests, strict=True)
                 if rest.keys() <= {None}
             }
-            keys = tuple(one for one in groups if one[0] not in edges)
+            keys = tuple(group for group in groups if group[0] not in edges)
             if edges and _reads_only(rows, (*keys, *aggregates)):
                 time = next((ref(column) for column, ms in edges.items() if not ms), None)
                 parts = Hops(bucket, hops), timing, tuple(edges.items()), time
@@ -70,7 +72,10 @@ def _reads_only(rows: Plan, outputs: Sequence[Output]) -> bool:
 
 
 def _as_sessions(plan: Aggregate, timing: Timing, read: Set[Ref]) -> Windows | None:
-    """SQL's way to say it: group by a running count of the rows that come long after the one before."""
+    """The aggregate as session windows, if it has their form.
+
+    In SQL, sessions are groups by a running count of the rows that come after a long pause.
+    """
     counted = plan.input
     if not isinstance(counted, Over) or counted.frame != Frame("range", None):
         return None
@@ -79,13 +84,13 @@ def _as_sessions(plan: Aggregate, timing: Timing, read: Set[Ref]) -> Windows | N
         return None
     groups, aggregates = _inlined(plan.groups, values), _inlined(plan.aggregates, values)
     [(number, count), *_], time = _inlined(counted.outputs, values), lagged.order[0].expr
-    keys = tuple(one for one in groups if not _is_column(one[1], number))
+    keys = tuple(group for group in groups if not _is_column(group[1], number))
     numbers = {ref(column) for column, expr in groups if _is_column(expr, number)}
-    partitions = lagged.partition, [inlined(one, values) for one in counted.partition]
+    partitions = lagged.partition, [inlined(expr, values) for expr in counted.partition]
     if (
         not numbers
         or numbers & read
-        or any({*one} != {expr for _, expr in keys} for one in partitions)
+        or any({*partition} != {expr for _, expr in keys} for partition in partitions)
         or sum_of(inlined(counted.order[0].expr, values)) != sum_of(time)
         or not _reads_only(lagged.input, (*keys, *aggregates))
         or not (gap_ms := _gap_ms(count, lagged))
@@ -110,9 +115,9 @@ def _gap_ms(count: Expr, lagged: Over) -> int:
     if not (is_plain and is_call(condition, ">", ">=") and is_call(lag, "lag")):
         return 0
     value, default = lag.args
-    one, other, before = map(sum_of, (*condition.args, earlier))
+    left, right, before = map(sum_of, (*condition.args, earlier))
     has_default = not is_constant(default) or value_of(default) is not None
-    if has_default or sum_of(value) != time or not (one and other and before and time):
+    if has_default or sum_of(value) != time or not (left and right and before and time):
         return 0
-    rest = added(added(one, other, Fraction(-1)), added(time, before, Fraction(-1)), Fraction(-1))
+    rest = added(added(left, right, Fraction(-1)), added(time, before, Fraction(-1)), Fraction(-1))
     return max(0, -int(rest[None]) - (condition.name == ">=")) if rest.keys() == {None} else 0
