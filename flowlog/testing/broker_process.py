@@ -42,7 +42,9 @@ class BrokerProcess:
         arguments: Sequence[str] = (),
         config: Path | None = None,
     ) -> None:
-        """`module`: what to run in place of `python -m flowlog`, with the same arguments.
+        """Prepare a broker without starting it.
+
+        `module`: what to run in place of `python -m flowlog`, with the same arguments.
 
         `arguments`: extra arguments, such as `--processes 2`.
         `config`: a settings file, which names the listeners.
@@ -147,6 +149,6 @@ class BrokerProcess:
     def _read(self, line: str) -> None:
         """Keep the newest lines; learn the port from the line that says `ready`."""
         self.lines.append(line)
-        if found := _READY.match(line):
-            self.port = int(found[1].rpartition(":")[2])
+        if match := _READY.match(line):
+            self.port = int(match[1].rpartition(":")[2])
             self._ready.set()

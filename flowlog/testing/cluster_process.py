@@ -50,7 +50,10 @@ class ClusterProcess:
         network: BrokerNetwork | None = None,
         module: str = "flowlog",
     ) -> None:
-        """`network`: where the brokers are, if not on loopback. `module`: see `BrokerProcess`."""
+        """Prepare the brokers without starting them.
+
+        `network`: where the brokers are, if not on loopback. `module`: see `BrokerProcess`.
+        """
         ports = dict(enumerate(free_ports(count), 1))
         hosts = {node: network.address(node) if network else "127.0.0.1" for node in ports}
         voters = ",".join(f"{node}@{hosts[node]}:{port}" for node, port in ports.items())

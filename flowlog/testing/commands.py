@@ -16,7 +16,9 @@ REQUEST_S: Final = 0.005
 
 
 class SimulatedCommand:
-    """Its thread runs only while the simulation waits for it, so the seed still decides everything.
+    """A command that runs in a thread, taking turns with the simulation.
+
+    Its thread runs only while the simulation waits for it, so the seed still decides everything.
 
     The workers run between any two of its requests.
     """
@@ -28,7 +30,7 @@ class SimulatedCommand:
         plan: Callable[[float, Callable[[], object]], None],
         dies_after: int | None,
     ) -> None:
-        """`plan`: see `WorkerSimulation.plan`. `dies_after`: so many changes to the cluster."""
+        """Schedule the command with `WorkerSimulation.plan`. It dies after `dies_after` changes."""
         self.outcome = Future[object]()
         """What the command has returned or raised; `Killed` if it has died."""
         self.change_count = 0

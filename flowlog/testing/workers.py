@@ -98,7 +98,10 @@ class _Slot:
 
 
 class WorkerSimulation:
-    """Write input, call `disturb` and `settle`, and read the results from `cluster`."""
+    """Runs an app's workers on a cluster in memory, with faults that a seed chooses.
+
+    Write input, call `disturb` and `settle`, and read the results from `cluster`.
+    """
 
     def __init__(
         self,
@@ -109,7 +112,7 @@ class WorkerSimulation:
         faults: Faults | None = None,
         runs_connectors: bool = False,
     ) -> None:
-        """The app's topics exist at once; no worker runs yet."""
+        """Create the cluster and the app's topics. No worker runs yet."""
         self.random = random.Random(seed)
         self.cluster = MemoryCluster(clock, is_incremental=self._chance(0.6))
         self.on_switch: Callable[[MemoryWorker | None], None] = lambda worker: None
@@ -161,7 +164,7 @@ class WorkerSimulation:
 
         `is_rolling`: the workers of this version start again with the code, one after the other.
         """
-        own = [one for one in self._slots if one.app.topology().app == app.topology().app]
+        own = [slot for slot in self._slots if slot.app.topology().app == app.topology().app]
         own = own[-WORKERS_MAX:]
         ending = [slot for slot in self._slots if not is_rolling or slot not in own]
         self._slots = [*own] if is_rolling else []  # A machine that is not listed stays down.
@@ -224,7 +227,7 @@ class WorkerSimulation:
         return command.outcome.result()
 
     def use_outside(self) -> None:
-        """For a test's sources and sinks: a fault may strike their worker here."""
+        """Let a fault strike the current worker here. A test's sources and sinks call this."""
         assert self._current is not None
         assert self._current.worker is not None
         self._current.worker.machine.at("outside")
@@ -232,7 +235,7 @@ class WorkerSimulation:
     # Running
 
     def start_workers(self, count: int) -> None:
-        """Have at least so many workers of the latest version."""
+        """Start workers of the latest version until at least `count` run."""
         for slot in self._slots[-WORKERS_MAX:][:count]:
             if slot.worker is None:
                 self._start(slot)
@@ -261,14 +264,14 @@ class WorkerSimulation:
             self.run_for(0.05)
 
     def fail_next_commit(self, fault: Fault | None = None) -> None:
-        """The next worker that commits meets a fault there, unless the workers settle first."""
+        """Make the next commit of any worker meet a fault, unless the workers settle first."""
         if self._faults.loses_work:
             self._next_fault = self.random.choice(("flushed", "offsets", "committed")), fault
 
     @contextmanager
     def frozen(self, sessions: Collection[Session]) -> Iterator[None]:
-        """The workers of these sessions take no step during the block, and send no heartbeat."""
-        slots = [one for one in self._slots if one.worker and one.worker.session in sessions]
+        """Freeze the workers of these sessions during the block: no steps, and no heartbeats."""
+        slots = [slot for slot in self._slots if slot.worker and slot.worker.session in sessions]
         for slot in slots:
             assert slot.worker is not None
             machine, slot.due_s = slot.worker.machine, inf
@@ -280,7 +283,10 @@ class WorkerSimulation:
             self._note(slot, "thaws")
 
     def pass_days(self, count: int) -> None:
-        """No worker runs meanwhile. The changelogs are compacted, and lose their deletes."""
+        """Let days pass in which no worker runs.
+
+        The changelogs are compacted, and lose their deletes.
+        """
         self.note(f"{count} days pass")
         self._clock.advance(count * 86_400)
         self.cluster.expire()
@@ -316,11 +322,14 @@ class WorkerSimulation:
         self._next_fault = None
 
     def run_for(self, duration_s: float) -> None:
-        """Step the workers, each when its poll would return. One that called this is asleep."""
+        """Step the workers, each when its poll would return.
+
+        A worker that calls this sleeps meanwhile.
+        """
         clock, end_s = self._clock, self._clock.now_s + duration_s
         while True:
             awake = [slot for slot in self._slots if slot.worker and not slot.is_in_step]
-            slot = min(awake, key=lambda one: one.due_s, default=None)
+            slot = min(awake, key=lambda candidate: candidate.due_s, default=None)
             step_s = inf if slot is None else slot.due_s
             due_s = min(step_s, self._planned[0][0] if self._planned else inf)
             clock.now_s = max(clock.now_s, min(due_s, end_s))
@@ -332,7 +341,7 @@ class WorkerSimulation:
                 heappop(self._planned)[2]()
 
     def _sleep(self, duration_s: float) -> None:
-        """A worker waits within its step. One that waits for ever must not hang the test."""
+        """Run the others while a worker waits within its step. Fail if it waits for ever."""
         slot = self._current
         if slot is not None and self._clock.now_s > slot.busy_since_s + SETTLE_MAX_S:
             raise NotSettledError(f"{slot.name} is stuck in a step")
@@ -348,7 +357,7 @@ class WorkerSimulation:
         slot.due_s = self._clock.now_s + wait_s * self.random.uniform(1, 1.2)
 
     def _thaw(self, worker: MemoryWorker) -> None:
-        """Its heartbeats arrive again, unless the group has dropped it meanwhile."""
+        """Let a worker's heartbeats arrive again, unless the group has dropped it meanwhile."""
         if worker.machine.silent_since_s < inf:
             self.cluster.expire()
             worker.machine.silent_since_s = inf
@@ -369,7 +378,9 @@ class WorkerSimulation:
             self._note(slot, _LOCKED_OUT.get(error.code, f"exits with {error.code}"))
             slot.worker = None
             if error.code in ("APP_REPLACED", "APP_NOT_REBUILT"):  # Nobody starts it again.
-                self._slots = [x for x in self._slots if x.app is not slot.app or x.worker]
+                self._slots = [
+                    other for other in self._slots if other.app is not slot.app or other.worker
+                ]
             elif self.exits is not None:
                 self.exits.append(error)
         finally:
@@ -384,11 +395,11 @@ class WorkerSimulation:
             return "a worker is starting"
         if not all(session.has_joined for session in sessions):
             return "a worker waits for a snapshot"
-        if any(one.warm_up and one.warm_up.is_copying for one in sessions):
+        if any(session.warm_up and session.warm_up.is_copying for session in sessions):
             return "a worker copies tables before it joins"
         if any(worker.machine.silent_since_s < inf for worker in self._workers()):
             return "a worker is frozen"
-        is_stable = all(self.cluster.group(one.topology.app).is_stable for one in sessions)
+        is_stable = all(self.cluster.group(session.topology.app).is_stable for session in sessions)
         has_dead = len(self.cluster.group(sessions[0].topology.app).members) > len(sessions)
         return "the group is rebalancing" if has_dead or not is_stable else ""
 
@@ -400,9 +411,13 @@ class WorkerSimulation:
             return "a task is being restored"
         if jobs := [name for session in sessions for name in session.scheduler.unfinished()]:
             return f"{jobs[0]} is in progress"
-        if any(one.transaction for one in self.cluster.producers.values()):
+        if any(producer.transaction for producer in self.cluster.producers.values()):
             return "a transaction is open"
-        if any(x.state == "retrying" for w in self._workers() for x in w.connectors.statuses()):
+        if any(
+            status.state == "retrying"
+            for worker in self._workers()
+            for status in worker.connectors.statuses()
+        ):
             return "a connector is retrying"
         if not all(group.is_settled for group in self.cluster.groups.values()):
             return "a connector's group is rebalancing"
@@ -442,7 +457,7 @@ class WorkerSimulation:
             slot.due_s = self._clock.now_s + freeze_s
 
     def _at(self, slot: _Slot, worker: MemoryWorker, point: Point) -> None:
-        """A worker is at a point within its step."""
+        """Decide whether a fault strikes a worker at this point of its step, and cause it."""
         fault: Fault | None = None
         if self.dies_at(point):
             fault = "dies"
@@ -469,7 +484,7 @@ class WorkerSimulation:
             raise CommitRefusedError("a fault of the simulation")
 
     def _maybe_replace(self, slot: _Slot) -> None:
-        is_last = not any(one.worker for one in self._slots if one.app is slot.app)
+        is_last = not any(other.worker for other in self._slots if other.app is slot.app)
         if slot.worker is None and slot in self._slots and (is_last or self._chance(0.5)):
             self._start(slot)
 
@@ -532,9 +547,9 @@ class WorkerSimulation:
         return [slot.worker for slot in self._slots if slot.worker is not None]
 
     def sessions(self) -> list[Session]:
-        """Those of the living workers; that of the worker whose step is running comes last."""
+        """The sessions of the living workers. That of the worker whose step is running comes last."""
         slots = sorted(self._slots, key=lambda slot: slot is self._current)
-        return [one.worker.session for one in slots if one.worker and one.worker.session]
+        return [slot.worker.session for slot in slots if slot.worker and slot.worker.session]
 
 
 class _AnyWorkersTables(LocalTables):
@@ -565,8 +580,15 @@ class _AllWorkers:
         return self._simulation.sessions()[-1].global_rows
 
     def running(self) -> Mapping[TaskId, Task]:
-        """Of two workers that have a task, one is frozen: its last commit is the older one."""
-        tasks = [task for one in self._simulation.sessions() for task in one.tasks.running.values()]
+        """The running tasks of all workers.
+
+        Of two workers that have a task, one is frozen: its last commit is the older one.
+        """
+        tasks = [
+            task
+            for session in self._simulation.sessions()
+            for task in session.tasks.running.values()
+        ]
         tasks.sort(key=lambda task: task.committed_position.commit_number)
         return {task.id: task for task in tasks}
 

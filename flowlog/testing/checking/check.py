@@ -64,9 +64,9 @@ def check(
         runs = runs or max(RUNS_MIN, min(RUNS_MAX, RECORDS_IN_ALL_RUNS // len(steps)))
         comparison = _Comparison(Runs(app, steps, partitions, resources))
         with _without_logs():
-            for one in range(runs) if seed is None else [seed]:
-                if problem := comparison.problem(one):
-                    raise AssertionError(f"{problem}\n{_replay(one)}")
+            for run_seed in range(runs) if seed is None else [seed]:
+                if problem := comparison.problem(run_seed):
+                    raise AssertionError(f"{problem}\n{_replay(run_seed)}")
             findings = comparison.out_of_order(Runs(app, by_time(steps), partitions, resources))
     for finding in findings:
         warnings.warn(finding, stacklevel=2)
@@ -135,7 +135,9 @@ class _Comparison:
         """Whether mere delays change a topic or table: flowlog promises no fixed result for it."""
         while title not in self._varying and self._delayed_seeds:
             results = self._runs.run("delays", self._delayed_seeds.pop())
-            self._varying.update(one.place.title for one in differences(self._expected, results))
+            self._varying.update(
+                difference.place.title for difference in differences(self._expected, results)
+            )
         return title in self._varying
 
     def _hint(self) -> str:
@@ -158,7 +160,9 @@ _LOST: Final = (
 def _describe(difference: Difference, first: str, second: str) -> str:
     width = max(len(first), len(second)) + 1
     sides = zip((first, second), difference.sides(), strict=True)
-    return "\n  ".join([str(difference.place), *(f"{f'{a}:':{width}} {b}" for a, b in sides)])
+    return "\n  ".join(
+        [str(difference.place), *(f"{f'{label}:':{width}} {text}" for label, text in sides)]
+    )
 
 
 def _replay(seed: int) -> str:
@@ -167,7 +171,10 @@ def _replay(seed: int) -> str:
 
 @contextmanager
 def _without_logs() -> Iterator[None]:
-    """The undisturbed run has logged what concerns the user; the others would log each fault."""
+    """Silence flowlog's logs during the block.
+
+    The undisturbed run has logged what concerns the user; the others would log each fault.
+    """
     logger = logging.getLogger("flowlog")
     level = logger.level
     logger.setLevel(logging.CRITICAL)

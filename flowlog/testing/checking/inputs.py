@@ -59,11 +59,11 @@ class Inputs:
         partition: int | None = None,
     ) -> None:
         """Add a record for a topic, given as itself, by its name, or by its table."""
-        found = self._topic(topic)
+        declared = self._topic(topic)
         self.send_raw(
-            found,
-            None if value is None or value is Tombstone else found.value_serde.encode(value),
-            key=None if key is None else found.key_serde_or_text.encode(key),
+            declared,
+            None if value is None or value is Tombstone else declared.value_serde.encode(value),
+            key=None if key is None else declared.key_serde_or_text.encode(key),
             timestamp=None if timestamp is None else timestamp_ms_of(timestamp),
             headers=headers,
             partition=partition,
@@ -99,9 +99,9 @@ class Inputs:
         if isinstance(topic, Table | GlobalTable):
             topic = _topic_of(topic)
         name = topic.name if isinstance(topic, Topic) else topic
-        topics = {one.name: one for one in self._topology.external_topics}
-        if isinstance(name, str) and (found := topics.get(name)):
-            return found
+        topics = {external.name: external for external in self._topology.external_topics}
+        if isinstance(name, str) and (declared := topics.get(name)):
+            return declared
         if isinstance(name, str) and (pattern := pattern_of(self._topology, name)):
             return pattern.topic(name)
         known = [*topics, *(pattern.name for pattern in self._topology.patterns)]
@@ -112,7 +112,7 @@ GivenInputs = Mapping[Any, Iterable[Any]] | Callable[[Inputs], object]
 
 
 def steps_of(topology: Topology, given: GivenInputs) -> list[Send | Advance]:
-    """Raises ConfigError if the inputs have neither form, or no record."""
+    """Collect the given inputs as steps. Raises ConfigError if they give no record to send."""
     inputs = Inputs(topology)
     if isinstance(given, Mapping):
         for topic, values in given.items():
@@ -137,15 +137,17 @@ def _send_all(inputs: Inputs, topic: Any, values: Iterable[Any]) -> None:
         )
     no_key: object = rec(None).key
     for value in values:
-        one = value if isinstance(value, Rec) else rec(value)
-        key = None if one.key is no_key else one.key
-        inputs.send(topic, one.value, key=key, timestamp=one.timestamp_ms, headers=one.headers)
+        record = value if isinstance(value, Rec) else rec(value)
+        key = None if record.key is no_key else record.key
+        inputs.send(
+            topic, record.value, key=key, timestamp=record.timestamp_ms, headers=record.headers
+        )
 
 
 def by_time(steps: Sequence[Send | Advance]) -> list[Send | Advance]:
     """The same steps, with the records in the order of their event times."""
-    sends = iter(sorted((one for one in steps if isinstance(one, Send)), key=_event_time_ms))
-    return [next(sends) if isinstance(one, Send) else one for one in steps]
+    sends = iter(sorted((step for step in steps if isinstance(step, Send)), key=_event_time_ms))
+    return [next(sends) if isinstance(step, Send) else step for step in steps]
 
 
 def _event_time_ms(send: Send) -> int:

@@ -77,7 +77,7 @@ class Value:
         return _decoded(self.serde, self.encoded)
 
     def text(self, *, in_full: bool) -> str:
-        """`in_full`: with its time and headers."""
+        """The value as text for a report; with its time and headers if `in_full`."""
         text = shortened(repr(self.decoded), SHOWN_CHARACTERS)
         if in_full:
             text += f" at {self.timestamp_ms}" * (self.timestamp_ms is not None)
@@ -117,7 +117,7 @@ class Difference:
 
 
 def differences(first: Results, second: Results) -> Iterator[Difference]:
-    """Those of tables come first."""
+    """The places in which two runs differ, with those of tables first."""
     for place in sorted({**first, **second}, key=lambda place: place.kind != "table"):
         lacking, extra = [], list(second.get(place, ()))
         for value in first.get(place, ()):
@@ -154,21 +154,29 @@ def results_of(simulation: WorkerSimulation, topology: Topology) -> Results:
 
 
 def _value_of(message: Message, serde: Serde[Any]) -> Value:
-    """A dead letter's time, offset and stack trace say when it failed; only its step counts.
+    """The parts of a record that must be the same in every run.
+
+    A dead letter's time, offset and stack trace say when it failed; only its step counts.
 
     A command's offset depends on the transaction markers before it.
     """
-    headers = tuple(one for one in message.headers() or () if one[0] != COMMAND_OFFSET)
-    kept = tuple(one for one in headers if one[0] == _FAILED_STEP or not one[0].startswith(PREFIX))
+    headers = tuple(header for header in message.headers() or () if header[0] != COMMAND_OFFSET)
+    kept = tuple(
+        header
+        for header in headers
+        if header[0] == _FAILED_STEP or not header[0].startswith(PREFIX)
+    )
     return Value(message.value(), serde, message.timestamp()[1] if kept == headers else None, kept)
 
 
 def _topics_of_updates(topology: Topology) -> set[str]:
     """The topics made from the updates of a table. How many there are depends on the commits."""
-    left: list[Node] = [node for _, node in topology.stores() if _emits_updates(node)]
-    seen = set(left)
-    while left:
-        left += (new := {x for x in left.pop().children if not x.keeps_versions} - seen)
+    pending: list[Node] = [node for _, node in topology.stores() if _emits_updates(node)]
+    seen = set(pending)
+    while pending:
+        pending += (
+            new := {child for child in pending.pop().children if not child.keeps_versions} - seen
+        )
         seen |= new
     return {node.topic.name for node in seen if isinstance(node, SinkNode)}
 

@@ -33,6 +33,8 @@ Kind = Literal["undisturbed", "delays", "faults"]
 
 
 class _StillClock(VirtualClock):
+    """A virtual clock whose wall time moves only when the input says so."""
+
     wall_ms = START_MS
     idle_ms = 0
     """How far it has advanced since the last record; `idle_close` counts this."""
@@ -79,7 +81,10 @@ class Runs:
         self._quiet_s = None if is_timed else 0.25
 
     def run(self, kind: Kind, seed: int = 0, *, shares_variables: bool = False) -> Results:
-        """Raises whatever stops a worker. Without faults the workers always share variables."""
+        """Run the app once, and return its results.
+
+        Raises whatever stops a worker. Without faults the workers always share variables.
+        """
         has_faults = kind == "faults"
         faults = Faults(
             ends_workers=has_faults,
@@ -107,16 +112,16 @@ class Runs:
             self.variables.switch(None)
 
     def _drive(self, simulation: WorkerSimulation, clock: _StillClock, kind: Kind) -> None:
-        pick, cluster, turns = simulation.random, simulation.cluster, count()
+        rng, cluster, turns = simulation.random, simulation.cluster, count()
         for step in self._steps:
             if isinstance(step, Send) and step.topic.name not in cluster.topics:
                 cluster.create_topic(step.topic.name, self._app.partitions)
-        simulation.start_workers(1 if kind == "undisturbed" else pick.randint(2, WORKERS_MAX))
+        simulation.start_workers(1 if kind == "undisturbed" else rng.randint(2, WORKERS_MAX))
         simulation.settle(self._quiet_s)
         rate = {"undisturbed": 0, "delays": 1, "faults": FAULTS_PER_RUN / len(self._steps)}[kind]
         for step in self._steps:
-            is_disturbed = pick.random() < rate
-            if is_disturbed and kind == "faults" and pick.random() < 0.4:
+            is_disturbed = rng.random() < rate
+            if is_disturbed and kind == "faults" and rng.random() < 0.4:
                 self._restart(simulation)
             if isinstance(step, Advance):
                 clock.wall_ms += step.duration_ms
@@ -127,7 +132,7 @@ class Runs:
                 continue
             clock.idle_ms = 0
             simulation.write(step.topic.name, step.row, _partition(simulation, step, turns))
-            if is_disturbed and kind == "faults" and pick.random() < 0.5:
+            if is_disturbed and kind == "faults" and rng.random() < 0.5:
                 simulation.fail_next_commit()
             elif is_disturbed:
                 simulation.disturb(0.5, fault_count=2)
@@ -142,7 +147,10 @@ class Runs:
 
 
 def _partition(simulation: WorkerSimulation, send: Send, turns: count[int]) -> int:
-    """Records without a key take turns of their own, so that all runs place them alike."""
+    """Choose the partition for a record.
+
+    Records without a key take turns of their own, so that all runs place them alike.
+    """
     topic, (key, value, *_) = send.topic, send.row
     partition_count = len(simulation.cluster.topics[topic.name])
     if send.partition is not None:

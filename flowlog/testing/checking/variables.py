@@ -44,11 +44,14 @@ class Variables:
     """The variables of an app's functions. Every owner begins with a copy of their present values."""
 
     def __init__(self, topology: object) -> None:
-        found = {(id(one.home), one.name): one for one in _variables_in(topology, set())}
+        by_place = {
+            (id(variable.home), variable.name): variable
+            for variable in _variables_in(topology, set())
+        }
         self.changed: list[str] = []
         """The names of those that the app has changed; see `keep_changed`."""
-        self._variables = list(found.values())
-        self._original = [one.get() for one in self._variables]
+        self._variables = list(by_place.values())
+        self._original = [variable.get() for variable in self._variables]
         self._values: dict[Hashable, Sequence[Any]] = {}
         self._owner: Hashable = None
 
@@ -56,7 +59,7 @@ class Variables:
         """Give the variables an owner's values; None: the original ones."""
         if owner is self._owner:
             return
-        self._values[self._owner] = [one.get() for one in self._variables]
+        self._values[self._owner] = [variable.get() for variable in self._variables]
         if owner not in self._values:
             self._values[owner] = _copied(self._original, {})
         for variable, value in zip(self._variables, self._values[owner], strict=True):
@@ -67,14 +70,14 @@ class Variables:
         """Stop copying the variables that no owner has changed: they may be large constants."""
         self.switch(None)
         kept = [
-            at
-            for at, original in enumerate(self._original)
-            if not all(_is_same(original, values[at], set()) for values in self._values.values())
+            index
+            for index, original in enumerate(self._original)
+            if not all(_is_same(original, values[index], set()) for values in self._values.values())
         ]
         # Another name of a changed container is changed too, so both stay one object.
-        self._variables = [self._variables[at] for at in kept]
-        self._original = [self._original[at] for at in kept]
-        self.changed = sorted({one.name for one in self._variables})
+        self._variables = [self._variables[index] for index in kept]
+        self._original = [self._original[index] for index in kept]
+        self.changed = sorted({variable.name for variable in self._variables})
         self.forget()
 
     def forget(self) -> None:
@@ -85,9 +88,9 @@ class Variables:
 
 def _variables_in(thing: object, seen: set[int]) -> Iterator[_Variable]:
     """Follow flowlog's own objects to the user's functions, and those to the ones that they call."""
-    left = [thing]
-    while left:
-        thing = left.pop()
+    pending = [thing]
+    while pending:
+        thing = pending.pop()
         if id(thing) in seen:
             continue
         seen.add(id(thing))
@@ -97,13 +100,13 @@ def _variables_in(thing: object, seen: set[int]) -> Iterator[_Variable]:
             for variable in _named_by(thing):
                 with suppress(KeyError, ValueError):  # It is a built-in name, or has no value yet.
                     if isinstance(value := variable.get(), FunctionType | partial | MethodType):
-                        left.append(value)
+                        pending.append(value)
                     elif not isinstance(value, ModuleType | type):
                         yield variable
         elif isinstance(thing, FunctionType):
-            left += thing.__closure__ or ()
+            pending += thing.__closure__ or ()
         elif type(thing) in _CARRIERS or type(thing).__module__.startswith("flowlog."):
-            left += gc.get_referents(thing)
+            pending += gc.get_referents(thing)
 
 
 def _is_users(module: dict[str, Any], file: str) -> bool:
@@ -134,10 +137,10 @@ def _copied(value: Any, copies: dict[int, Any]) -> Any:
     if type(value) not in (*_MAPS, *_SEQUENCES, set):
         return value
     if id(value) not in copies:
-        made = copies[id(value)] = copy(value)
+        duplicate = copies[id(value)] = copy(value)
         if type(value) is not set:
-            for key, item in value.items() if type(value) in _MAPS else enumerate(value):
-                made[key] = _copied(item, copies)
+            for key, member in value.items() if type(value) in _MAPS else enumerate(value):
+                duplicate[key] = _copied(member, copies)
     return copies[id(value)]
 
 

@@ -49,7 +49,7 @@ class Numbered(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ConnectorReport:
-    """A check that has passed.
+    """The report of a connector check that has passed.
 
     repeated: how many records came more than once.
     not_shown: what the check has tried to show, but could not. Each is also a warning.
@@ -89,18 +89,18 @@ def check_source(
     source = source if isinstance(source, io.Source) else FunctionSource(source, {})
     app = App("check", partitions=PARTITIONS)
     decode = app.source(_TOPIC, TrappedSource(source)).value_serde.decode
-    run, found = _Run(records, kills, seed, timeout), list[int]()
+    run, arrived = _Run(records, kills, seed, timeout), list[int]()
     with run.rig(app, target, on_http) as (rig, stack):
         run.suffer(rig, feed, has_target=target is not None)
         cluster = Cluster(ClientSettings(rig.broker.bootstrap))
         reader = stack.enter_context(closing(ClusterLogs(cluster).open_reader()))
-        reader.assign({(_TOPIC, one): 0 for one in range(PARTITIONS)})
+        reader.assign({(_TOPIC, partition): 0 for partition in range(PARTITIONS)})
 
         def read() -> list[int]:
             while batches := reader.poll(_READ_PAUSE_S, limit=POLL_RECORDS).batches:
-                values = (one.value() for one in chain(*batches.values()))
-                found.extend(number(decode(value)) for value in values if value is not None)
-            return found
+                values = (message.value() for message in chain(*batches.values()))
+                arrived.extend(number(decode(value)) for value in values if value is not None)
+            return arrived
 
         return run.verdict(rig, read, range(records), source.info.guarantee)
 
@@ -141,7 +141,7 @@ def check_sink(
     topic = app.topic(_TOPIC, value=Numbered)
     (app.table(topic) if table else topic).to(TrappedSink(sink), name="checked")
     run = _Run(records, kills, seed, timeout, is_counted=not table)
-    rows = _table_rows(run) if table else [(str(one), one) for one in range(records)]
+    rows = _table_rows(run) if table else [(str(number), number) for number in range(records)]
     with run.rig(app, target, None) as (rig, _):
         settings = ClientSettings(rig.broker.bootstrap)
         producer = new_client(Producer, settings.librdkafka({"enable.idempotence": True}))
@@ -160,15 +160,23 @@ def check_sink(
 
 
 def _table_rows(run: _Run) -> list[tuple[str, int | None]]:
-    """Keys recur within about two portions, so that what a zombie overwrites stays wrong."""
+    """The keys and numbers to write to a table. None deletes a row.
+
+    Keys recur within about two portions, so that what a zombie overwrites stays wrong.
+    """
     reach = 2 * run.records // (run.kills + 1)
     return [
-        (str((one + run.rng.randrange(reach)) // 2), one if (one + 1) % _DELETES_EVERY else None)
-        for one in range(run.records)
+        (
+            str((number + run.rng.randrange(reach)) // 2),
+            number if (number + 1) % _DELETES_EVERY else None,
+        )
+        for number in range(run.records)
     ]
 
 
 class _Run:
+    """One check of a connector: feeds the records, causes the faults and judges the result."""
+
     def __init__(
         self,
         records: int,
@@ -178,7 +186,10 @@ class _Run:
         *,
         is_counted: bool = True,
     ) -> None:
-        """`is_counted`: each record reaches the connector. A table's updates are merged."""
+        """Check the arguments, and choose a seed unless one is given.
+
+        `is_counted`: each record reaches the connector. A table's updates are merged.
+        """
         if not 0 <= kills < records:
             raise ConfigError(f"kills={kills}, records={records}", hint="more records than kills")
         self.records, self.kills = records, kills
@@ -192,7 +203,10 @@ class _Run:
     def rig(
         self, app: App, target: Target | None, on_http: Callable[[str], object] | None
     ) -> Iterator[tuple[Rig, ExitStack]]:
-        """A failed assertion in the block gets the seed, the faults and the worker's log."""
+        """Run a broker and a worker during the block.
+
+        A failed assertion in the block gets the seed, the faults and the worker's log.
+        """
         print(f"checking a connector with seed={self._seed}")
         with ExitStack() as stack:
             rig = Rig(stack, app, target=target, on_http=on_http, timeout_s=self._timeout_s)
@@ -209,8 +223,8 @@ class _Run:
         """Feed all records. The last portion has no fault, so it shows that the connector goes on."""
         count, rng = self.kills + 1, self.rng
         portions = [
-            range(self.records * at // count, self.records * (at + 1) // count)
-            for at in range(count)
+            range(self.records * index // count, self.records * (index + 1) // count)
+            for index in range(count)
         ]
 
         def begin(numbers: range) -> None:
@@ -230,19 +244,19 @@ class _Run:
         self, rig: Rig, read: Callable[[], Iterable[int]], expected: Collection[int], guarantee: str
     ) -> ConnectorReport:
         """Wait until all has arrived or nothing changes, stop the worker, and compare."""
-        wanted, found, changed_s = set(expected), Counter[int](), time.monotonic()
-        while found.keys() != wanted and time.monotonic() - changed_s < rig.timeout_s:
+        wanted, arrived, changed_s = set(expected), Counter[int](), time.monotonic()
+        while arrived.keys() != wanted and time.monotonic() - changed_s < rig.timeout_s:
             rig.check()
             time.sleep(_READ_PAUSE_S)
-            before, found = found, Counter(read())
-            if found.keys() != before.keys():
+            before, arrived = arrived, Counter(read())
+            if arrived.keys() != before.keys():
                 changed_s = time.monotonic()
         rig.stop(rig.worker)
-        found = Counter(read())
-        repeated = {number for number, count in found.items() if count > 1}
+        arrived = Counter(read())
+        repeated = {number for number, count in arrived.items() if count > 1}
         wrong = {
-            "lost": wanted - found.keys(),
-            "not expected": found.keys() - wanted,
+            "lost": wanted - arrived.keys(),
+            "not expected": arrived.keys() - wanted,
             "repeated": repeated if guarantee == "exactly_once" else set(),
         }
         if problems := [

@@ -48,7 +48,10 @@ class Target(Protocol):
 
 
 def plan(rng: random.Random, count: int, *, has_target: bool) -> list[tuple[Fault, Moment]]:
-    """The first faults are those that most connectors get wrong, so that a short run has them."""
+    """Choose the faults of a run, in a random order.
+
+    Those that most connectors get wrong are chosen first, so that a short run has them.
+    """
     kinds: list[Fault] = ["worker", "zombie", "broker"]
     faults: list[tuple[Fault, Moment]] = [("worker", "after"), ("zombie", "before")]
     if has_target:
@@ -61,7 +64,10 @@ def plan(rng: random.Random, count: int, *, has_target: bool) -> list[tuple[Faul
 
 
 class Rig:
-    """One worker runs at a time, except beside a zombie. The next one is loaded already."""
+    """The broker and the worker processes of one check.
+
+    One worker runs at a time, except beside a zombie. The next one is loaded already.
+    """
 
     def __init__(
         self,
@@ -77,7 +83,7 @@ class Rig:
         self.not_shown: list[str] = []
         """See `ConnectorReport`."""
         self.feeding: Future[object] = Future()
-        """Its error ends every wait."""
+        """The running feed. Its error ends every wait."""
         self._stack, self._target, self._on_http = stack, target, on_http
         self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flowlog-")))
         (self._folder / "app").write_bytes(pack_app(app, _CLIENTS))
@@ -88,7 +94,7 @@ class Rig:
         self.worker = self._spare = self._new_worker()
 
     def start_worker(self) -> None:
-        """The spare becomes the worker."""
+        """Start the spare as the current worker, and load a new spare."""
         self.worker = self._spare
         self.worker.start()
         self._spare = self._new_worker()
@@ -97,7 +103,7 @@ class Rig:
             self._on_http(f"http://{self.worker.address}")
 
     def stop(self, worker: WorkerProcess) -> None:
-        """Let it end cleanly."""
+        """Stop a worker, and check that it ends cleanly."""
         worker.request_stop()
         if not _happens(lambda: worker.exit_code is not None, self.timeout_s):
             worker.end_with_stacks()
@@ -115,7 +121,7 @@ class Rig:
         worker.wait_until_stopped()
 
     def inflict(self, fault: Fault, moment: Moment) -> None:
-        """While the worker is frozen."""
+        """Cause a fault. The worker must be frozen."""
         frozen = self.worker
         if fault == "worker":
             frozen.kill()
@@ -136,7 +142,10 @@ class Rig:
             server.start()
 
     def _wait_for_successor(self, frozen: WorkerProcess, moment: Moment) -> None:
-        """Only a zombie that writes after its successor shows whether the connector fences it."""
+        """Wait until the worker that replaces the frozen one has written.
+
+        Only a zombie that writes after its successor shows whether the connector fences it.
+        """
         if moment != "before" or not frozen.last_partition:
             _happens(lambda: self.worker.heard[WROTE], SESSION_S + OVERTAKE_S)
         elif not _happens(
@@ -149,7 +158,7 @@ class Rig:
             )
 
     def wait(self, condition: Callable[[], object], what: str) -> None:
-        """Raises AssertionError after the timeout, or if the worker ends."""
+        """Wait for a condition. Raises AssertionError after the timeout, or if the worker ends."""
         if not _happens(lambda: self.check() or condition(), self.timeout_s):
             self.worker.end_with_stacks()
             raise AssertionError(f"waited {self.timeout_s:g} s for {what}")

@@ -151,7 +151,7 @@ def _error_of(call: Callable[[], object]) -> Exception | None:
 def _harmless(
     connector: object, run: Callable[[], object], footprint: Callable[[], object] | None
 ) -> Iterator[None]:
-    """Before the block, looking changes nothing. After the block, a removal leaves nothing."""
+    """Check that inspecting changes nothing, and that a removal after the block leaves nothing."""
     look = footprint or tuple
     before = deepcopy(look())
 
@@ -195,7 +195,7 @@ def _check_missed_changes(probe: _SourceProbe) -> None:
 
 
 class _SourceProbe:
-    """Starts the source anew for each read, and commits each chunk."""
+    """Reads a source without a worker. It starts the source for each read, and commits each chunk."""
 
     def __init__(
         self,
@@ -231,7 +231,10 @@ class _SourceProbe:
         self.read_until(lambda: False)
 
     def read_until(self, is_done: Callable[[], bool], *, is_resync: bool = False) -> None:
-        """Retry as a worker does: the server may still hold what the last read had open."""
+        """Read until `is_done`, or until the timeout.
+
+        Retry as a worker does: the server may still hold what the last read had open.
+        """
         end_s = time.monotonic() + self._timeout_s
         while error := _error_of(partial(self.read_once, is_done, is_resync=is_resync)):
             if not isinstance(error, ConnectionError) or time.monotonic() > end_s:
@@ -239,19 +242,25 @@ class _SourceProbe:
             time.sleep(_RETRY_S)
 
     def read_once(self, is_done: Callable[[], bool], *, is_resync: bool = False) -> None:
-        """It also returns at the timeout, and when the source does."""
+        """Start the source, and read until `is_done`, the timeout, or the source's end."""
         end_s = time.monotonic() + self._timeout_s
         with closing(self.source.read(replace(self.run(), is_resync=is_resync))) as chunks:
             for chunk in chunks:
-                values = (one.value if type(one) is Rec else one for one in chunk.records)
+                values = (
+                    record.value if type(record) is Rec else record for record in chunk.records
+                )
                 self.numbers += (
-                    self._number(x) for x in values if x is not None and x is not Tombstone
+                    self._number(value)
+                    for value in values
+                    if value is not None and value is not Tombstone
                 )
                 self.bad_count += len(chunk.bad_rows)
                 merged = self.positions | msgspec.json.decode(
                     msgspec.json.encode(dict(chunk.positions))
                 )
-                self.positions = {name: one for name, one in merged.items() if one is not None}
+                self.positions = {
+                    name: position for name, position in merged.items() if position is not None
+                }
                 if chunk.on_commit is not None:
                     chunk.on_commit()
                 if is_done() or time.monotonic() > end_s:
@@ -259,7 +268,10 @@ class _SourceProbe:
 
 
 class _SinkProbe:
-    """Opens the sink anew for each write, so that only what the target has stored counts."""
+    """Writes to a sink without a worker.
+
+    It opens the sink anew for each write, so that only what the target has stored counts.
+    """
 
     def __init__(self, sink: io.Sink, read: Callable[[], Iterable[int]], *, is_table: bool) -> None:
         self._sink, self._read = sink, read
@@ -276,29 +288,34 @@ class _SinkProbe:
 
     @property
     def expected(self) -> list[int]:
-        return [one for one in self._rows.values() if one is not None]
+        return [number for number in self._rows.values() if number is not None]
 
     def write(self, pairs: Sequence[tuple[str, int | None]], *, is_replay: bool = False) -> None:
-        """An empty batch passes one offset, as for a bad row. A replay writes that offset."""
+        """Write these keys and numbers in batches.
+
+        An empty batch passes one offset, as for a bad row. A replay writes that offset.
+        """
         size, now_ms = self._sink.info.batch_records, time.time_ns() // 1_000_000
         with self._sink.open(self.run) as writer:
             writer.stored_offsets()
-            for at in range(0, len(pairs) or 1, size):
+            for start in range(0, len(pairs) or 1, size):
                 first = (self._position or 0) + (GENERATION_SIZE - 1 if is_replay else 0)
                 rows = [
-                    io.SinkRow(key, None if one is None else Numbered(one), now_ms, offset, ())
-                    for offset, (key, one) in enumerate(pairs[at : at + size], first)
+                    io.SinkRow(
+                        key, None if number is None else Numbered(number), now_ms, offset, ()
+                    )
+                    for offset, (key, number) in enumerate(pairs[start : start + size], first)
                 ]
                 end = first + (len(rows) or 1)
                 writer.write(io.SinkBatch(0, rows, self._position, end))
                 self._position = end
-                self._rows.update(pairs[at : at + size])
+                self._rows.update(pairs[start : start + size])
 
     def write_and_check(
         self, pairs: Sequence[tuple[str, int | None]], *, is_replay: bool = False
     ) -> None:
-        """Rows that an earlier batch has stored are left out."""
-        self.write([one for one in pairs if one not in self._rows.items()], is_replay=is_replay)
+        """Write the rows that no earlier batch has stored, and check the target."""
+        self.write([pair for pair in pairs if pair not in self._rows.items()], is_replay=is_replay)
         self.check()
 
     def check(self) -> None:
@@ -309,6 +326,6 @@ class _SinkProbe:
         _compare(self._read(), self.expected, self._sink.info.guarantee)
 
 
-def _compare(found: Iterable[int], expected: Iterable[int], guarantee: str) -> None:
-    numbers = sorted(found if guarantee == "exactly_once" else set(found))
+def _compare(arrived: Iterable[int], expected: Iterable[int], guarantee: str) -> None:
+    numbers = sorted(arrived if guarantee == "exactly_once" else set(arrived))
     _require(numbers == (wanted := sorted(expected)), f"expected {wanted}, but found {numbers}")

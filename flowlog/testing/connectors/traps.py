@@ -19,7 +19,7 @@ from typing import Any, Final, Literal
 from flowlog import io
 
 Moment = Literal["before", "during", "after"]
-"""Of a sink's write, or of the commit of a source's chunk."""
+"""A moment of a sink's write, or of the commit of a source's chunk."""
 MOMENTS: Final[tuple[Moment, ...]] = "before", "during", "after"
 FROZEN: Final = "frozen"
 WROTE: Final = "wrote"
@@ -28,7 +28,7 @@ WRITES: Final = "writes"
 
 
 class Trap:
-    """Goes off once for each `arm`. `tell` sends a word to the parent process."""
+    """Freezes this process at a write, once for each `arm`. `tell` sends a word to the parent."""
 
     def __init__(self) -> None:
         self.tell: Callable[[str], object] = print
@@ -44,7 +44,7 @@ class Trap:
             self._records_left, self._armed = records, (moment, share)
 
     def begin(self, record_count: int) -> Callable[[], None]:
-        """A write begins. Returns what to call when it has succeeded."""
+        """Note that a write begins. Returns what to call when it has succeeded."""
         with self._lock:
             self._records_left -= record_count
             due = self._armed if self._records_left < 0 else None
@@ -70,11 +70,13 @@ class Trap:
 
 
 TRAP: Final = Trap()
-"""A worker has one connector."""
+"""The only trap of this process, as a worker has one connector."""
 
 
 @dataclasses.dataclass(frozen=True)
 class TrappedSource:
+    """Wraps a source, so that `TRAP` can freeze the process around the commit of a chunk."""
+
     source: io.Source[Any, Any]
 
     @property
@@ -98,6 +100,8 @@ def _call_both(first: Callable[[], None], second: Callable[[], None] | None) -> 
 
 @dataclasses.dataclass(frozen=True)
 class TrappedSink:
+    """Wraps a sink, so that `TRAP` can freeze the process around a write."""
+
     sink: io.Sink
 
     @property
@@ -112,6 +116,8 @@ class TrappedSink:
 
 @dataclasses.dataclass(frozen=True)
 class _TrappedWriter:
+    """The writer of a `TrappedSink`, which reports each write to `TRAP`."""
+
     writer: io.SinkWriter
 
     def stored_offsets(self) -> Mapping[int, int] | None:

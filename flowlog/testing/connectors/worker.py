@@ -33,13 +33,13 @@ _STACKS_S: Final = 5.0
 
 
 class WorkerProcess:
-    """The parent's side. `heard` counts the words that the child has said."""
+    """Controls a worker's process from the parent. `heard` counts the words that the child has sent."""
 
     def __init__(self, app_file: Path, bootstrap: str, state_dir: Path, *, http: bool) -> None:
         self.heard = Counter[str]()
         self.address = ""
         self.last_partition = ""
-        """That of the last write that its sink has begun."""
+        """The partition of the last write that its sink has begun."""
         self.lines: deque[str] = deque(maxlen=_LINES_KEPT)
         command = python_command("-c", _CHILD, app_file, bootstrap, state_dir, "1" * http)
         self._process = ChildProcess(command, output=self._hear, errors=self.lines.append)
@@ -56,11 +56,11 @@ class WorkerProcess:
         self._say(_START)
 
     def arm(self, moment: Moment, records: int, share: float) -> None:
-        """See `Trap.arm`."""
+        """Set the child's trap; see `Trap.arm`."""
         self._say(f"{moment} {records} {share}")
 
     def wait_until_stopped(self) -> None:
-        """After it has said that it freezes. A signal to go on must not come before that."""
+        """Wait until a child that has announced its freeze has stopped. Only then may it be resumed."""
         os.waitpid(self._process.pid, os.WUNTRACED)
 
     def resume(self) -> None:
@@ -75,7 +75,7 @@ class WorkerProcess:
         self._process.finish(kill_after_s=_STACKS_S)
 
     def kill(self) -> None:
-        """Safe to call twice. Afterwards `lines` is complete."""
+        """Kill the process, if it still runs. Afterwards `lines` is complete."""
         self._process.finish(kill_after_s=0)
 
     def _say(self, line: str) -> None:
@@ -90,7 +90,7 @@ class WorkerProcess:
 
 
 def work() -> None:
-    """The child's side."""
+    """Run the child process: load the app, wait for the order to start, and work."""
     app_file, bootstrap, state_dir, http = sys.argv[1:]
     faulthandler.register(signal.SIGUSR1, chain=True)  # Then the signal ends the process.
     output = os.dup(1)
