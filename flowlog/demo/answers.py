@@ -35,7 +35,7 @@ class Board:
 
     @property
     def departures(self) -> int:
-        """How many the app has counted."""
+        """How many departures the app has counted."""
         return sum(self.airports.values())
 
     @property
@@ -73,8 +73,12 @@ class BatchAnswers:
 
     def worst_routes(self, day: str) -> list[RouteDay]:
         """The day's routes with the greatest mean delays, the worst first."""
-        busy = [r for r in self.route_days[day].values() if r.departures >= FEWEST_DEPARTURES]
-        return sorted(busy, key=lambda r: (-r.mean_minutes, r.route))[:WORST_COUNT]
+        busy = [
+            total
+            for total in self.route_days[day].values()
+            if total.departures >= FEWEST_DEPARTURES
+        ]
+        return sorted(busy, key=lambda total: (-total.mean_minutes, total.route))[:WORST_COUNT]
 
 
 def answer(flights: Iterable[Flight]) -> BatchAnswers:

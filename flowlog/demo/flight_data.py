@@ -121,7 +121,10 @@ def _read(month: str | None) -> Iterator[Flight]:
 
 
 def _flight_of_year(row: Mapping[str, str]) -> Flight:
-    """`time_hour` is the hour of the scheduled departure in UTC; no delay: cancelled."""
+    """Read a row of the year's table.
+
+    `time_hour` is the hour of the scheduled departure in UTC. A cancelled flight has no delay.
+    """
     hour = datetime.fromisoformat(row["time_hour"])
     return Flight(
         scheduled=hour + timedelta(minutes=int(row["minute"])),

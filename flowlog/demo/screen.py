@@ -155,7 +155,7 @@ LINE_EVERY_S: Final = 2.0
 
 
 class Display:
-    """A context manager; `show` may be called as often as one likes."""
+    """Shows the board on a console, as a context manager. `show` may be called at any rate."""
 
     def __init__(self, console: Console) -> None:
         self._console = console

@@ -96,7 +96,7 @@ class Queries:
     """Queries a worker's tables. Methods return None while it is unavailable (503, restart)."""
 
     def __init__(self, http: str, access: HttpSettings | None = None) -> None:
-        """`http` is HOST:PORT, with or without a scheme."""
+        """Query the worker at `http`, which is HOST:PORT with or without a scheme."""
         self._access = access or HttpSettings()
         self._address = http
 
@@ -149,8 +149,10 @@ class Queries:
 
     def _get(self, url: str) -> dict[str, Any] | None:
         try:
-            with open_request(self._access, self._address, "GET", url, timeout_s=TIMEOUT_S) as got:
-                status, body = got.status, got.read()
+            with open_request(
+                self._access, self._address, "GET", url, timeout_s=TIMEOUT_S
+            ) as response:
+                status, body = response.status, response.read()
         except OSError:
             return None
         if status in (404, 503):  # no such key yet, or not ready
@@ -216,7 +218,7 @@ def run(bootstrap: str, queries: Queries, *, seconds: float | None, speed: float
 
     Args:
         bootstrap: the broker, HOST:PORT.
-        http: the worker's HTTP server, HOST:PORT.
+        queries: the client of the worker's HTTP server.
         seconds: stop publishing after that long; None: at the end of the month.
         speed: how many times faster than real time; None: a day in a second.
 
@@ -319,12 +321,12 @@ def wait_for(exists: Callable[[], bool], what: str, say: Callable[[str], None]) 
         FlowlogError: TIMED_OUT; it is still false after `WAIT_S`.
     """
     started_s = time.monotonic()
-    has_said = False
+    has_announced = False
     while not exists():
         waited_s = time.monotonic() - started_s
         if waited_s >= WAIT_S:
             raise FlowlogError(f"waited {WAIT_S:.0f} s for {what}", code="TIMED_OUT")
-        if waited_s >= PROGRESS_INTERVAL_S and not has_said:
+        if waited_s >= PROGRESS_INTERVAL_S and not has_announced:
             say(f"waiting for {what}")
-            has_said = True
+            has_announced = True
         time.sleep(TURN_S)
