@@ -80,11 +80,9 @@ class _Waiting:
 
     def __init__(self, admin: Admin, sleep: Callable[[float], None]) -> None:
         self.settings, self.clock, self._admin = admin.settings, self, admin
-        self.now_ms, self.monotonic_s, self.sleep = (
-            admin.clock.now_ms,
-            admin.clock.monotonic_s,
-            sleep,
-        )
+        self.now_ms = admin.clock.now_ms
+        self.monotonic_s = admin.clock.monotonic_s
+        self.sleep = sleep
 
     def __getattr__(self, name: str) -> Any:
         self.sleep(REQUEST_S)

@@ -292,8 +292,9 @@ class WorkerSimulation:
         self.cluster.expire()
         for name, logs in self.cluster.topics.items():
             is_compacted = self.cluster.settings[name].get("cleanup.policy") == "compact"
-            for log in logs if is_compacted and name.endswith("-changelog") else ():
-                log.compact(deletes_before=log.end_offset)
+            if is_compacted and name.endswith("-changelog"):
+                for log in logs:
+                    log.compact(deletes_before=log.end_offset)
 
     def settle(self, quiet_s: float | None = None) -> None:
         """Run until all input is processed, and nothing has been written for `quiet_s`.

@@ -346,7 +346,8 @@ class Join(Plan):
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
-        left, right = self.left.columns, self.right.columns if self.has_pairs else ()
+        left = self.left.columns
+        right = self.right.columns if self.has_pairs else ()
         return (
             *(map(or_null, left) if self.how == "outer" else left),
             *(map(or_null, right) if self.how in ("left", "outer") else right),

@@ -80,8 +80,10 @@ class Value:
         """The value as text for a report; with its time and headers if `in_full`."""
         text = shortened(repr(self.decoded), SHOWN_CHARACTERS)
         if in_full:
-            text += f" at {self.timestamp_ms}" * (self.timestamp_ms is not None)
-            text += f" with headers {list(self.headers)}" * bool(self.headers)
+            if self.timestamp_ms is not None:
+                text += f" at {self.timestamp_ms}"
+            if self.headers:
+                text += f" with headers {list(self.headers)}"
         return text
 
 
@@ -174,9 +176,8 @@ def _topics_of_updates(topology: Topology) -> set[str]:
     pending: list[Node] = [node for _, node in topology.stores() if _emits_updates(node)]
     seen = set(pending)
     while pending:
-        pending += (
-            new := {child for child in pending.pop().children if not child.keeps_versions} - seen
-        )
+        new = {child for child in pending.pop().children if not child.keeps_versions} - seen
+        pending += new
         seen |= new
     return {node.topic.name for node in seen if isinstance(node, SinkNode)}
 

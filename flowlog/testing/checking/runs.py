@@ -105,8 +105,9 @@ class Runs:
         try:
             with closing(simulation):
                 self._drive(simulation, clock, kind)
-                for session in simulation.sessions() if kind == "undisturbed" else ():
-                    self.out_of_order |= session.out_of_order
+                if kind == "undisturbed":
+                    for session in simulation.sessions():
+                        self.out_of_order |= session.out_of_order
                 return results_of(simulation, self._app.topology())
         finally:
             self.variables.switch(None)

@@ -201,7 +201,9 @@ class Builder:
                 * isinstance(plan, Join),
                 node=plan.origin,
             )
-        self.bounds[store] = bound + f"; it grows with every record of {names}" * bool(names)
+        if names:
+            bound += f"; it grows with every record of {names}"
+        self.bounds[store] = bound
 
     def records(
         self,

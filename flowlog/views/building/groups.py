@@ -108,7 +108,9 @@ def add_groups(
     grouped.guard(builder, fold)
     has_values = ready.sorted_columns or any(map(keeps_values, calls))
     bound = "a row for each group" if plan.groups else "one row"
-    builder.keeps(fold, bound + ", with its distinct values" * bool(has_values), plan)
+    if has_values:
+        bound += ", with its distinct values"
+    builder.keeps(fold, bound, plan)
     return fold
 
 
@@ -156,10 +158,8 @@ def _group_changes(
 
     A table's rows go to their groups as they are, as after `table.by`.
     """
-    key, groups = (
-        TableKey([column.type for column, _ in plan.groups]),
-        [expr for _, expr in plan.groups],
-    )
+    key = TableKey([column.type for column, _ in plan.groups])
+    groups = [expr for _, expr in plan.groups]
     serde, table = key.serde(key_names), rows.node
     if (
         rows.form == "table"

@@ -78,10 +78,8 @@ class TableKey:
 
     def reader(self) -> Callable[[bytes], tuple[Any, ...]]:
         """The function from an encoded key to its values. Decimals get their scale back."""
-        decode, reads = (
-            self.serde().decode,
-            [whole_value(python_type(kind)).read for kind in self.types],
-        )
+        decode = self.serde().decode
+        reads = [whole_value(python_type(kind)).read for kind in self.types]
         if len(reads) != 1:
             return lambda key: tuple(
                 read(value) for read, value in zip(reads, decode(key), strict=False)

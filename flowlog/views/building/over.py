@@ -26,7 +26,9 @@ from .whole_times import with_whole_times
 
 @build.register
 def _(plan: Over, builder: Builder) -> Rows:
-    rows, source, size = _sorted(plan, builder), TupleInput(plan.input.columns), plan.frame.size
+    rows = _sorted(plan, builder)
+    source = TupleInput(plan.input.columns)
+    size = plan.frame.size
     if plan.frame.kind == "range":
         rows = with_whole_times(rows, [plan.order[0].expr])
     parent = rows.node

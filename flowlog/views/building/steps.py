@@ -110,10 +110,8 @@ def _(plan: Join, builder: Builder) -> Rows:
     sides = [
         builder.changes(rows_of(side_plan, builder), side_plan.columns) for side_plan in plan.inputs
     ]
-    name, inputs = (
-        builder.name("join"),
-        [TupleInput(side_plan.columns) for side_plan in plan.inputs],
-    )
+    name = builder.name("join")
+    inputs = [TupleInput(side_plan.columns) for side_plan in plan.inputs]
     left, right = (
         keyed_by(
             sides[index],

@@ -84,12 +84,11 @@ def _fields(query: Query, declared: Any) -> list[DeclaredColumn]:
     required = {
         field.stored_name.lower() for field in describe(declared).fields if not field.has_default
     }
-    for name in [
-        *(column for column in names if column not in fields),
-        *sorted(required - {*names}),
-    ]:
+    unmatched = [name for name in names if name not in fields]
+    unmatched += sorted(required - set(names))
+    if unmatched:
         raise UnsupportedSqlError(
-            f"only one of the select list and {type_name(declared)} has {name}",
+            f"only one of the select list and {type_name(declared)} has {unmatched[0]}",
             hint="name each column like its field, with AS",
         )
     return [fields[name] for name in names]

@@ -116,7 +116,8 @@ def _fold(plan: Windows, builder: Builder) -> _Folded:
     if isinstance(plan.shape, Sessions):
         rows = with_whole_times(rows, [plan.shape.time])
     grouped = group_records(builder, plan.by_groups, rows, name, ())
-    calls, [source] = grouped.rows.read(call for _, call in plan.aggregates), grouped.rows.inputs
+    calls = grouped.rows.read(call for _, call in plan.aggregates)
+    [source] = grouped.rows.inputs
     aggregates = plan_aggregates(calls, source, table="aggregated values")
     emit = ON_UPDATE if plan.is_open else ON_CLOSE
     options = TableOptions(
@@ -135,7 +136,9 @@ def _fold(plan: Windows, builder: Builder) -> _Folded:
     }
     values |= {ref(column): _edge(column, ms) for column, ms in plan.edges}
     inputs = TupleInput(keys), aggregates.output, TupleInput([_START], is_bare=True)
-    read, encode, shows_keys = grouped.read_key, grouped.key_serde.encode, refs(keys) & plan.refs
+    read = grouped.read_key
+    encode = grouped.key_serde.encode
+    shows_keys = refs(keys) & plan.refs
     keys_of = (lambda key: read(encode(key))) if shows_keys else (lambda _: ())
     return _Folded(Rows(fold, "records", inputs, values), grouped.key_serde, keys_of)
 

@@ -72,7 +72,9 @@ def final_truth(condition: Expr) -> bool | None:
     """The value at which a condition settles as time passes, apart from NULL; None if unknown."""
     if is_call(condition, "and", "or"):
         parts, decides = set(map(final_truth, condition.args)), condition.name == "or"
-        return decides if decides in parts else None if None in parts else not decides
+        if decides in parts:
+            return decides
+        return None if None in parts else not decides
     if is_call(condition, "not"):
         return None if (inner := final_truth(condition.args[0])) is None else not inner
     if is_call(condition, "in"):

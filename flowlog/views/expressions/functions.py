@@ -231,9 +231,11 @@ def call(name: str, *args: Expr) -> Expr:
         unit = times.unit_named(fixed(args[0], f"the unit of {name}"))
         if name == "date_part" and unit not in (*times.PARTS, *times.CLOCK_PARTS, "epoch"):
             raise UnsupportedSqlError(f"views cannot extract {unit}")
-        name, args = (
-            (unit, args[1:]) if name == "date_part" else (name, (constant(unit), *args[1:]))
-        )
+        if name == "date_part":
+            name = unit
+            args = args[1:]
+        else:
+            args = (constant(unit), *args[1:])
     if name == "strftime" and args and args[0].type.kind == "varchar":
         args = args[::-1]
     if not is_built_in(name):

@@ -238,11 +238,8 @@ class _Binder:
                     self.bind(node.args[name]) if node.args.get(name) else constant(default)
                     for name, default in defaults.items()
                 )
-                step = (
-                    _cast(step, SqlType("interval"), or_null=False)
-                    if is_text_literal(step)
-                    else step
-                )
+                if is_text_literal(step):
+                    step = _cast(step, SqlType("interval"), or_null=False)
                 return lists.series(
                     start, end, step, is_exclusive=bool(node.args.get("is_end_exclusive"))
                 )
@@ -265,10 +262,8 @@ class _Binder:
         elif (
             kind == "Anonymous" and node.name.lower() == "date_part" and len(node.expressions) == 2
         ):
-            part, age = (
-                node.expressions[0].is_string and node.expressions[0].name,
-                node.expressions[1],
-            )
+            part = node.expressions[0].is_string and node.expressions[0].name
+            age = node.expressions[1]
         else:
             return None
         is_age = _class_of(age) == "Anonymous" and age.name.lower() == "age"
@@ -332,7 +327,8 @@ class _Binder:
                 return self._case(node)
             case "Cast" | "TryCast":
                 value, target = parts_of(node, "this to")
-                inner, to = value.unnest() if _class_of(value) == "Paren" else value, _type(target)
+                inner = value.unnest() if _class_of(value) == "Paren" else value
+                to = _type(target)
                 if _class_of(inner) == "JSONExtract" and (to.is_integer or to.kind == "double"):
                     return cast(self._json_field(inner, [], to), to, or_null=kind == "TryCast")
                 return _cast(self.bind(value), to, or_null=kind == "TryCast")
@@ -402,7 +398,9 @@ class _Binder:
         args: list[Expr] = []
         for branch in node.args["ifs"]:
             test, result = self._args(branch, "this true")
-            args += test if node.this is None else call("=", self.bind(node.this), test), result
+            if node.this is not None:
+                test = call("=", self.bind(node.this), test)
+            args += [test, result]
         default = node.args.get("default")
         return call("case", *args, *([] if default is None else [self.bind(default)]))
 

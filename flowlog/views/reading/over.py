@@ -62,7 +62,8 @@ def read_over(select: Select, node: Node) -> Expr:
 
     partition = tuple(map(bind, node.args.get("partition_by") or ()))
     window = _Window(select, node, partition, tuple(select.sort_keys(node.args["order"], bind)))
-    function, skips_nulls = _without_null_rule(node.this), isinstance(node.this, exp.IgnoreNulls)
+    function = _without_null_rule(node.this)
+    skips_nulls = isinstance(node.this, exp.IgnoreNulls)
     if isinstance(function, _RANKS):
         return window.rank(function)
     if isinstance(function, _SHIFTS):
@@ -130,7 +131,8 @@ class _Window:
         given = function.args.get("offset")
         offset = 1 if given is None else self._number(given)
         offset = -offset if isinstance(function, exp.Lag) else offset
-        name, args = "lag" if offset < 0 else "lead", self._value_and_default(function)
+        name = "lag" if offset < 0 else "lead"
+        args = self._value_and_default(function)
         if not (skips_nulls and offset):
             call = _picking(name, Pick(1), args)
             in_time = Frame("lag", -offset) if offset < 0 else None

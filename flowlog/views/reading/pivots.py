@@ -28,7 +28,8 @@ def read_pivot(reader: Reader, node: Node, rows: Relation, scope: Scope) -> Quer
         tests, totals = node.args.get("fields") or [], node.expressions
     else:
         check_parts(node, "this expressions using group with_")
-        tests, totals = node.expressions, node.args.get("using") or [exp.Count(this=exp.Star())]
+        tests = node.expressions
+        totals = node.args.get("using") or [exp.Count(this=exp.Star())]
     if len(tests) != 1 or not (isinstance(test := tests[0], exp.In) and test.expressions):
         raise refusal(node, "a view's columns are fixed: pivot on one column, with IN ('a', 'b')")
     if len(totals) > 1 and not all(isinstance(total, exp.Alias) for total in totals):

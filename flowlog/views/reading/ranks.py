@@ -55,7 +55,8 @@ def _written_out(node: Node, named: Sequence[Node]) -> Node:
     ]
     if len(places) != 1:
         raise refusal(node, f"declare it once, as in WINDOW {node.alias} AS (PARTITION BY ...)")
-    window, whole = _written_out(named[places[0]], named[: places[0]]).copy(), node.copy()
+    window = _written_out(named[places[0]], named[: places[0]]).copy()
+    whole = node.copy()
     whole.set("alias", None)
     for part in "partition_by", "order", "spec":
         if given := window.args.get(part):
@@ -79,7 +80,8 @@ def limited(select: Select, plan: Plan, node: Node, order: Sequence[SortKey]) ->
     # Of a stream, one would expect the first records, which its partitions do not agree on.
     if limit is None or not (order or (is_any_rows and not plan.streams)):
         raise refusal(limit or offset, "a view needs both ORDER BY and LIMIT, to know its rows")
-    size, skipped = count_in(limit), 0 if offset is None else count_in(offset)
+    size = count_in(limit)
+    skipped = 0 if offset is None else count_in(offset)
     if not size:
         return filtered(plan, [constant(False)])
     rank = _new_rank(select) if skipped else None

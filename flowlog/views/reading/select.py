@@ -80,10 +80,8 @@ class Select:
         where = self._conditions("where", "rows")
         self._sets = self._group_by()
         self._groups = list(dict.fromkeys(key for key_set in self._sets for key in key_set))
-        having, qualify = (
-            self._conditions("having", "having"),
-            self._conditions("qualify", "groups"),
-        )
+        having = self._conditions("having", "having")
+        qualify = self._conditions("qualify", "groups")
         distinct_on, order = self._distinct_on(), self._order_by()
         values = [selected.value for selected in self._items]
 
@@ -98,19 +96,15 @@ class Select:
         plan = self._added(plan, self._window_additions(), lift)
         plan = filtered(plan, map(lift, qualify))
         plan = plan if is_early else self._unnested(plan, lift)
-        values, order = (
-            list(map(lift, values)),
-            [replace(key, expr=lift(key.expr)) for key in order],
-        )
+        values = list(map(lift, values))
+        order = [replace(key, expr=lift(key.expr)) for key in order]
         if distinct_on:
             plan = Top(plan, tuple(map(lift, distinct_on)), tuple(order), 1, origin=self._node)
         elif self._node.args.get("distinct") and isinstance(self._node, exp.Select):
             distinct, columns = self._aggregate(plan, list(dict.fromkeys(values)), [])
             plan, lift = distinct, self._lift(columns, plan.refs - distinct.refs, "SELECT DISTINCT")
-            values, order = (
-                list(map(lift, values)),
-                [replace(key, expr=lift(key.expr)) for key in order],
-            )
+            values = list(map(lift, values))
+            order = [replace(key, expr=lift(key.expr)) for key in order]
         plan = ranks.limited(self, plan, self._node, order)
         names = distinct_names(selected.name for selected in self._items)
         result = projected(plan, map(self.reader.namer.output, values, names))
@@ -302,7 +296,8 @@ class Select:
         is_early = ref(column) in refs(self._groups)
         additions = [*self._subqueries("groups"), *self._window_additions()]
         before = [*early, *self._read_by(self._subqueries("rows"), self._source)]
-        before += [] if is_early else [*late, *self._read_by(additions, self._source)]
+        if not is_early:
+            before += [*late, *self._read_by(additions, self._source)]
         is_shown = ref(column) in refs(selected.value for selected in self._items)
         if ref(column) in refs(before) or not is_shown or (is_early and self._needs_groups(items)):
             raise refusal(self._node, _UNNEST_IN_FROM)

@@ -133,12 +133,16 @@ def _name(item: Node) -> str:
 
 def _entries(item: Node, query: Query) -> tuple[Entry, ...]:
     """The names of a list's only column. The alias of the table also stands for it."""
-    alias, table, [column] = item.args.get("alias"), item.alias or _name(item), query.columns
+    alias = item.args.get("alias")
+    table = item.alias or _name(item)
+    [column] = query.columns
     if alias is not None and alias.columns:
         return (Entry(table, renamed(query, alias).names[0], column),)
     shown, other = (table, "unnest") if _name(item) == "unnest" else (_name(item), table)
-    second = [Entry(table, other, column, in_star=False, is_fallback=True)] * (shown != other)
-    return Entry(table, shown, column), *second
+    if shown == other:
+        return (Entry(table, shown, column),)
+    fallback = Entry(table, other, column, in_star=False, is_fallback=True)
+    return Entry(table, shown, column), fallback
 
 
 def _few_values(reader: Reader, node: Node) -> list[Expr]:

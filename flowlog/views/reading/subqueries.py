@@ -95,7 +95,9 @@ def read_filter(select: Select, node: Node, clause: Clause) -> bool:
         return False
     is_negated ^= _is_all(node)
     test = _test(select, node, clause, null_is_false=not is_negated)
-    rows, match, unknown = test.rows, test.match, test.unknown if is_negated else None
+    rows = test.rows
+    match = test.match
+    unknown = test.unknown if is_negated else None
     if match is not None and unknown and (rows.outer_refs or rows.most_rows <= FEW_ROWS):
         match, unknown = call("or", match, call("is null", match)), None
     rows = reusable(rows, select.reader.namer) if unknown else rows
@@ -153,7 +155,8 @@ def _as_total(query: Query, namer: Namer) -> Project:
 
 def _test_value(select: Select, node: Node, clause: Clause) -> Expr:
     test, namer = _test(select, node, clause), select.reader.namer
-    rows, match = test.rows if test.unknown is None else reusable(test.rows, namer), test.match
+    rows = test.rows if test.unknown is None else reusable(test.rows, namer)
+    match = test.match
     count = namer.output(aggregate("count"))
     has_match = namer.output(call(">", count[0], constant(0)))
 

@@ -45,7 +45,8 @@ def with_empty_totals_excused(plan: Plan, view: str) -> Plan:
 
 def empty_row_of(query: Query) -> tuple[tuple[str, Any], ...]:
     """The columns that come only from totals, with their values before any input."""
-    values, named = _empty_values(query.plan), zip(query.names, query.columns, strict=True)
+    values = _empty_values(query.plan)
+    named = zip(query.names, query.columns, strict=True)
     return tuple(
         (name, values[ref(column)].value) for name, column in named if ref(column) in values
     )
@@ -101,8 +102,9 @@ def _empty_values(plan: Plan) -> dict[Ref, Constant]:
         for child in plan.inputs
         for column_ref, value in _empty_values(child).items()
     }
-    for column, expr in plan.outputs if values and isinstance(plan, Mapped) else ():
-        if expr.columns() and is_constant(known := inlined(expr, values)):
-            with suppress(SqlValueError):
-                values[ref(column)] = Constant(value_of(known), column.type)
+    if values and isinstance(plan, Mapped):
+        for column, expr in plan.outputs:
+            if expr.columns() and is_constant(known := inlined(expr, values)):
+                with suppress(SqlValueError):
+                    values[ref(column)] = Constant(value_of(known), column.type)
     return {column_ref: value for column_ref, value in values.items() if column_ref in plan.refs}

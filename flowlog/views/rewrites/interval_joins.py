@@ -18,16 +18,23 @@ def as_interval_join(plan: Join, timing: Timing) -> IntervalJoin | None:
     Only an inner join tests its conditions again, so only its bounds may be too wide.
     """
     is_exact = plan.how != "inner"
-    lowers, uppers, rest, fine = [], [], [], set[Ref]()
+    lowers: list[int] = []
+    uppers: list[int] = []
+    rest: list[Expr] = []
+    fine: set[Ref] = set()
     for condition in (*plan.conditions, *(call("=", *pair) for pair in plan.equal)):
         if (distance := _distance(condition, plan)) is None:
-            rest += [condition] if condition in plan.conditions else []
+            if condition in plan.conditions:
+                rest.append(condition)
             continue
         name, ms, columns = distance
         is_strict = name in ("<", ">") and (is_exact or not columns)
-        lowers += [ms + is_strict] if "<" not in name else []
-        uppers += [ms - is_strict] if ">" not in name else []
-        rest += [condition] if columns and not is_exact and condition in plan.conditions else []
+        if "<" not in name:
+            lowers.append(ms + is_strict)
+        if ">" not in name:
+            uppers.append(ms - is_strict)
+        if columns and not is_exact and condition in plan.conditions:
+            rest.append(condition)
         fine |= columns
     if not (lowers and uppers):
         return None

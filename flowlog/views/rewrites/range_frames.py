@@ -24,19 +24,16 @@ def with_range_frames_joined(plan: Plan, namer: Namer) -> Plan:
         return plan
     if not (ranged := [over_call for over_call in plan.calls if _has_length(over_call)]):
         return plan
-    rows, others = (
-        reusable(plan.input, namer),
-        tuple(over_call for over_call in plan.calls if over_call not in ranged),
-    )
+    rows = reusable(plan.input, namer)
+    others = tuple(over_call for over_call in plan.calls if over_call not in ranged)
     whole = replace(plan, input=rows, calls=others) if others else rows
     for span in dict.fromkeys(over_call.span for over_call in ranged if over_call.span):
         keys = tuple(map(namer.output, (*plan.partition, plan.order[0].expr)))
         inside = _is_in_frame(keys[-1][0], plan.order[0], span)
         pairs = Join(Aggregate(rows, keys), rows, "inner", (inside,), origin=plan.origin)
         equal = tuple(pair[::-1] for pair in _equal(keys[:-1]))
-        if (
-            frames := replace(pairs, equal=equal) if equal else on_one_key(pairs, [inside])
-        ) is None:
+        frames = replace(pairs, equal=equal) if equal else on_one_key(pairs, [inside])
+        if frames is None:
             return plan
         results = tuple(
             (over_call.column, over_call.call) for over_call in ranged if over_call.span == span

@@ -75,14 +75,13 @@ def with_times(plan: Plan, timing: Timing, shown: Sequence[Column]) -> Plan:
     if timing != Timing() and not any(
         isinstance(node, Windows | TimeJoin | Over) for node in nodes
     ):
-        for over in (
-            node for node in nodes if isinstance(node, TableOver) and node.input.only_grows
-        ):
-            raise UnsupportedSqlError(
-                "this OVER does not go by event time, so grace= has no effect",
-                hint=f"leave it out, for a table of all records. {_OVER_IN_TIME}; {_DECLARE_TIME}",
-                node=over.origin,
-            )
+        for node in nodes:
+            if isinstance(node, TableOver) and node.input.only_grows:
+                raise UnsupportedSqlError(
+                    "this OVER does not go by event time, so grace= has no effect",
+                    hint=f"leave it out, for a table of all records. {_OVER_IN_TIME}; {_DECLARE_TIME}",
+                    node=node.origin,
+                )
         raise UnsupportedSqlError(
             "nothing in it goes by event time, so grace=, late= and idle_close= have no effect",
             hint=f"leave them out, or group by time_bucket() of the event time; {_DECLARE_TIME}."

@@ -39,10 +39,8 @@ def _rewritten(plan: Plan, needed: Set[Ref], *, is_guarded: bool) -> Plan:
         return plan.map_inputs(lambda child: _rewritten(child, child.refs, is_guarded=False))
     if isinstance(plan, Join) and not (is_guarded and any(map(can_fail, plan.conditions))):
         plan = _as_filter(plan, needed) or plan
-    read, is_guarded = (
-        needed | refs(plan.expressions),
-        is_guarded or isinstance(plan, Filter | Join),
-    )
+    read = needed | refs(plan.expressions)
+    is_guarded = is_guarded or isinstance(plan, Filter | Join)
     return plan.map_inputs(
         lambda child: _rewritten(child, read & child.refs, is_guarded=is_guarded)
     )
@@ -51,10 +49,8 @@ def _rewritten(plan: Plan, needed: Set[Ref], *, is_guarded: bool) -> Plan:
 def _as_filter(join: Join, needed: Set[Ref]) -> TotalFilter | None:
     if (join.how, join.equal, len(join.conditions)) != ("inner", ONE_KEY, 1):
         return None
-    [condition], (total, rows) = (
-        join.conditions,
-        sorted(join.inputs, key=lambda side: side.most_rows),
-    )
+    [condition] = join.conditions
+    total, rows = sorted(join.inputs, key=lambda side: side.most_rows)
     if not (total.most_rows == 1 < rows.most_rows and total.refs.isdisjoint(needed)):
         return None
     if not is_call(condition, "<", "<=", ">", ">="):

@@ -114,7 +114,8 @@ def _equates_columns(condition: Expr) -> bool:
 
 def _looked_up(join: Join, rows: Sequence[Row], namer: Namer) -> Plan:
     """Restate a join with constant rows as filters and CASE expressions over its left side."""
-    left, conditions = join.left, [part for test in join.conditions for part in conjuncts(test)]
+    left = join.left
+    conditions = [part for test in join.conditions for part in conjuncts(test)]
     if join.how == "inner":  # The joins of the left side may need their equalities.
         left = filtered(left, [test for test in conditions if refs([test]) <= left.refs])
         conditions = [test for test in conditions if not refs([test]) <= left.refs]
