@@ -106,6 +106,7 @@ class StreamTime:
         self._history: list[_Reached] = []
         self._last_input_s = self._resumed_s = -inf
         """When the last input was written, and the first after a pause of all producers."""
+        self._writable_s = -inf
 
     def without(self, topics: Collection[str], now_ms: int) -> StreamTime:
         """A stream time that ignores these topics; it advances along with this one."""
@@ -131,6 +132,11 @@ class StreamTime:
         for one in self, *self._parts:
             one._last_input_s = one._resumed_s = now_s
             one._note_latest(now_s)
+
+    def note_outage(self, writable_s: float) -> None:
+        """A broker is or was away, so a silent partition's producers may hold records until then."""
+        for time in self, *self._parts:
+            time._writable_s = max(time._writable_s, writable_s)
 
     def begin_batch(self, topic: str, written_s: float) -> None:
         """Messages that were written by this time have been taken, and are about to be processed."""
@@ -172,9 +178,11 @@ class StreamTime:
 
     def _count_due(self, history: list[_Reached], besides: InputClock | None = None) -> int:
         """How many of these entries time may follow, past the silent partitions."""
+        silent_s = self.silent_s(besides)
         if self.is_hurried:
-            return bisect_right(history, self.silent_s(besides), key=_written_s_of)
-        if not (count := bisect_right(history, self.silent_s(besides), key=_due_s_of)):
+            return bisect_right(history, silent_s, key=_written_s_of)
+        count = bisect_right(history, silent_s, key=_due_s_of)
+        if not count or silent_s < self._writable_s:
             return 0
         wake_s = min(self._timing.wake_s, self._timing.wait_s)
         written_by_s = self._passable_s(besides) - wake_s

@@ -277,8 +277,19 @@ class Intake:
                 progress.awaits_producers = failover is not None and failover.awaits_producers(
                     now_s
                 )
-                if failover is not None and progress.wait_s and not progress.is_silent:
+                if failover is None or not progress.wait_s:
+                    continue
+                if not progress.is_silent:
                     progress.producers.writable_s = failover.writable_s
+                if failover.writable_s > now_s:
+                    self._note_outage(owners[part], failover.writable_s)
+
+    def _note_outage(self, owner: Task, writable_s: float) -> None:
+        """Tell a partition's task, and those that may get its records through a repartition topic."""
+        for task in self._tasks.running.values():
+            progress = task.progress
+            if progress.time is not None and (task is owner or progress.upstream.writers):
+                progress.time.note_outage(writable_s)
 
     def _follow_leader(
         self, part: TopicPart, view: LeaderView, wait_s: float, now_s: float

@@ -66,3 +66,8 @@ def test_a_planted_bug_is_found(name):
 @pytest.mark.thorough
 def test_a_frozen_worker_goes_on_if_its_successor_has_died_within_a_commit():
     assert not lagging.problem(1724)
+
+
+@pytest.mark.thorough
+def test_time_does_not_pass_a_silent_partition_while_its_producer_connects_again():
+    assert not lagging.problem(1868)
