@@ -9,7 +9,7 @@ from flowlog.streams.ports import Work
 
 
 class WorkThread:
-    """A `Background` that starts at once."""
+    """A `Background` in a thread of its own, which starts at once."""
 
     def __init__(self, name: str, work: Work) -> None:
         self._woken = threading.Event()

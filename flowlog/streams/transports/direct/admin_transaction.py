@@ -23,7 +23,7 @@ _QUEUE_BYTES: Final = 8 << 20
 
 
 class BatchTransaction:
-    """See `AdminTransaction`."""
+    """An `AdminTransaction` that writes whole batches with the direct client."""
 
     def __init__(self, producer: TransactionalProducer, group: str) -> None:
         self._producer, self._group = producer, group
@@ -41,7 +41,9 @@ class BatchTransaction:
         for batches in self._topics.values():
             batches.hand_over()
         _finish(self._producer.flush)
-        if entries := [OffsetEntry(p.topic, p.number, *one, -1) for p, one in offsets.items()]:
+        if entries := [
+            OffsetEntry(part.topic, part.number, *commit, -1) for part, commit in offsets.items()
+        ]:
             _finish(
                 lambda end: self._producer.send_offsets(entries, (self._group, "", -1, None), end)
             )
@@ -73,7 +75,10 @@ class BatchTransaction:
 
 @contextmanager
 def batch_transaction(settings: ClientSettings, app: str) -> Iterator[BatchTransaction]:
-    """Like `upgrade_transaction.transaction`, with the same transactional id."""
+    """Begin a `BatchTransaction`, which is aborted unless the block commits it.
+
+    It has the same transactional id as `upgrade_transaction.transaction`.
+    """
     with closing(Brokers(settings, timeout_s=settings.timeout_s)) as brokers:
         producer = TransactionalProducer(
             brokers,

@@ -54,9 +54,12 @@ from .sender import end_transaction_of
 log: Final = logging.getLogger("flowlog.streams.group")
 
 GATHER_S: Final = 0.05
-"""The longest wait for a leader that should answer at once. Its records go into a later commit."""
+"""The longest wait for a leader that should answer at once. Late records join a later commit."""
 IDLE_STALLS_MAX: Final = 3
-"""A stall without computing is mostly a paused process or machine, which no client survives."""
+"""How many stalls without computing a worker accepts before it changes to librdkafka.
+
+Such a stall is mostly a paused process or machine, which no client survives.
+"""
 
 
 class InterpreterHeldError(FlowlogError):
@@ -72,7 +75,10 @@ class InterpreterHeldError(FlowlogError):
 
 
 class _ConnectorMember(ClassicMember):
-    """Its group reads one topic, so ranges are as even as what the assignor's name promises."""
+    """A member of a connector's group, which joins under the name of `CONNECTOR_ASSIGNOR`.
+
+    It still assigns ranges. The group reads one topic, so they are as even as a round robin.
+    """
 
     def _joining(self) -> Any:
         request = super()._joining()
@@ -88,14 +94,14 @@ class DirectInput(ClusterInput):
     ) -> None:
         super().__init__(cluster, protocol, terms, stop)
         self.membership: Identity | None = None
-        """As of the last assignment; see `GroupReader.membership`."""
+        """The member's identity at the last assignment; see `GroupReader.membership`."""
         self._fetcher = Fetcher(cluster.settings, timeout_s=SILENT_BROKER_MS / 1000)
         brokers = self._fetcher.brokers
         self._coordinator = Coordinator(brokers, self._group, brokers.pump)
         self._member = self._new_member(cluster)
         self.next_member_id = self._member.identity.member_id
         self._commits: dict[TopicPart, OffsetEntry] = {}
-        """The last one that was read or made for each partition."""
+        """The last commit that was read or made for each partition."""
         self._idle_stall_count = 0
         self._is_closed = False
 
@@ -109,7 +115,10 @@ class DirectInput(ClusterInput):
             self._member.start()
 
     def poll(self, timeout_s: float, *, limit: int = BATCH_RECORDS) -> Polled:
-        """Raises `ClientError`, `StateError` for damaged records, or `InterpreterHeldError`."""
+        """Apply the group's changes, and fetch records.
+
+        Raises `ClientError`, `StateError` for damaged records, or `InterpreterHeldError`.
+        """
         return self._poll(timeout_s, limit, self._fetcher.poll)
 
     def gather(self, wait_s: float, *, limit: int) -> Polled:
@@ -142,7 +151,9 @@ class DirectInput(ClusterInput):
         self._fetcher.resume(parts)
 
     def read_again(self, offsets: Mapping[TopicPart, int]) -> None:
-        self._fetcher.seek({p: self._start_offset(p, offset) for p, offset in offsets.items()})
+        self._fetcher.seek(
+            {part: self._start_offset(part, offset) for part, offset in offsets.items()}
+        )
 
     def seen_ends(self, parts: Collection[TopicPart]) -> dict[TopicPart, int]:
         return self._fetcher.seen_ends(parts)
@@ -166,11 +177,13 @@ class DirectInput(ClusterInput):
     def committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
         if not parts:
             return []
-        found = self._coordinator.stable_offsets(parts, timeout_s=self._committed_timeout_s)
-        self._commits.update((one[:2], one) for one in found)
+        entries = self._coordinator.stable_offsets(parts, timeout_s=self._committed_timeout_s)
+        self._commits.update((entry[:2], entry) for entry in entries)
         return [
-            Committed(*one[:4]) if one.offset >= 0 else Committed(*one[:2], OFFSET_UNKNOWN, None)
-            for one in found
+            Committed(*entry[:4])
+            if entry.offset >= 0
+            else Committed(*entry[:2], OFFSET_UNKNOWN, None)
+            for entry in entries
         ]
 
     def entry_for(self, commit: Committed) -> OffsetEntry:
@@ -212,14 +225,14 @@ class DirectInput(ClusterInput):
         def seconds(name: str) -> float:
             return cluster.settings.number(name, int(str(CLASSIC_SETTINGS[name]))) / 1000
 
-        kind: Callable[..., Member] = partial(ConsumerMember, assignor=self.assignor)
+        make_member: Callable[..., Member] = partial(ConsumerMember, assignor=self.assignor)
         if not self.is_incremental:
-            kind = partial(
+            make_member = partial(
                 _ConnectorMember if self._terms.connector_id else ClassicMember,
                 session_timeout_s=seconds("session.timeout.ms"),
                 heartbeat_s=seconds("heartbeat.interval.ms"),
             )
-        return kind(
+        return make_member(
             cluster.settings,
             self._group,
             self._topics,
@@ -245,12 +258,12 @@ class DirectInput(ClusterInput):
         return Polled(fetched.records, fetched.ends)
 
     def _report_jumps(self, jumps: Sequence[Jump]) -> None:
-        if skipped := {one.part: one.offset for one in jumps if one.cause == "out of range"}:
+        if skipped := {jump.part: jump.offset for jump in jumps if jump.cause == "out of range"}:
             self._report_skipped(skipped)
-        for one in jumps:
-            if one.cause != "out of range":
+        for jump in jumps:
+            if jump.cause != "out of range":
                 text = "%s-%d was %s before offset %d; reading goes on at %d"
-                log.warning(text, *one.part, one.cause, one.offset, one.new_offset)
+                log.warning(text, *jump.part, jump.cause, jump.offset, jump.new_offset)
 
     # Rebalances
 
@@ -279,13 +292,18 @@ class DirectInput(ClusterInput):
         end_transaction_of(self._quick_cluster.settings, transactional_id, self._stop.is_set)
 
     def _start_fetching(self, offsets: Mapping[TopicPart, int]) -> None:
-        self._fetcher.assign({p: self._start_offset(p, offset) for p, offset in offsets.items()})
+        self._fetcher.assign(
+            {part: self._start_offset(part, offset) for part, offset in offsets.items()}
+        )
         for part in offsets.keys() & self._commits.keys():
             commit = self._commits[part]
             self._fetcher.expect_epoch(part, commit.offset, commit.leader_epoch)
 
     def _check_stall(self, stall: Stall) -> None:
-        """The same call would run again, and the worker would be dropped for ever."""
+        """Raise `InterpreterHeldError` if the stall is likely to repeat.
+
+        Otherwise the same call would run again, and the group would drop the worker each time.
+        """
         self._idle_stall_count += 1
         if stall.cpu_s > stall.duration_s / 10 or self._idle_stall_count >= IDLE_STALLS_MAX:
             raise InterpreterHeldError(stall)

@@ -54,12 +54,15 @@ from .topic_batches import TopicBatches
 log: Final = logging.getLogger("flowlog.streams.commit")
 
 BATCH_BYTES: Final = 256 << 10
-"""The broker writes one batch while the worker fills the next, so a commit has little to wait for."""
+"""The default size of a batch.
+
+The broker writes one batch while the worker fills the next, so a commit has little to wait for.
+"""
 QUEUE_KBYTES: Final = 32 << 10
 ABORT_WAIT_S: Final = 5.0
 CLOSE_WAIT_S: Final = 1.0
 _TICKS_S: Final = (0.005, 0.05)
-"""The least and the most time between two looks of the thread."""
+"""The least and the most time between two checks by the sender's thread."""
 _IDLE_WAIT_S: Final = 5.0
 _RETRY_PAUSE_S: Final = 0.1
 _STALE: Final = {"ILLEGAL_GENERATION", "STALE_MEMBER_EPOCH", "FENCED_MEMBER_EPOCH"}
@@ -76,7 +79,7 @@ def open_sender(
     is_stopping: Callable[[], bool],
     fixed_id: str = "",
 ) -> DirectSender:
-    """A transactional sender waits for a broker that is away, until `is_stopping`.
+    """Open a sender. A transactional one waits for an absent broker, until `is_stopping`.
 
     Raises:
         SendError: the cluster refuses transactions.
@@ -90,7 +93,10 @@ def open_sender(
 
 
 class DirectSender:
-    """Without transactions: rows are visible at once, and offsets follow when all are acknowledged."""
+    """An `Output` on the direct client, without transactions.
+
+    Rows are visible at once, and the offsets follow when all rows are acknowledged.
+    """
 
     transactional_id = ""
 
@@ -105,12 +111,12 @@ class DirectSender:
         self._limits = KnownLimits(Cluster(settings))
         self._topics: dict[str, TopicBatches] = {}
         self._kept_bytes = 0
-        """Of the rows in `_topics`."""
+        """The size of the rows in `_topics`."""
         self._due_s = inf
-        """When they go to the producer."""
+        """When those rows go to the producer."""
         self._handed_over_s = self._pumped_s = -inf
         self._failure: Exception | None = None
-        """It is raised again and again, until `roll_back`."""
+        """The error that each send or commit raises, until `roll_back`."""
         self._idle_wait_s = _IDLE_WAIT_S
         self._lock = threading.Lock()
         self._has_work, self._is_closed = threading.Event(), threading.Event()
@@ -127,7 +133,10 @@ class DirectSender:
         return refused + self._add(topic, rows, partition)
 
     def send_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:
-        """Raises `RecordTooLargeError` if a state has grown beyond what a record can hold."""
+        """Queue rows for one partition.
+
+        Raises `RecordTooLargeError` if a state has grown beyond what a record can hold.
+        """
         if topic in self._limits:
             refused = self.send(topic, [(*row, None, None) for row in rows], partition)
         else:
@@ -173,7 +182,10 @@ class DirectSender:
         return batches
 
     def _wait_for_partitions(self, topic: str, partition: int) -> int:
-        """A partitioner may choose a partition that is newer than the producer's metadata."""
+        """Wait until the producer knows the partition, and return the topic's partition count.
+
+        A partitioner may choose a partition that is newer than the producer's metadata.
+        """
         producer, brokers = self._producer, self._producer.brokers
         fresh_count = brokers.metadata_count + 2  # The next response may be under way already.
 
@@ -190,7 +202,7 @@ class DirectSender:
         return producer.partition_count(topic)
 
     def _next_due_s(self) -> float:
-        """Rows that come seldom need not linger."""
+        """When new rows go to the producer. After a quiet time, that is at once."""
         return self._handed_over_s + self._linger_s
 
     def _advance(self) -> None:
@@ -207,7 +219,10 @@ class DirectSender:
         self._kept_bytes, self._due_s, self._handed_over_s = 0, inf, time.monotonic()
 
     def _make_room(self) -> None:
-        """A worker that stops goes on to its last commit, which knows how long to wait."""
+        """Wait until the queue is within its limit, or the worker stops.
+
+        A worker that stops goes on to its last commit, which has a deadline of its own.
+        """
         producer = self._producer
         if self._kept_bytes > self._queue_bytes // 2:
             self._hand_over()
@@ -238,6 +253,7 @@ class DirectSender:
                     self._lock.release()
 
     def _stand_in(self) -> None:
+        """Do the producer's I/O while the task thread is busy elsewhere."""
         if not self._is_closed.is_set():
             self._advance()
             if not (self._kept_bytes or self._producer.size_bytes):
@@ -269,13 +285,15 @@ class DirectSender:
                 raised.append(error)
                 return True
 
-        rows = [member.entry_for(one) for one in offsets]
+        entries = [member.entry_for(commit) for commit in offsets]
         self._ration = getattr(member, "ration", self._ration)
         with self._lock:
             try:
                 self._begin()
                 self._hand_over()
-                is_committed = self._producer.flush(is_over) and self._finish(rows, member, is_over)
+                is_committed = self._producer.flush(is_over) and self._finish(
+                    entries, member, is_over
+                )
             except ClientError as error:
                 self._fail(error)
         if raised:
@@ -297,7 +315,7 @@ class DirectSender:
         return True
 
     def _commit_offsets(self, offsets: Offsets, member: Any, give_up: GiveUp) -> bool:
-        """The group may have raised the member's epoch since its last poll."""
+        """Send the offsets, and again if the group has raised the member's epoch since its poll."""
         self._throttle.wait()
         membership = member.membership
         while True:
@@ -326,7 +344,10 @@ class DirectSender:
         return True
 
     def _note_refusal(self, error: ClientError) -> None:
-        """Raises `MetadataTooLargeError`, or `ClientError` if no later commit would fare better."""
+        """Handle a refused commit.
+
+        Raises `MetadataTooLargeError`, or `ClientError` if no later commit would fare better.
+        """
         if error.code == "OFFSET_METADATA_TOO_LARGE":
             raise MetadataTooLargeError(str(error)) from None
         if error.code in (NOT_ALLOWED, *_FOR_THE_WORKER) or isinstance(error, CommitInDoubtError):
@@ -355,7 +376,7 @@ class DirectSender:
         return bool(self._limits.refusing)
 
     def replace_failed_producer(self) -> None:
-        """Without transactions, the next batch gets a new id by itself."""
+        """Do nothing: without transactions, the next batch gets a new producer id by itself."""
 
     def end_transaction_of(self, transactional_id: str) -> None:
         end_transaction_of(self._settings, transactional_id, self._is_stopping)
@@ -380,12 +401,12 @@ class DirectSender:
     # Failures
 
     def _begin(self) -> None:
-        """Called before anything is sent."""
+        """Raise any earlier failure, before more is sent."""
         if failure := self._failure or self._producer.error:
             raise failure
 
     def _abort(self, wait_s: float) -> None:
-        """Called after the producer's `reset`."""
+        """Abort the open transaction, if there is one. Called after the producer's `reset`."""
 
     def _fail(self, error: ClientError) -> NoReturn:
         """Raise the runtime's error for the producer's."""
@@ -402,14 +423,14 @@ class DirectSender:
         raise self._failure from None
 
     def _is_limit(self, error: ClientError) -> bool:
-        """If so, rows for the topic are checked before they are sent again."""
+        """Whether a topic's limit may be the cause. If so, its rows are checked from now on."""
         if not isinstance(error, DeliveryError):
             return False
         return self._limits.note_refusal(error.topic, error.code)
 
 
 class DirectTransactionalSender(DirectSender):
-    """Everything between two commits is one transaction."""
+    """A sender that wraps everything between two commits in one transaction."""
 
     _producer: TransactionalProducer
 
@@ -434,7 +455,10 @@ class DirectTransactionalSender(DirectSender):
             raise
 
     def replace_failed_producer(self) -> None:
-        """That aborts its transaction. Raises `CommitRefusedError` if no broker responds."""
+        """Initialize a failed producer again, which aborts its transaction.
+
+        Raises `CommitRefusedError` if no broker responds.
+        """
         with self._lock:
             if (error := self._producer.error) is not None:
                 with suppress(CommitRefusedError):  # The rows stay lost until `roll_back`.
@@ -492,7 +516,7 @@ class DirectTransactionalSender(DirectSender):
 def end_transaction_of(
     settings: ClientSettings, transactional_id: str, is_stopping: Callable[[], bool]
 ) -> None:
-    """See `Output.end_transaction_of`."""
+    """End another producer's open transaction; see `Output.end_transaction_of`."""
     log.info("ending any open transaction of %s", transactional_id)
     producer = _transactional_producer(settings, transactional_id)
     with closing(producer.brokers):
@@ -517,7 +541,10 @@ def _transactional_producer(settings: ClientSettings, name: str) -> Transactiona
 
 
 def _initialize(producer: TransactionalProducer, give_up: GiveUp) -> None:
-    """Raises `SendError` if the cluster refuses, and `CommitRefusedError` if it does not respond."""
+    """Initialize the producer's transactions.
+
+    Raises `SendError` if the cluster refuses, and `CommitRefusedError` if it does not respond.
+    """
     try:
         if producer.initialize(give_up):
             return
@@ -533,7 +560,10 @@ def _initialize(producer: TransactionalProducer, give_up: GiveUp) -> None:
 
 
 def _until(wait_s: float, is_stopping: Callable[[], bool] = bool) -> GiveUp:
-    """A worker that stops still waits for a broker that is only slow."""
+    """A `GiveUp` that is true after `wait_s`.
+
+    A worker that stops still waits up to `ABORT_WAIT_S`, as the broker may only be slow.
+    """
     started_s = time.monotonic()
     stop_s = min(wait_s, ABORT_WAIT_S)
     return lambda: time.monotonic() >= started_s + (stop_s if is_stopping() else wait_s)

@@ -15,7 +15,10 @@ from flowlog.streams.ports import Refused, SignedRows
 
 
 class TopicBatches:
-    """It hands full batches to the producer, and keeps the others until `hand_over`."""
+    """Collects a topic's rows in batches, by partition.
+
+    Full batches go to the producer at once, and the others at `hand_over`.
+    """
 
     def __init__(
         self,
@@ -37,11 +40,11 @@ class TopicBatches:
 
     @property
     def size_bytes(self) -> int:
-        """Of the rows that the producer does not have yet."""
+        """The size of the rows that the producer does not have yet."""
         return int(self._batcher.size_bytes)
 
     def add(self, rows: Sequence[Any], partition: int) -> list[Refused]:
-        """Returns the rows that cannot be encoded, or are too large for any topic."""
+        """Add rows. Return those that cannot be encoded, or are too large for any topic."""
         before_bytes = self._batcher.size_bytes
         plain, suffix = (rows.unsigned, rows.signature) if type(rows) is SignedRows else (rows, b"")
         keyless = self._keyless_partition()
@@ -61,18 +64,19 @@ class TopicBatches:
             self._producer.add(self._topic, body)
 
     def _giants(self, rows: Sequence[Any]) -> list[Refused]:
-        scale, found = codec.Batcher(1, 1), []
+        """The rows that are too large even for a batch of their own, each with its error."""
+        batcher, refused = codec.Batcher(1, 1), []
         for row in rows:
-            scale.add([row], 0, 0)
-            if (size_bytes := scale.size_bytes) > self._body_bytes_max:
+            batcher.add([row], 0, 0)
+            if (size_bytes := batcher.size_bytes) > self._body_bytes_max:
                 key = row[0].encode() if isinstance(row[0], str) else row[0]
                 error: Exception = RecordTooLargeError(self._topic, HEADER_BYTES + size_bytes, key)
-                found.append((error, row))
-            scale.take(True)
-        return found
+                refused.append((error, row))
+            batcher.take(True)
+        return refused
 
     def _keyless_partition(self) -> int:
-        """The partitions take turns, except for those without a leader."""
+        """The partition for rows without a key. The partitions that have a leader take turns."""
         if (now_s := time.monotonic()) >= self._keyless_until_s:
             self._keyless_until_s = now_s + self._sticky_s
             for _ in range(self.partition_count):

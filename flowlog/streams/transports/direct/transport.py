@@ -1,4 +1,4 @@
-"""A worker's way to a Kafka cluster in whole batches."""
+"""The transport that reads and writes a Kafka cluster in whole batches."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from .sender import open_sender
 
 
 class DirectTransport(KafkaTransport):
-    """See `Transport`. It needs the native codec."""
+    """A `Transport` on the direct client. It needs the native codec."""
 
     def open_admin(self, *, is_quick: bool = False) -> KafkaAdmin:
         return DirectAdmin(self.cluster.quick() if is_quick else self.cluster, "auto")
@@ -52,7 +52,7 @@ class DirectTransport(KafkaTransport):
 
 
 class DirectAdmin(KafkaAdmin):
-    """It writes with the client that it reads with."""
+    """An `Admin` that also writes with the direct client, if it reads with it."""
 
     def transaction(
         self, group: str, *, is_bulk: bool = False

@@ -21,20 +21,26 @@ from .sender import PRODUCER_SUFFIX
 log: Final = logging.getLogger("flowlog.streams.commit")
 
 ABANDONED_MS: Final = 5_000
-"""A live worker adds its offsets last, so its transaction is seldom this old and has them."""
+"""The age from which a transaction that holds offsets counts as abandoned.
+
+A live worker adds its offsets last, so its transaction is seldom this old and has them.
+"""
 _OFFSETS_TOPIC: Final = "__consumer_offsets"
 
 
 def end_abandoned_commits(
     cluster: Cluster, app: str, end_transaction_of: Callable[[str], None]
 ) -> None:
-    """Call it when the offsets cannot be read. If this fails too, the timeout ends them."""
+    """End the app's old transactions that hold offsets. Call it when those cannot be read.
+
+    If this fails, the transactions end at their timeout.
+    """
     from flowlog.client.transactions import Filters, TransactionAdmin
 
     try:
         admin = TransactionAdmin(cluster)
-        old = admin.list_online(Filters(("Ongoing",), longer_than_ms=ABANDONED_MS))
-        for name in [one.transactional_id for one in old]:
+        old_transactions = admin.list_online(Filters(("Ongoing",), longer_than_ms=ABANDONED_MS))
+        for name in [transaction.transactional_id for transaction in old_transactions]:
             if re.fullmatch(re.escape(app) + PRODUCER_SUFFIX, name) and any(
                 topic == _OFFSETS_TOPIC for topic, _ in admin.describe(name).partitions
             ):

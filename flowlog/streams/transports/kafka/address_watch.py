@@ -30,7 +30,7 @@ class AddressWatch:
         self._thread: threading.Thread | None = None
 
     def has_moved(self) -> bool:
-        """Call it again and again while a request is stalled. It never blocks."""
+        """Whether all brokers have moved. Poll it while a request is stalled; it never blocks."""
         is_looking = self._thread is not None and self._thread.is_alive()
         if not is_looking and time.monotonic() >= self._next_look_s:
             self._next_look_s = time.monotonic() + LOOK_S
@@ -40,8 +40,8 @@ class AddressWatch:
 
     def _look(self) -> None:
         with suppress(ClientError):  # The brokers are still away.
-            found = self._addresses()
-            self._has_moved = bool(found) and found.isdisjoint(self._first)
+            addresses = self._addresses()
+            self._has_moved = bool(addresses) and addresses.isdisjoint(self._first)
 
     def _addresses(self) -> set[Address]:
         brokers = Cluster(self._settings).metadata().brokers  # A new client bootstraps.

@@ -35,21 +35,25 @@ T = TypeVar("T")
 
 
 class KafkaAdmin(ClusterLogs, Admin):
-    """See `Admin`. It reads and writes records with librdkafka."""
+    """An `Admin` on a Kafka cluster. It reads and writes records with librdkafka."""
 
     def __init__(self, cluster: Cluster, transport: str | None = "librdkafka") -> None:
         super().__init__(cluster, transport)
 
     def describe_cluster(self) -> ClusterShape:
         metadata = self._cluster.metadata()
-        replicas = {one.name: one.replication_factor for one in topics.list_topics(self._cluster)}
+        replicas = {
+            topic.name: topic.replication_factor for topic in topics.list_topics(self._cluster)
+        }
         return ClusterShape(metadata.cluster_id or "", len(metadata.brokers), replicas)
 
     def in_background(self, call: Callable[[], T]) -> Future[T]:
         return in_background(call, "flowlog-admin")
 
     def partition_counts(self) -> dict[str, int]:
-        return {name: len(one.partitions) for name, one in self._cluster.metadata().topics.items()}
+        return {
+            name: len(topic.partitions) for name, topic in self._cluster.metadata().topics.items()
+        }
 
     def describe_topics(self, names: Collection[str]) -> Mapping[str, TopicIdentity]:
         return topics.describe_topics(self._cluster, names)
@@ -61,8 +65,8 @@ class KafkaAdmin(ClusterLogs, Admin):
         return settings_of(self._cluster, name)
 
     def has_own_setting(self, name: str, setting: str) -> bool:
-        found = describe_settings(self._cluster, ResourceKind.TOPIC, name)
-        return any(one.name == setting and one.source == "topic" for one in found)
+        entries = describe_settings(self._cluster, ResourceKind.TOPIC, name)
+        return any(entry.name == setting and entry.source == "topic" for entry in entries)
 
     def alter_topic(self, name: str, settings: Mapping[str, str]) -> None:
         alter_settings(self._cluster, ResourceKind.TOPIC, name, to_set=settings)
@@ -97,8 +101,8 @@ class KafkaAdmin(ClusterLogs, Admin):
         from flowlog.client.unread import unread_records  # The protocol takes long to import.
 
         now_ms = self.clock.now_ms()
-        found = unread_records(self._cluster, [(part, offset)], now_ms=now_ms, read_timeout_s=1.0)
-        return found[part, offset].waited_s if found else None
+        unread = unread_records(self._cluster, [(part, offset)], now_ms=now_ms, read_timeout_s=1.0)
+        return unread[part, offset].waited_s if unread else None
 
     def append(self, topic: str, rows: Sequence[OutRow]) -> None:
         cluster = self._cluster
@@ -112,7 +116,7 @@ class KafkaAdmin(ClusterLogs, Admin):
         topics.delete_records(self._cluster, before)
 
     def group_names(self) -> Collection[str]:
-        return [one.group_id for one in groups.list_groups(self._cluster)]
+        return [group.group_id for group in groups.list_groups(self._cluster)]
 
     def describe_group(self, group: str) -> GroupDetail | None:
         try:
@@ -123,8 +127,11 @@ class KafkaAdmin(ClusterLogs, Admin):
             return None
 
     def commits(self, group: str, parts: Collection[TopicPart] | None = None) -> list[Committed]:
-        found = committed_entries(self._cluster, group, parts)
-        return [Committed(one.topic, one.partition, one.offset, one.metadata) for one in found]
+        entries = committed_entries(self._cluster, group, parts)
+        return [
+            Committed(entry.topic, entry.partition, entry.offset, entry.metadata)
+            for entry in entries
+        ]
 
     def set_offsets(
         self, group: str, offsets: Mapping[Partition, int], metadata: Mapping[Partition, str]

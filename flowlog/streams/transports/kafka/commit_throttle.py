@@ -13,7 +13,7 @@ log: Final = logging.getLogger("flowlog.streams.commit")
 
 GAPS_S: Final = (0.0, 0.3, 0.6, 1.0, 2.0, 4.0)
 REFUSALS_MAX: Final = 12
-"""In a row. Then the rate is not the reason."""
+"""After so many refusals in a row, the rate of commits cannot be their reason."""
 RELAX_AFTER_S: Final = 60.0
 
 
@@ -27,19 +27,19 @@ class CommitThrottle:
         self._relax_s = inf
 
     def wait(self) -> None:
-        """Call it before offsets are sent."""
+        """Sleep until the next commit is allowed. Call it before offsets are sent."""
         if self._level:
             time.sleep(max(0.0, self._last_commit_s + GAPS_S[self._level] - time.monotonic()))
 
     def note_success(self) -> None:
-        """The cluster has taken offsets."""
+        """Note that the cluster has taken offsets, and shorten the gap after a while."""
         self._refusals, self._last_commit_s = 0, time.monotonic()
         if self._level > 1 and self._last_commit_s >= self._relax_s:
             self._level -= 1
             self._relax_s = self._last_commit_s + RELAX_AFTER_S
 
     def note_refusal(self) -> None:
-        """Raises `ClientError` if the cluster refuses slow commits too."""
+        """Lengthen the gap. Raises `ClientError` if the cluster refuses slow commits too."""
         self._refusals += 1
         if self._refusals >= REFUSALS_MAX:
             raise ClientError(

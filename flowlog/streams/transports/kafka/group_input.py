@@ -48,7 +48,7 @@ class ClusterInput(GroupInput):
         self.poll_interval_s = interval_ms / 1000
         self._committed_timeout_s = COMMITTED_TIMEOUT_S
         self.ration = QuotaRation()
-        """The sender that commits for this member adjusts it."""
+        """Limits the records between two commits. This member's sender adjusts it."""
         self._stop = stop
         self._group = terms.group
         self._quick_cluster = cluster.quick()
@@ -65,14 +65,14 @@ class ClusterInput(GroupInput):
         raise NotImplementedError
 
     def _end_transaction_of(self, transactional_id: str) -> None:
-        """As `Output.end_transaction_of`."""
+        """End another producer's open transaction; see `Output.end_transaction_of`."""
         raise NotImplementedError
 
-    # What it calls
+    # Helpers for the subclasses
 
     def _take_partitions(self, new: Sequence[TopicPart]) -> None:
         assigned = [*map(self._terms.usable, self._wait_for_committed(new))]
-        committed = {(one.topic, one.partition): one.offset for one in assigned}
+        committed = {(commit.topic, commit.partition): commit.offset for commit in assigned}
         waiting = set(self._listener.on_assigned(assigned))
         self._start_fetching({part: committed.get(part, OFFSET_UNKNOWN) for part in new})
         self.pause([part for part in new if part in waiting or part not in committed])
@@ -89,7 +89,10 @@ class ClusterInput(GroupInput):
         """Log deleted records, unless another worker processed them while this one was frozen."""
         committed = {}
         with suppress(ClientError):
-            committed = {(p.topic, p.partition): p.offset for p in self.committed(skipped)}
+            committed = {
+                (commit.topic, commit.partition): commit.offset
+                for commit in self.committed(skipped)
+            }
         for part, offset in skipped.items():
             if committed.get(part, OFFSET_UNKNOWN) <= offset:
                 log.error(

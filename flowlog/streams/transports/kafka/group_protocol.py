@@ -113,8 +113,10 @@ def is_waiting_for(cluster: Cluster, group: str, member_id: str) -> bool:
     Raises:
         ClientError: the cluster does not respond.
     """
-    found = describe_group(cluster, group)
-    return found.state != "stable" or all(one.member_id != member_id for one in found.members)
+    detail = describe_group(cluster, group)
+    return detail.state != "stable" or all(
+        member.member_id != member_id for member in detail.members
+    )
 
 
 def _coordinator_first(cluster: Cluster, group: str) -> list[int]:
@@ -135,7 +137,7 @@ def _has_assignor(broker: Mapping[str, str]) -> bool:
 def _has_group_setting(cluster: Cluster, group: str, node: int) -> bool:
     """Whether the assignor's setting exists. That takes no permission beyond the app's own group."""
     try:
-        found = describe_settings(cluster, ResourceKind.GROUP, group, node=node)
+        settings = describe_settings(cluster, ResourceKind.GROUP, group, node=node)
     except ClientError as error:
         if error.code == NOT_ALLOWED:
             log.warning(
@@ -146,15 +148,15 @@ def _has_group_setting(cluster: Cluster, group: str, node: int) -> bool:
         elif is_transient(error):
             raise
         return False
-    return any(setting.name == _TOGETHER for setting in found)
+    return any(setting.name == _TOGETHER for setting in settings)
 
 
 def _broker_settings(cluster: Cluster, numbers: list[int]) -> dict[str, str] | None:
     """The settings of the first broker that responds; empty if it has none to show, None if ACLs deny it."""
     for number in numbers:
         try:
-            found = describe_settings(cluster, ResourceKind.BROKER, str(number))
-            return {setting.name: setting.value or "" for setting in found}
+            settings = describe_settings(cluster, ResourceKind.BROKER, str(number))
+            return {setting.name: setting.value or "" for setting in settings}
         except ClientError as error:
             if error.code == NOT_ALLOWED:
                 return None
@@ -167,8 +169,8 @@ def _broker_settings(cluster: Cluster, numbers: list[int]) -> dict[str, str] | N
 
 def _set_up(cluster: Cluster, terms: GroupTerms, broker: Mapping[str, str] | None) -> None:
     """Set the group's co-partitioned topics, session timeout and heartbeat interval."""
-    known = describe_settings(cluster, ResourceKind.GROUP, terms.group)
-    current = {setting.name: setting.value for setting in known}
+    settings = describe_settings(cluster, ResourceKind.GROUP, terms.group)
+    current = {setting.name: setting.value for setting in settings}
 
     def change(wanted: Mapping[str, str]) -> None:
         if changes := {name: text for name, text in wanted.items() if current.get(name) != text}:

@@ -111,7 +111,7 @@ class GroupReader(ClusterInput):
         return self._split(messages)
 
     def gather(self, wait_s: float, *, limit: int) -> Polled:
-        """The client fetches in the background meanwhile."""
+        """Wait, and then poll. The client fetches in the background meanwhile."""
         self._stop.wait(wait_s)
         return self.poll(0.0, limit=limit)
 
@@ -201,15 +201,18 @@ class GroupReader(ClusterInput):
             return []
         action = "read the committed offsets"
         try:
-            found = self.consumer.committed(
+            entries = self.consumer.committed(
                 _topic_partitions(parts), timeout=self._committed_timeout_s
             )
         except KafkaException as error:
             raise client_error(error.args[0], action) from None
-        for part in found:
+        for part in entries:
             if part.error is not None:
                 raise client_error(part.error, action)
-        return [Committed(one.topic, one.partition, one.offset, one.metadata) for one in found]
+        return [
+            Committed(entry.topic, entry.partition, entry.offset, entry.metadata)
+            for entry in entries
+        ]
 
     def close(self) -> None:
         """Leave the group.
@@ -278,7 +281,7 @@ class GroupReader(ClusterInput):
 
     @contextmanager
     def _in_callback(self) -> Iterator[None]:
-        """An exception must not get into librdkafka's callback; `poll` raises it afterwards."""
+        """Keep an exception out of librdkafka's callback, for `poll` to raise afterwards."""
         self._is_in_callback = True
         try:
             with self.consumer.in_callback():

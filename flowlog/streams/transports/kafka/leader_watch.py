@@ -30,7 +30,10 @@ log: Final = logging.getLogger("flowlog.streams.group")
 
 ASK_S: Final = 0.25
 SILENT_S: Final = 0.75
-"""Far less than a cluster takes to replace a silent leader."""
+"""How long a partition may go unconfirmed before it counts as cut off.
+
+Far less than a cluster takes to replace a silent leader.
+"""
 TIMEOUT_S: Final = 3.0
 RECONNECT_S: Final = 5.0
 WARN_S: Final = 30.0
@@ -41,7 +44,11 @@ CUT_OFF: Final = (
 
 
 class LeaderWatch:
-    """Used by the task thread; its own thread starts with the first partition."""
+    """Compares the end offsets that the consumer has seen with those of the leaders.
+
+    The task thread calls it. Its own thread, which asks the leaders, starts with the first
+    partition.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -52,12 +59,12 @@ class LeaderWatch:
         self._answers: dict[TopicPart, tuple[int, float]] = {}
         """Each leader's latest end offset, and when it arrived."""
         self._proofs: dict[TopicPart, tuple[int, float]] = {}
-        """The same, with the time of the question: the end was no higher then."""
+        """Each leader's latest end offset, and when it was asked: the end was no higher then."""
         self._epochs: dict[TopicPart, int] = {}
         self._moved_s: dict[TopicPart, float] = {}
         """The consumer has fetched a new end offset since this time."""
         self._urgent: set[TopicPart] = set()
-        """Those of `ask_now` whose answers are pending."""
+        """The partitions for which `ask_now` has no answer yet."""
         self._admin: Any = None
         self._stop = threading.Event()
         self._thread: threading.Thread | None = None
@@ -65,11 +72,14 @@ class LeaderWatch:
     def find_cut_off(
         self, parts: Collection[TopicPart], seen_ends: Mapping[TopicPart, int], now_s: float
     ) -> set[TopicPart]:
-        """Called periodically with the partitions that the consumer fetches.
+        """The partitions that the consumer fetches but is cut off from. Call it periodically.
 
         `seen_ends`: its end offsets. It has none before the first fetch, and after a failed one.
         """
-        seen_ends = {**{p: end for p, end in self._seen_ends.items() if p in parts}, **seen_ends}
+        seen_ends = {
+            **{part: end for part, end in self._seen_ends.items() if part in parts},
+            **seen_ends,
+        }
         current_s = {}
         for part, end in seen_ends.items():
             known_s = self._current_s.get(part, now_s)
@@ -129,7 +139,9 @@ class LeaderWatch:
         next_lookup_s = -inf
         for retries_late in cycle((True, False)):
             parts, now_s = set(self._seen_ends), time.monotonic()
-            late = {p for p in parts if self._answers.get(p, (0, -inf))[1] < now_s - 2 * ASK_S}
+            late = {
+                part for part in parts if self._answers.get(part, (0, -inf))[1] < now_s - 2 * ASK_S
+            }
             if now_s > reconnect_s:  # See `Cluster.reconnect`.
                 admin, reconnect_s = self._cluster.new_admin(), inf
             patience_s = RECONNECT_S + 2 * self._cluster.connect_s

@@ -27,7 +27,7 @@ _RELAY_S: Final = 0.5
 
 
 class LoginWatch:
-    """It makes no request until a refusal is noted."""
+    """Checks whether all brokers refuse the login. It sends nothing until a refusal is noted."""
 
     def __init__(self, settings: ClientSettings, brokers: Callable[[], Sequence[Address]]) -> None:
         self._settings = dataclasses.replace(settings, timeout_s=LOGIN_S)
@@ -60,7 +60,7 @@ class LoginWatch:
                 raise self.refusal  # It is the cause of whatever failed while the worker stopped.
 
     def note_refusal(self) -> None:
-        """Any thread may call it. It never blocks."""
+        """Start a check, unless one is running. Any thread may call it, and it never blocks."""
         if self._looking.acquire(blocking=False):
             threading.Thread(target=self._look, name="flowlog-login", daemon=True).start()
 
@@ -84,7 +84,10 @@ class LoginWatch:
             self._looking.release()
 
     def _refusal_by_all(self) -> ClientError | None:
-        """A broker that does not respond neither accepts nor refuses."""
+        """The refusal, if a broker refuses the login and none accepts it.
+
+        A broker that does not respond counts as neither.
+        """
         refusal = None
         for address in self._brokers():
             try:

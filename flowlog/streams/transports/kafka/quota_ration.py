@@ -20,15 +20,15 @@ RENEW_S: Final = 2.0
 
 
 class QuotaRation:
-    """How many records the input hands out between two commits: any number, until a quota bites."""
+    """Limits the input records between two commits, once a quota has slowed a transaction."""
 
     def __init__(self) -> None:
         self.count = 0
-        """Those of the current ration. The input adds to it."""
+        """How many records of the current ration are used. The input adds to it."""
         self._limit, self._renew_s = inf, 0.0
 
     def allow(self, wanted: int, timeout_s: float) -> int:
-        """How many a poll may return. If none, it has waited for `timeout_s` in place of the poll."""
+        """How many records a poll may return. If none, sleep for `timeout_s` in its place."""
         if self.count < self._limit:
             self._renew_s = time.monotonic() + RENEW_S
         elif time.monotonic() >= self._renew_s:
@@ -38,7 +38,7 @@ class QuotaRation:
         return int(max(0, min(wanted, self._limit - self.count)))
 
     def note_transaction(self, used_share: float, *, was_throttled: bool) -> None:
-        """A transaction has ended, either way, after this share of its timeout."""
+        """Adjust the ration after a transaction, which used this share of its timeout."""
         if was_throttled and used_share > 0.5 and self.count:
             self._limit = max(1, self.count // 8)
             log.warning("%s; the next transactions take %d records", THROTTLED, self._limit)

@@ -57,7 +57,7 @@ SILENT_BROKER_MS: Final = 10_000
 """After this a request goes to the new leader; by default a dead machine stalls it for a minute."""
 BATCH_BYTES: Final = 1_000_000
 RECORD_BYTES_MAX: Final = 64 << 20
-"""The topic decides; see `topic_limits`."""
+"""The client's limit is high, so that the topic's limit decides; see `topic_limits`."""
 LINGER_MS: Final = 5
 STICKY_MS: Final = 10
 _SETTINGS: Final = {
@@ -115,7 +115,7 @@ class KafkaSender:
     """Empty without transactions."""
 
     def __init__(self, settings: ClientSettings) -> None:
-        """Nothing is sent yet.
+        """Create the producer. Nothing is sent yet.
 
         Raises:
             SendError: the cluster refuses the producer.
@@ -246,11 +246,14 @@ class KafkaSender:
         return new_client(Producer, self._settings.librdkafka(own))
 
     def _begin(self) -> None:
-        """Called before anything is sent."""
+        """Make the producer ready, before anything is sent."""
         self.replace_failed_producer()
 
     def replace_failed_producer(self) -> None:
-        """That also aborts its open transaction. Raises CommitRefusedError if no broker responds."""
+        """Replace the producer if it has failed, which also aborts its open transaction.
+
+        Raises `CommitRefusedError` if no broker responds.
+        """
         if self._is_broken:
             self._producer = self._make_producer()
             self._is_broken = False
@@ -271,7 +274,10 @@ class KafkaSender:
         return problem
 
     def _note_refusal(self, problem: Any) -> None:
-        """Raises `MetadataTooLargeError`, or `ClientError` if no later commit would fare better."""
+        """Handle a refused commit.
+
+        Raises `MetadataTooLargeError`, or `ClientError` if no later commit would fare better.
+        """
         if problem.name() == "OFFSET_METADATA_TOO_LARGE":
             raise MetadataTooLargeError(problem.str())
         if code_of(problem) == NOT_ALLOWED:
@@ -557,12 +563,12 @@ def commit_requests(offsets: Sequence[Committed]) -> list[list[Any]]:
 
 
 def new_transactional_id(app: str) -> str:
-    """It ends with `PRODUCER_SUFFIX`."""
+    """A unique transactional id for a worker of the app. It ends with `PRODUCER_SUFFIX`."""
     return f"{app}-{uuid4().hex[:12]}"
 
 
 def owner_of(transactional_id: str) -> str:
-    """The app for which such an id was made. A fixed id is its own owner."""
+    """The app for which a transactional id was made. A fixed id is its own owner."""
     return re.sub(r"-[0-9a-f]{12}$", "", transactional_id)
 
 

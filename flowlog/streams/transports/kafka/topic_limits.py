@@ -27,7 +27,7 @@ _INVALID_BATCH: Final = {"INVALID_RECORD", "_INVALID_DIFFERENT_RECORD"}
 
 
 class TopicLimits:
-    """A topic's limits on uncompressed record size and on timestamp distance from now, and its need for keys."""
+    """What a topic demands of a record: its uncompressed size, its timestamp and its key."""
 
     def __init__(
         self, topic: str, *, bytes_max: int, before_ms: int, after_ms: int, needs_key: bool = False
@@ -75,18 +75,18 @@ def limits_of(cluster: Cluster, topic: str) -> TopicLimits:
     Raises:
         ClientError: the cluster does not respond.
     """
-    found = {
+    settings = {
         setting.name: setting.value
         for setting in describe_settings(cluster, ResourceKind.TOPIC, topic)
         if setting.value is not None
     }
-    before_ms, after_ms = (int(found.get(name, NO_LIMIT)) for name in _TIMES)
+    before_ms, after_ms = (int(settings.get(name, NO_LIMIT)) for name in _TIMES)
     return TopicLimits(
         topic,
-        bytes_max=int(found.get("max.message.bytes", NO_LIMIT)),
+        bytes_max=int(settings.get("max.message.bytes", NO_LIMIT)),
         before_ms=before_ms,
         after_ms=after_ms,
-        needs_key="compact" in found.get("cleanup.policy", ""),
+        needs_key="compact" in settings.get("cleanup.policy", ""),
     )
 
 
@@ -107,8 +107,8 @@ class KnownLimits:
 
     def batch_bytes(self, wanted_bytes: int, topic: str | None = None) -> int:
         """The batch size for a topic, or for all."""
-        known = [one for name, one in self._limits.items() if topic in (None, name)]
-        return min([wanted_bytes, *(one.batch_bytes for one in known)])
+        known = [limits for name, limits in self._limits.items() if topic in (None, name)]
+        return min([wanted_bytes, *(limits.batch_bytes for limits in known)])
 
     def checked(
         self, topic: str, rows: Sequence[OutRow], refused: list[Refused]

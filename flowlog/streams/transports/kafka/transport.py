@@ -1,4 +1,4 @@
-"""A worker's way to a Kafka cluster, through librdkafka."""
+"""The transport that reads and writes a Kafka cluster through librdkafka."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _CONNECTOR_GROUP: Final = {
 
 
 class KafkaTransport:
-    """See `Transport`. It connects on first use."""
+    """A `Transport` on librdkafka. It connects on first use."""
 
     def __init__(self, settings: ClientSettings) -> None:
         self.settings = settings
@@ -53,11 +53,11 @@ class KafkaTransport:
         return KafkaSender(self.settings)
 
     def open_input(self, terms: GroupTerms, stop: threading.Event) -> GroupInput:
-        cluster, kind = (
+        cluster, reader_class = (
             self._cluster_for(terms),
             ConnectorReader if terms.connector_id else GroupReader,
         )
-        return kind(cluster, prepare_group(cluster, terms), terms, stop)
+        return reader_class(cluster, prepare_group(cluster, terms), terms, stop)
 
     def _cluster_for(self, terms: GroupTerms) -> Cluster:
         if not terms.connector_id:

@@ -35,7 +35,10 @@ def interrupted(app: str, reason: str) -> ClientError:
 
 
 class Transaction:
-    """Workers that start together share its id, so the last one to begin fences the others."""
+    """An `AdminTransaction` on librdkafka.
+
+    Workers that start together share its id, so the last one to begin fences the others.
+    """
 
     def __init__(self, producer: Any, group: Any) -> None:
         self._producer = producer
@@ -67,7 +70,9 @@ class Transaction:
 
 @contextmanager
 def transaction(cluster: Cluster, app: str) -> Iterator[Transaction]:
-    """Begin it, which aborts an earlier attempt. It is aborted unless the block commits it.
+    """Begin a transaction, which aborts an earlier attempt.
+
+    The transaction is aborted unless the block commits it.
 
     Raises:
         ClientError: `INTERRUPTED` if another worker has begun it, or the cluster's error.

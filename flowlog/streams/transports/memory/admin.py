@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 class MemoryAdmin(Admin):
-    """See `Admin`."""
+    """An `Admin` on a `MemoryCluster`."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class MemoryAdmin(Admin):
         return future
 
     def refuse_hidden(self, names: Collection[str]) -> None:
-        """It has no ACLs."""
+        """Refuse nothing: a cluster in memory has no ACLs."""
 
     def partition_counts(self) -> dict[str, int]:
         return self._cluster.partition_counts()
@@ -103,18 +103,20 @@ class MemoryAdmin(Admin):
         return MemoryReader(self._cluster, self._machine)
 
     def offsets_at(self, parts: Collection[Partition], time_ms: int) -> dict[Partition, int]:
-        found = {}
+        offsets = {}
         for part in parts:
             messages, end = self._cluster.log(part.topic, part.number).read()
-            found[part] = next((m.offset() for m in messages if m.timestamp()[1] >= time_ms), end)
-        return found
+            offsets[part] = next(
+                (message.offset() for message in messages if message.timestamp()[1] >= time_ms), end
+            )
+        return offsets
 
     def is_compacted(self, part: Partition, start_offset: int, end_offset: int) -> bool:
         removed = self._cluster.log(part.topic, part.number).compacted
         return any(start_offset <= offset < end_offset for offset in removed)
 
     def writers(self, topic: str) -> set[str]:
-        return {one for log in self._cluster.topics.get(topic, ()) for one in log.writers}
+        return {writer for log in self._cluster.topics.get(topic, ()) for writer in log.writers}
 
     def waited_s(self, part: Partition, offset: int) -> float | None:
         return None
@@ -131,28 +133,39 @@ class MemoryAdmin(Admin):
                 log.start_offset = max(log.start_offset, min(offset, log.end_offset))
 
     def group_names(self) -> Collection[str]:
-        return [name for name, one in self._cluster.groups.items() if one.members or one.offsets]
+        return [
+            name for name, group in self._cluster.groups.items() if group.members or group.offsets
+        ]
 
     def describe_group(self, group: str) -> GroupDetail:
         self._cluster.expire()
-        found = self._cluster.group(group)
+        memory_group = self._cluster.group(group)
         members = tuple(
-            GroupMember(one.id, "", "", "memory", tuple(Partition(*p) for p in sorted(one.owned)))
-            for one in found.members.values()
+            GroupMember(
+                member.id,
+                "",
+                "",
+                "memory",
+                tuple(Partition(*part) for part in sorted(member.owned)),
+            )
+            for member in memory_group.members.values()
         )
-        state = "stable" if found.is_stable else "reconciling"
-        return GroupDetail(group, state, "", found.assignor, "", members)
+        state = "stable" if memory_group.is_stable else "reconciling"
+        return GroupDetail(group, state, "", memory_group.assignor, "", members)
 
     def commits(self, group: str, parts: Collection[TopicPart] | None = None) -> list[Committed]:
         offsets = self._cluster.group(group).offsets
-        return [one for part, one in offsets.items() if parts is None or part in parts]
+        return [commit for part, commit in offsets.items() if parts is None or part in parts]
 
     def set_offsets(
         self, group: str, offsets: Mapping[Partition, int], metadata: Mapping[Partition, str]
     ) -> None:
-        rows = [Committed(p.topic, p.number, at, metadata.get(p, "")) for p, at in offsets.items()]
+        commits = [
+            Committed(part.topic, part.number, offset, metadata.get(part, ""))
+            for part, offset in offsets.items()
+        ]
         with self._change(group) as cluster:
-            cluster.commit_offsets(group, rows)
+            cluster.commit_offsets(group, commits)
 
     def delete_group(self, group: str) -> None:
         with self._change(group) as cluster:
@@ -190,7 +203,7 @@ class _HeldTransaction:
         self._rows += [(part, row) for row in rows]
 
     def commit(self, offsets: Mapping[Partition, tuple[int, str]]) -> None:
-        entries = [Committed(part.topic, part.number, *one) for part, one in offsets.items()]
+        entries = [Committed(part.topic, part.number, *commit) for part, commit in offsets.items()]
         with self._change() as cluster:
             for part, row in self._rows:
                 cluster.write(part.topic, row, part.number)

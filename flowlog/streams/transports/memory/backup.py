@@ -1,4 +1,4 @@
-"""A cluster in memory as it was: what `flowlog backup` keeps of a real one, or a power cut leaves."""
+"""Snapshots of a cluster in memory, to simulate a restored backup or a power cut."""
 
 from __future__ import annotations
 
@@ -20,13 +20,19 @@ class MemoryBackup:
         }
 
     def restore(self, cluster: MemoryCluster) -> None:
-        """Stop its clients first. The cluster gets a new id, and the topics keep theirs."""
+        """Restore the backup into a cluster whose clients have stopped.
+
+        The cluster gets a new id, and the topics keep theirs.
+        """
         cluster.id = cluster.new_id("cluster")
         cluster.producers, cluster.groups = {}, {}
         self._put_back(cluster)
 
     def lose_later_writes(self, cluster: MemoryCluster) -> None:
-        """The broker loses power, and comes back with its id and this data. Its clients may run."""
+        """Simulate a power cut: the cluster keeps its id, and goes back to this data.
+
+        Its clients may be running.
+        """
         for transactional_id in cluster.producers:
             cluster.fence(transactional_id)
         for group in cluster.groups.values():

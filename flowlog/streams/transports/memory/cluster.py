@@ -21,13 +21,13 @@ TRANSACTION_TIMEOUT_S: Final = 60.0
 
 
 class VirtualClock:
-    """See `Clock`."""
+    """A `Clock` that moves only when somebody sleeps or calls `advance`."""
 
     def __init__(self, now_ms: int = START_MS) -> None:
         self.now_s = 1_000.0
         self._wall_offset_ms = now_ms - round(self.now_s * 1000)
         self.on_sleep: Callable[[float], None] = self.advance
-        """A simulation runs the other workers meanwhile."""
+        """What `sleep` calls. A simulation replaces it, to run the other workers meanwhile."""
 
     def now_ms(self) -> int:
         return self._wall_offset_ms + round(self.now_s * 1000)
@@ -55,7 +55,7 @@ class Producer:
 
 
 class MemoryCluster:
-    """Shared by all workers of a test."""
+    """The topics, transactions and groups that all workers of a test share."""
 
     def __init__(self, clock: VirtualClock | None = None, *, is_incremental: bool = True) -> None:
         """`is_incremental`: groups use the consumer protocol; else the classic one."""
@@ -97,14 +97,16 @@ class MemoryCluster:
         if self.topics.pop(name, None) is not None:
             del self.topic_ids[name], self.settings[name]
             for group in self.groups.values():
-                group.offsets = {p: one for p, one in group.offsets.items() if p[0] != name}
+                group.offsets = {
+                    part: commit for part, commit in group.offsets.items() if part[0] != name
+                }
 
     def partition_counts(self) -> dict[str, int]:
-        """Of all topics."""
+        """The number of partitions of each topic."""
         return {name: len(logs) for name, logs in self.topics.items()}
 
     def log(self, topic: str, partition: int) -> Log:
-        """Raises ClientError if there is no such topic."""
+        """A partition's log. Raises ClientError if there is no such topic."""
         if topic not in self.topics:
             raise topic_not_found(topic, self.topics)
         return self.topics[topic][partition]
@@ -144,7 +146,7 @@ class MemoryCluster:
         return producer.epoch
 
     def end_transaction_of(self, producer: Producer, *, is_aborted: bool) -> None:
-        """Commit or abort, if it has one open."""
+        """Commit or abort the producer's open transaction, if it has one."""
         if producer.transaction is not None:
             self.end_transaction(producer.transaction, is_aborted=is_aborted)
             producer.transaction = None
@@ -165,7 +167,7 @@ class MemoryCluster:
             for name, producer in self.producers.items()
             if (transaction := producer.transaction) is not None
             and transaction.group == group
-            and any((one.topic, one.partition) in parts for one in transaction.offsets)
+            and any((commit.topic, commit.partition) in parts for commit in transaction.offsets)
         }
 
     # Groups
@@ -179,7 +181,9 @@ class MemoryCluster:
     def commit_offsets(self, group: str, offsets: Sequence[Committed]) -> None:
         """Store a group's offsets."""
         self.change_count += 1
-        self.group(group).offsets.update({(one.topic, one.partition): one for one in offsets})
+        self.group(group).offsets.update(
+            {(commit.topic, commit.partition): commit for commit in offsets}
+        )
 
     def expire(self) -> None:
         """End the transactions and memberships whose time is over."""

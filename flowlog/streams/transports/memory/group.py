@@ -21,9 +21,9 @@ SESSION_TIMEOUT_S: Final = 4.0
 
 @dataclass(slots=True, eq=False)
 class Member:
-    """One member.
+    """A member of a group, with the partitions that it owns and those that it should own.
 
-    topics: the partition counts of those that it reads.
+    topics: the partition counts of the topics that it reads.
     together: see `GroupSpec`.
     silent_since_s: since when its heartbeats are missing; inf while they arrive.
     generation: with the classic protocol, the one that its partitions are from.
@@ -63,7 +63,9 @@ class Group:
     @property
     def is_settled(self) -> bool:
         """Whether it is stable, and will not drop a member."""
-        return self.is_stable and all(x.silent_since_s() == inf for x in self.members.values())
+        return self.is_stable and all(
+            member.silent_since_s() == inf for member in self.members.values()
+        )
 
     def join(self, member: Member) -> None:
         """Add a member, or rebalance because its topics have changed."""
@@ -99,9 +101,9 @@ class Group:
         self._maybe_complete()
 
     def take_assigned(self, member: Member) -> list[TopicPart] | None:
-        """The partitions that become the member's now. A classic group also assigns none."""
+        """Hand the member its new partitions. In a classic group, the list may be empty."""
         if self.is_incremental:
-            taken = {part for one in self.members.values() for part in one.owned}
+            taken = {part for owner in self.members.values() for part in owner.owned}
             parts = member.target - taken
             member.owned |= parts
             return sorted(parts) or None
@@ -126,19 +128,21 @@ class Group:
 
     def _assign(self) -> None:
         members = self.members.values()
-        counts = {name: count for one in members for name, count in one.topics.items()}
+        counts = {name: count for member in members for name, count in member.topics.items()}
         ids = {name: UUID(int=number) for number, name in enumerate(sorted(counts))}
         spec = GroupSpec(
             {
-                one.id: MemberSpec(
-                    one.id,
-                    frozenset(ids[name] for name in one.topics),
-                    frozenset((ids[name], n) for name, n in one.target if name in ids),
+                member.id: MemberSpec(
+                    member.id,
+                    frozenset(ids[name] for name in member.topics),
+                    frozenset((ids[name], number) for name, number in member.target if name in ids),
                 )
-                for one in members
+                for member in members
             },
             {ids[name]: TopicSpec(name, count) for name, count in counts.items()},
-            next((one.together for one in reversed(members)), ()),
+            next((member.together for member in reversed(members)), ()),
         )
         for member_id, parts in (ASSIGNORS[self.assignor](spec) if members else {}).items():
-            self.members[member_id].target = {(spec.topics[at].name, n) for at, n in parts}
+            self.members[member_id].target = {
+                (spec.topics[topic_id].name, number) for topic_id, number in parts
+            }

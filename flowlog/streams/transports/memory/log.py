@@ -48,7 +48,7 @@ class Message:
 
 @dataclass(slots=True, eq=False)
 class Transaction:
-    """Rows in some logs, and offsets of one group."""
+    """A transaction: the logs that it has written to, and its offsets for one group."""
 
     started_s: float
     logs: dict[Log, None] = field(default_factory=dict)
@@ -58,7 +58,10 @@ class Transaction:
 
 
 class Log:
-    """As in Kafka, a transaction ends with a marker, which takes an offset."""
+    """The records of one partition.
+
+    As in Kafka, a transaction ends with a marker, which takes an offset.
+    """
 
     def __init__(self, topic: str, partition: int) -> None:
         self.topic = topic
@@ -83,7 +86,7 @@ class Log:
         return next(iter(self._open.values())) if self._open else len(self._entries)
 
     def append(self, row: OutRow, transaction: Transaction | None = None, writer: str = "") -> int:
-        """Return the row's offset."""
+        """Append a row, and return its offset."""
         offset = len(self._entries)
         if transaction is not None and transaction not in self._open:
             self._open[transaction] = offset
@@ -101,7 +104,9 @@ class Log:
         """A log with the same records at the same offsets, in which open transactions are aborted."""
         copy = Log(self.topic, self.partition)
         copy.start_offset, copy.writers = self.start_offset, set(self.writers)
-        copy._entries = [None if one and one[1] in self._open else one for one in self._entries]
+        copy._entries = [
+            None if entry and entry[1] in self._open else entry for entry in self._entries
+        ]
         copy.compacted = set(self.compacted)
         copy._entries += [None] * len(self._open)
         return copy

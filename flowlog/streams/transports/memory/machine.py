@@ -28,7 +28,7 @@ class Killed(BaseException):
 
 
 class Machine:
-    """What the clients of one worker share."""
+    """The simulated process that a worker's clients share. Tests inject faults through it."""
 
     def __init__(self, clock: VirtualClock) -> None:
         self.clock = clock
@@ -38,7 +38,7 @@ class Machine:
         self.poll_wait_s = 0.0
         """How long the last poll would have waited."""
         self.at: Callable[[Point], None] = lambda point: None
-        """May raise `Killed` or `CommitRefusedError`, or let time pass."""
+        """Called at each `Point`. It may raise `Killed` or `CommitRefusedError`, or take time."""
         self.fetch_limit: Callable[[int], int] = lambda limit: limit
         """How many records of a partition a poll gets, if it asks for so many."""
         self.call_s: Callable[[], float] = lambda: 0.0

@@ -15,7 +15,7 @@ from .readers import MemoryInput
 
 
 class MemoryOutput:
-    """See `Output`."""
+    """An `Output` that writes to a `MemoryCluster` at once, with or without transactions."""
 
     has_met_limit = False
 
@@ -148,10 +148,10 @@ class BufferedOutput:
         self._waiting.clear()
 
     def replace_failed_producer(self) -> None:
-        """It does not fail."""
+        """Do nothing: this producer never fails."""
 
     def end_transaction_of(self, transactional_id: str) -> None:
-        """There are no other workers."""
+        """Do nothing: there are no other workers."""
 
     def is_expiring(self, in_s: float = 0.0) -> bool:
         return False

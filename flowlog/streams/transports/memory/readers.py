@@ -29,7 +29,7 @@ _NOT_REPORTED: Final = -1
 
 
 class MemoryReader:
-    """See `PartitionReader`."""
+    """A `PartitionReader` on a `MemoryCluster`."""
 
     def __init__(self, cluster: MemoryCluster, machine: Machine) -> None:
         self.paused: set[TopicPart] = set()
@@ -88,7 +88,7 @@ class MemoryReader:
 
 
 class MemoryInput:
-    """See `GroupInput`."""
+    """A `GroupInput` on a `MemoryCluster`: a group's member, with a reader that follows it."""
 
     def __init__(
         self,
@@ -108,7 +108,7 @@ class MemoryInput:
         self.cut_off: set[TopicPart] = set()
         """Partitions whose leader a test has silenced."""
         self.leader_epochs: dict[TopicPart, int] = {}
-        """Of the partitions whose leader a test has replaced."""
+        """The epochs of the partitions whose leader a test has replaced."""
         self._cluster = cluster
         self._machine = machine
         self._stop = stop
@@ -173,7 +173,7 @@ class MemoryInput:
         return self.leader_epochs.get(part, 0)
 
     def ask_leaders(self, parts: Collection[TopicPart]) -> None:
-        """Leaders answer at once, or not at all."""
+        """Do nothing: a leader in memory answers at once, or not at all."""
 
     def committed(self, parts: Collection[TopicPart]) -> Sequence[Committed]:
         if self._cluster.holders_of(self.group_id, parts):
@@ -228,7 +228,7 @@ class MemoryInput:
     def _assign(self, listener: GroupListener, new: list[TopicPart]) -> None:
         assigned = [*map(self._terms.usable, self._wait_for_committed(listener, new))]
         self._machine.at("assigned")
-        offsets = {(one.topic, one.partition): one.offset for one in assigned}
+        offsets = {(commit.topic, commit.partition): commit.offset for commit in assigned}
         waiting = set(listener.on_assigned(assigned))
         self.read_again(dict.fromkeys(new, OFFSET_UNKNOWN) | offsets)
         self.pause([part for part in new if part in waiting or part not in offsets])

@@ -1,4 +1,4 @@
-"""A worker's way to a cluster in memory."""
+"""The transport that connects a worker to a cluster in memory."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .readers import MemoryInput
 
 
 class MemoryTransport:
-    """See `Transport`. One for each life of a worker's process."""
+    """A `Transport` on a `MemoryCluster`. Each start of a worker's process gets a new one."""
 
     def __init__(self, cluster: MemoryCluster, settings: ClientSettings | None = None) -> None:
         self.settings = settings or ClientSettings()
