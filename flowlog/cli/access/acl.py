@@ -48,13 +48,13 @@ COLUMNS: Final = tuple(
     map(Column, ("permission", "principal", "host", "operation", "resource", "pattern", "name"))
 )
 CHECK_COLUMNS: Final = tuple(map(Column, ("allowed", "operation", "resource", "name", "reason")))
-_OPERATIONS: Final = {title(Operation, one): one for one in Operation}
+_OPERATIONS: Final = {title(Operation, operation): operation for operation in Operation}
 
 Decorator = Callable[[Callable[..., None]], Callable[..., None]]
 
 
 class ParsedText(click.types.StringParamType):
-    """An option's text, as a function of `acl_requests` reads it."""
+    """A click type that parses an option's text with a function of `acl_requests`."""
 
     def __init__(self, name: str, parse: Callable[[str], str]) -> None:
         self.name, self._parse = name, parse
@@ -276,7 +276,7 @@ def grant_table_command(
     existing = chosen.cluster().topic_names()
     for table in tables:
         checked_name(table, "table")
-        if not any(changelog_topic(one, table) in existing for one in versions):
+        if not any(changelog_topic(version, table) in existing for version in versions):
             chosen.note(f"{name} has no table {table} so far")
     acls = [
         acl for user in users for acl in table_acls(name, tables, principal=user, inputs=inputs)
@@ -335,9 +335,9 @@ def _versions_and_inputs(
     from flowlog.streams.topology.graph.names import name_and_version
 
     cluster, inputs = chosen.cluster(), set(named)
-    groups = [one.group_id for one in list_groups(cluster)]
+    groups = [group.group_id for group in list_groups(cluster)]
     versions = {name, *(group for group in groups if name_and_version(group)[0] == name)}
-    inputs |= {entry.topic for one in versions for entry in committed_entries(cluster, one)}
+    inputs |= {entry.topic for version in versions for entry in committed_entries(cluster, version)}
     if not inputs:
         chosen.note(
             f"the inputs of {name} are not known: give its code, or repeat this once it runs"
@@ -383,7 +383,7 @@ def _resources(
 
 @contextmanager
 def _checking_usage(resources: Resources) -> Iterator[None]:
-    """A missing resource, or a `ConfigError` within the block, is an error of usage."""
+    """Raise a usage error if no resource is given, or the block raises `ConfigError`."""
     if not resources:
         raise click.UsageError("give --topic, --group, --transactional-id or --cluster")
     try:

@@ -67,14 +67,14 @@ def command() -> None:
 def list_command(entity: Entity) -> None:
     """List the quotas: all, or those that are set for a user, client id or address."""
     with _admin() as admin:
-        found = [one for one in admin.quotas() if entity.items() <= one[0].items()]
+        entity_quotas = [entry for entry in admin.quotas() if entity.items() <= entry[0].items()]
     rows = [
         {
             **{kind.replace("-", "_"): _shown(owner, kind) for kind in KINDS},
             "quota": quota,
             "value": int(value) if value.is_integer() else value,
         }
-        for owner, values in sorted(found, key=lambda one: _describe(one[0]))
+        for owner, values in sorted(entity_quotas, key=lambda entry: _describe(entry[0]))
         for quota, value in sorted(values.items())
     ]
     if options.current().output not in ("json", "jsonl"):  # A table would round 0.04 to 0.0.
