@@ -122,7 +122,9 @@ def describe_command(app: str) -> None:
         {
             "member_id": member.member_id,
             "host": member.host,
-            "http": next(iter({http.get((p.topic, p.number), "") for p in member.partitions}), ""),
+            "http": next(
+                iter({http.get((part.topic, part.number), "") for part in member.partitions}), ""
+            ),
             "partitions": [str(partition) for partition in member.partitions],
         }
         for member in members
@@ -135,8 +137,8 @@ def describe_command(app: str) -> None:
         "workers": workers,
         "lag": sum(row["lag"] for row in inputs),
         "inactive_versions": [
-            {"group": one.app, "state": one.state, "note": one.text}
-            for one in read_inactive(admin, name).values()
+            {"group": version.app, "state": version.state, "note": version.text}
+            for version in read_inactive(admin, name).values()
         ],
         "inputs": inputs,
         "tables": _table_rows(inventory, topology),
@@ -211,7 +213,7 @@ def reset_command(
     if plan.is_empty:
         refuse_unknown(cluster, inventory, has_group=False)
     emit(chosen, PLAN_COLUMNS, _plan_rows(plan, position))
-    count = sum(max(0, at - facts.ranges[part].start) for part, at in plan.offsets.items())
+    count = sum(max(0, offset - facts.ranges[part].start) for part, offset in plan.offsets.items())
     skipped = f", and skips up to {plural(count, 'input record')}" if count else ""
     chosen.note(
         f"resetting {name} to {position_in_words(begin, now_ms=now_ms)} deletes "
@@ -238,9 +240,9 @@ def reset_command(
         chosen.note(f"warning: {erased}. flowlog app rebuild does not write them")
     for note in connector_notes(plan, inventory.partition_counts):
         chosen.note(note)
-    for one in advised_findings(topology, inventory) if topology else ():
-        if one.recomputes and not one.command.startswith("flowlog app reset"):
-            chosen.note(f"{one.message}. That needs no reset: {one.hint}")
+    for finding in advised_findings(topology, inventory) if topology else ():
+        if finding.recomputes and not finding.command.startswith("flowlog app reset"):
+            chosen.note(f"{finding.message}. That needs no reset: {finding.hint}")
     in_sinks = " and their rows in sinks" if plan.cleared else ""
     effect = f"resetting {name} deletes its tables{in_sinks}, which are then recomputed"
     warning = f"{effect}; {erased}" if erased else effect
@@ -262,7 +264,7 @@ def resolve_app(admin: Admin, app: str) -> tuple[str, Topology | None]:
 
 
 def refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> None:
-
+    """Raise `APP_NOT_FOUND` if the cluster has no trace of the app."""
     if has_group or inventory.internal_topics or inventory.is_resetting:
         return
 
@@ -278,7 +280,7 @@ def refuse_unknown(cluster: Any, inventory: Inventory, *, has_group: bool) -> No
 def input_rows(
     cluster: Any, name: str, topology: Topology | None, on_note: Callable[[str], None]
 ) -> list[dict[str, Any]]:
-    """A row for each topic that the app reads. `on_note` gets the limits of their lag in seconds."""
+    """A row for each topic that the app reads. `on_note` gets the caveats of `lag_seconds`."""
 
     numbers = {
         source.topic.name: sub_topology.number
@@ -292,7 +294,7 @@ def input_rows(
             raise
         lags = ()
     unread = (numbers.keys() - {lag.partition.topic for lag in lags}) & set(cluster.topic_names())
-    never_read = dict.fromkeys(p for topic in unread for p in partitions_of(cluster, topic))
+    never_read = dict.fromkeys(part for topic in unread for part in partitions_of(cluster, topic))
     lags += partition_lags(cluster, never_read, {}, now_ms=SystemClock().now_ms())
     for note in lag_notes(lags):
         on_note(note)
@@ -348,11 +350,11 @@ def problem_rows(
 ) -> list[dict[str, Any]]:
     """The errors that would keep a worker from starting; most need the app's code."""
 
-    found: list[FlowlogError] = []
+    errors: list[FlowlogError] = []
     if inventory.is_resetting:
-        found.append(unfinished_reset(inventory.app, inventory.moving_to))
+        errors.append(unfinished_reset(inventory.app, inventory.moving_to))
     elif topology is not None:
-        found += [*problems(topology, inventory), *cluster_problems(admin, topology, inventory)]
+        errors += [*problems(topology, inventory), *cluster_problems(admin, topology, inventory)]
     return [
         {
             "code": error.code,
@@ -360,7 +362,7 @@ def problem_rows(
             "hint": with_app_argument(error.hint),
             "try": options.current().completed(error.try_command),
         }
-        for error in found
+        for error in errors
     ]
 
 
@@ -370,7 +372,7 @@ def _plan_rows(plan: ResetPlan, position: str) -> list[dict[str, Any]]:
     for topic in plan.topics:
         kind = "cron" if topic.endswith(CRON_SUFFIX) else kind_of(plan.app, topic)
         rows.append(("delete", kind or "topic", topic))
-    rows += [("clear", "sink", one.name) for one in plan.cleared]
+    rows += [("clear", "sink", sink.name) for sink in plan.cleared]
     moved = {part.topic for part in plan.offsets}
     begins = dict.fromkeys(moved, position) | dict.fromkeys(plan.skipped, "end")
     rows += [(f"read from {begins.get(topic, 'start')}", "source", topic) for topic in plan.sources]

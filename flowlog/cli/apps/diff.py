@@ -40,16 +40,23 @@ def diff_command(app: str, samples: int) -> None:
     chosen, name = options.current(), name_and_version(topology.app if topology else app)[0]
     diff = diff_versions(admin_of(chosen.cluster()), name, topology, samples)
     parts = (
-        ("tables", _COUNTS, [asdict(one) for one in diff.tables]),
+        ("tables", _COUNTS, [asdict(table) for table in diff.tables]),
         (
             "samples",
             _SAMPLES,
-            [{"table": one.table, **asdict(x)} for one in diff.tables for x in one.samples],
+            [
+                {"table": table.table, **asdict(sample)}
+                for table in diff.tables
+                for sample in table.samples
+            ],
         ),
         (
             "failures",
             _FAILURES,
-            [{"step": x.step, "new_failures": x.count, "error": x.error} for x in diff.failures],
+            [
+                {"step": failure.step, "new_failures": failure.count, "error": failure.error}
+                for failure in diff.failures
+            ],
         ),
     )
     emit_document(

@@ -70,7 +70,10 @@ def _selection(function: Function) -> Function:
 
 
 def _suggests_grant(*, may_replay: bool) -> Callable[[Function], Function]:
-    """A denial names one of several missing rights. Suggest the command that grants them all."""
+    """A decorator that adds the command that grants all needed rights to a denial.
+
+    The denial itself names only one of the missing rights.
+    """
 
     def decorate(function: Function) -> Function:
         @wraps(function)
@@ -216,7 +219,7 @@ def _shown(shows_all: bool, selection: dict[str, Any]) -> list[Letter]:
 
 
 def _to_change(verb: str, selection: dict[str, Any]) -> tuple[str, AppLetters, list[Letter]]:
-    """Like `_select`, without the settled letters. It says what it has understood."""
+    """Select the letters that are not settled, as `_select` does, and print their counts."""
     note = options.current().note
     app, store, chosen = _select(**selection)
     for letter in chosen if selection["ids"] else ():
@@ -264,7 +267,10 @@ def _row(letter: Letter) -> dict[str, Any]:
 
 
 def _readable_rows(letters: Sequence[Letter]) -> list[dict[str, Any]]:
-    """Keys and values that name a schema are shown as JSON, as `flowlog consume` shows them."""
+    """The letters as rows for people.
+
+    Keys and values that name a schema are shown as JSON, as `flowlog consume` shows them.
+    """
     from flowlog.registry.display import open_decoder
 
     chosen, rows = options.current(), list(map(_row, letters))
@@ -281,13 +287,22 @@ def _readable_rows(letters: Sequence[Letter]) -> list[dict[str, Any]]:
 
 
 def _document(letter: Letter, *, in_full: bool) -> dict[str, Any]:
-    """Bytes that are not UTF-8 are in base64, as `flowlog consume` prints them."""
-    document = {n: v for n, v in _row(letter).items() if n not in ("key", "value", "traceback")}
+    """A letter as JSON.
+
+    Bytes that are not UTF-8 are in base64, as `flowlog consume` prints them.
+    """
+    document = {
+        name: value
+        for name, value in _row(letter).items()
+        if name not in ("key", "value", "traceback")
+    }
     document |= json_bytes("key", letter.key) | json_bytes("value", letter.value)
     if in_full:
         if letter.step_value is not None:
             document |= json_bytes("step_value", letter.step_value)
-        document["headers"] = [{"name": n, **json_bytes("value", v)} for n, v in letter.headers]
+        document["headers"] = [
+            {"name": name, **json_bytes("value", value)} for name, value in letter.headers
+        ]
         document["traceback"] = letter.field("stacktrace")
     return document
 

@@ -36,26 +36,28 @@ def worker_of_folder(chosen: Options, table: str | None) -> str:
         missing = FlowlogError(f"no worker runs on {chosen.data_dir}", code="CANNOT_CONNECT")
         return holder.http or find_worker(chosen, table, missing)
     stored = chosen.stored_tables()
-    found = {one.app: one for one in stored.tables if table in (None, one.name)}
-    if not found:
-        names = ", ".join(sorted({one.name for one in stored.tables}))
+    tables_by_app = {
+        candidate.app: candidate for candidate in stored.tables if table in (None, candidate.name)
+    }
+    if not tables_by_app:
+        names = ", ".join(sorted({candidate.name for candidate in stored.tables}))
         raise FlowlogError(
             f"{chosen.data_dir} has no {'tables' if table is None else f'table {table!r}'}",
             code="NO_SUCH_TABLE",
             hint=f"it has {names}" if names else "a run computes them",
             try_command="" if names else "flowlog run APP",
         )
-    if len(found) > 1:
+    if len(tables_by_app) > 1:
         raise FlowlogError(
-            f"several apps have {'tables' if table is None else f'a table {table!r}'}: {', '.join(sorted(found))}",
+            f"several apps have {'tables' if table is None else f'a table {table!r}'}: {', '.join(sorted(tables_by_app))}",
             code="CONFIG",
             hint="SQL names a table as APP.TABLE",
             try_command="flowlog sql 'show tables'",
         )
-    [one] = found.values()
+    [stored_table] = tables_by_app.values()
     if table is not None:
-        stored.check(one)
-    return one.address
+        stored.check(stored_table)
+    return stored_table.address
 
 
 def find_worker(chosen: Options, table: str | None, failure: FlowlogError) -> str:
@@ -72,20 +74,21 @@ def find_worker(chosen: Options, table: str | None, failure: FlowlogError) -> st
     except FlowlogError as error:
         why = f"the cluster cannot be asked for one ({error})"
     else:
-        found = {
+        addresses = {
             app.app: worker.address
             for app in apps
             for worker in app.workers
-            if worker.report and any(table in (None, t.name) for t in worker.report.graph.tables)
+            if worker.report
+            and any(table in (None, served.name) for served in worker.report.graph.tables)
         }
-        found = {app: address for app, address in found.items() if app in live} or found
-        if len(found) == 1:
-            return found.popitem()[1]
+        addresses = {app: address for app, address in addresses.items() if app in live} or addresses
+        if len(addresses) == 1:
+            return addresses.popitem()[1]
         wanted = "tables" if table is None else f"a table {table!r}"
-        places = ", ".join(f"{app} at {address}" for app, address in found.items())
+        places = ", ".join(f"{app} at {address}" for app, address in addresses.items())
         why = (
             f"several apps have {wanted}: {places}"
-            if found
+            if addresses
             else f"no worker that answers has {wanted}"
         )
         if any(app.workers for app in apps):

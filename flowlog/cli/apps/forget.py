@@ -52,7 +52,7 @@ def forget_command(
         command = prepare_forget(admin, topology, plan, _leave_to_next_run, lambda text: None)
     else:
         command = prepare_forget(admin, topology, plan, time.sleep, chosen.note)
-    rows = [one._asdict() for one in command.plan.steps]
+    rows = [step._asdict() for step in command.plan.steps]
     emit(chosen, [Column(name) for name in ForgetStep._fields], rows)
     if not tables and len(plan.request.tables) > 1:
         chosen.note(f"if {key!r} means something else in one of these tables, choose with --table")
@@ -64,7 +64,7 @@ def forget_command(
 
 
 def _leave_to_next_run(duration_s: float) -> None:
-    """The `Pause` where no worker will come."""
+    """A `Pause` for a folder without a worker: say that the request is stored, and exit."""
     chosen = options.current()
     command = chosen.completed("flowlog run APP")
     chosen.note(f"the request is stored; the key stays until the next run erases it: {command}")

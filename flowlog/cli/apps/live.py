@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Screen:
-    """See `live_screen`."""
+    """The terminal's screen and keyboard, while `live_screen` has taken them over."""
 
     def __init__(self, live: Live, keyboard: int | None) -> None:
         self._live = live
@@ -28,7 +28,7 @@ class Screen:
         self._live.update(Text.from_ansi(text, no_wrap=True, overflow="crop"), refresh=True)
 
     def wait(self, duration_s: float) -> bool:
-        """False if the user wants to leave, or the terminal has closed."""
+        """Wait. Return False if the user wants to leave, or the terminal has closed."""
         end_s = time.monotonic() + duration_s
         while (left_s := end_s - time.monotonic()) > 0:
             for keyboard in select.select(self._keyboards, [], [], left_s)[0]:

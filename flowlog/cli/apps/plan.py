@@ -45,15 +45,15 @@ def plan_command(app: str, strict: bool) -> ExitCode:
     document: dict[str, Any] = {
         "app": topology.app,
         "can_start": plan.can_start,
-        "parts": [one._asdict() for one in plan.parts],
+        "parts": [part._asdict() for part in plan.parts],
         "findings": [
             {
-                "code": one.code or None,
-                "message": one.message,
-                "hint": with_app_argument(one.hint),
-                "try": completed(one.command),
+                "code": finding.code or None,
+                "message": finding.message,
+                "hint": with_app_argument(finding.hint),
+                "try": completed(finding.command),
             }
-            for one in plan.findings
+            for finding in plan.findings
         ],
         "reads": plan.reads,
         "costs": plan.costs,
@@ -74,11 +74,13 @@ def plan_command(app: str, strict: bool) -> ExitCode:
 def _advice(document: dict[str, Any]) -> list[tuple[str, str]]:
     """The lines below the table. The next step comes last, and only once."""
     lines = []
-    for one in document["findings"]:
-        lines.append((f"error[{one['code']}]" if one["code"] else "warning", one["message"]))
-        if one["hint"] != document["hint"]:
-            lines.append(("  hint", one["hint"]))
-        if one["try"] != document["run"]:
-            lines.append(("  try", one["try"]))
+    for finding in document["findings"]:
+        lines.append(
+            (f"error[{finding['code']}]" if finding["code"] else "warning", finding["message"])
+        )
+        if finding["hint"] != document["hint"]:
+            lines.append(("  hint", finding["hint"]))
+        if finding["try"] != document["run"]:
+            lines.append(("  try", finding["try"]))
     lines += [("cost", text) for text in document["costs"]]
     return [*lines, ("hint", document["hint"]), ("run", document["run"])]

@@ -43,11 +43,13 @@ def load_connector(app: str, kind: str, name: str) -> tuple[Topology, Any]:
     """The app's topology, and its source or sink. Only the code knows what that connects to."""
     require_code(app)
     topology = load_app(app).topology()
-    found = {one.name: one for one in topology.connectors if one.kind == kind}
-    if name not in found:
-        hint = f"its {kind}s: {', '.join(found) or 'none'}"
+    connectors = {
+        connector.name: connector for connector in topology.connectors if connector.kind == kind
+    }
+    if name not in connectors:
+        hint = f"its {kind}s: {', '.join(connectors) or 'none'}"
         raise ConfigError(f"{topology.app} has no {kind} {name!r}", hint=hint)
-    return topology, found[name]
+    return topology, connectors[name]
 
 
 def show_steps(steps: Iterable[tuple[str, str]]) -> None:

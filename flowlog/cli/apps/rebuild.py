@@ -243,10 +243,10 @@ def _plan_rows(
     live, is_new = application_id(plan.app, plan.live), wanted.kind == "rebuild"
     rows = [("build" if is_new else "resume", "version", f"{plan.version} of {plan.app}")]
     rows += [("read from start" if is_new else "read on", "source", topic) for topic in plan.reads]
-    for one in parts:
-        if one.name not in plan.repeated_calls or one.kind == "table":
-            action = "update" if one.action == "recompute" and not is_new else one.action
-            rows.append((action, one.kind, one.name))
+    for part in parts:
+        if part.name not in plan.repeated_calls or part.kind == "table":
+            action = "update" if part.action == "recompute" and not is_new else part.action
+            rows.append((action, part.kind, part.name))
     rows += [("call again", "step", name) for name in plan.repeated_calls]
     if not wanted.holds:
         rows += [("then replace", "version", f"{plan.live} of {plan.app}")]
@@ -276,7 +276,11 @@ def _finish(chosen: options.Options, rebuild: Rebuild, *, yes: bool, dry_run: bo
     versions = rebuild.versions()
     previous = versions.previous or PreviousVersion(versions.replaced, 0, versions.leftover)
     topics = previous.topics if previous.until_ms <= time.time() * 1000 else ()
-    emit(chosen, PLAN_COLUMNS, [{"action": "delete", "kind": "topic", "name": x} for x in topics])
+    emit(
+        chosen,
+        PLAN_COLUMNS,
+        [{"action": "delete", "kind": "topic", "name": topic} for topic in topics],
+    )
     if topics:
         chosen.note(f"this deletes {records_in(chosen.cluster(), topics)}")
     if dry_run:

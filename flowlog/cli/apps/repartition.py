@@ -83,12 +83,12 @@ def repartition_command(app: str, partitions: int, yes: bool, dry_run: bool) -> 
 
     warning = f"the partitions of {name} cannot be merged again"
     carry_out(replace(command, apply=apply_with_bar), name, warning, yes=yes, dry_run=dry_run)
-    then = (
+    next_step = (
         f"go on with {chosen.completed('flowlog worker APP')}"
         if chosen.data_dir
         else "start its workers"
     )
-    chosen.note(f"the state of {name} has {partitions} partitions; {then}")
+    chosen.note(f"the state of {name} has {partitions} partitions; {next_step}")
 
 
 def _plan_rows(plan: RepartitionPlan) -> Iterator[dict[str, Any]]:

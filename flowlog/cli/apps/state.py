@@ -25,7 +25,10 @@ PAGE_ROWS: Final = 1000
 FOLLOW_INTERVAL_S: Final = 0.5
 RESPONSE_MARGIN_S: Final = 5.0
 HISTORY_WAIT: Final = "2m"
-"""A worker whose index is not built yet reads a whole partition."""
+"""How long to wait for an aggregate's history.
+
+A worker whose index is not built yet reads a whole partition.
+"""
 PAGES_DIFFER: Final = (
     "the result has several pages, so a row whose indexed value changes meanwhile may come twice"
     " or not at all; flowlog sql reads each partition at one commit"
@@ -317,7 +320,7 @@ def whole_table(http: str, table: str, parse: Parse) -> tuple[dict[str, Any], It
         {"types": "true"},
         options.current().timeout_s or RESPONSE_MARGIN_S + 5,
     )
-    listed = {one["name"]: one for one in answer.get("tables", ())}
+    listed = {entry["name"]: entry for entry in answer.get("tables", ())}
     query = {"wait": "5s", "limit": str(PAGE_ROWS)}
     pages = _pages(http, table, f"/v1/tables/{quote(table, safe='')}", query, parse)
     return listed.get(table, {}), (page["entries"] for page in pages)
@@ -356,7 +359,10 @@ def _first_answer(
     timeout_s: float,
     parse: Parse = json.loads,
 ) -> tuple[str, Any]:
-    """The worker to go on with, and its answer. If none is named or at the default, look for one."""
+    """The worker to go on with, and its answer.
+
+    If no worker is named, and none listens at the default address, the cluster is asked for one.
+    """
     chosen = options.current()
     if chosen.data_dir:
         from .finding_workers import worker_of_folder
@@ -381,7 +387,10 @@ def _warnings(answer: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _emit_columns(entries: Sequence[Mapping[str, Any]]) -> None:
-    """In CSV, a value's fields have a column each. In a table, they are one cell of JSON."""
+    """Print entries as a table or as CSV.
+
+    In CSV, a value's fields have a column each. In a table, they are one cell of JSON.
+    """
     output = options.current().output
     names = [name for name in COLUMNS if any(name in entry for entry in entries)]
     rows: list[dict[str, Any]] = [{name: entry.get(name) for name in names} for entry in entries]
@@ -403,12 +412,12 @@ def _emit_columns(entries: Sequence[Mapping[str, Any]]) -> None:
 
 
 def _cell_value(value: Any) -> Any:
-    """A float is text already, so that a table does not round it."""
+    """A value for a cell. A float becomes text, so that a table does not round it."""
     return to_json(value) if isinstance(value, dict | list | float) else value
 
 
 def _query(rows: Mapping[str, str | None], stale_ok: bool, wait: str) -> dict[str, Any]:
-    """The parameters that are given."""
+    """The query parameters for the options that are given."""
     given = {name: value for name, value in rows.items() if value is not None}
     for name in given.keys() & {"since", "until", "at"}:
         given[name] = _time_for_worker(given[name])
@@ -416,7 +425,7 @@ def _query(rows: Mapping[str, str | None], stale_ok: bool, wait: str) -> dict[st
 
 
 def _time_for_worker(text: str) -> str:
-    """A date is read here: the worker may be in another time zone."""
+    """Convert a date to milliseconds here, because the worker may be in another time zone."""
     if text.startswith("-") or (text.isdecimal() and len(text) != len("YYYYMMDD")):
         return text
     return str(max(0, parse_time(text, now_ms=time.time_ns() // 1_000_000)))

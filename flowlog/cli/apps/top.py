@@ -140,7 +140,7 @@ class Readings:
     """The last few readings of one app. `document` is the latest, as `-o json` prints it."""
 
     def __init__(self, cluster: Cluster, app: str) -> None:
-        """Take the first. Raises FlowlogError if there is no such app."""
+        """Take the first reading. Raises FlowlogError if there is no such app."""
         self._cluster = cluster
         self._name, self._topology = resolve_app(admin_of(cluster), app)
         self._last: deque[AppActivity] = deque(maxlen=READINGS_KEPT)
@@ -150,11 +150,13 @@ class Readings:
             refuse_unknown(cluster, take_inventory(admin_of(cluster), self._name), has_group=False)
 
     def next(self) -> dict[str, Any]:
-        """Take another. Raises ClientError if the cluster does not respond."""
+        """Take another reading. Raises ClientError if the cluster does not respond."""
         before = self._last[0] if self._last else None
         activity = read_app(admin_of(self._cluster), self._name, before)
         self._last.append(activity)
-        notes = [one.text for one in read_inactive(admin_of(self._cluster), self._name).values()]
+        notes = [
+            version.text for version in read_inactive(admin_of(self._cluster), self._name).values()
+        ]
         inputs = input_rows(self._cluster, self._name, self._topology, notes.append)
         connectors = connector_rows(self._cluster, activity)
         read = [*inputs, *connectors]
@@ -241,7 +243,9 @@ def count_notes(activity: AppActivity, before: AppActivity | None, *, has_lag: b
 
 
 def _step(activity: AppActivity, step: StepActivity) -> dict[str, Any]:
-    node = next((one for one in activity.graph.steps if one.name == step.name), None)
+    node = next(
+        (candidate for candidate in activity.graph.steps if candidate.name == step.name), None
+    )
     return {
         "step": step.name,
         "kind": "topic" if node is None else node.kind,
@@ -255,13 +259,13 @@ def _step(activity: AppActivity, step: StepActivity) -> dict[str, Any]:
 
 
 def connector_rows(cluster: Cluster, activity: AppActivity) -> list[dict[str, Any]]:
-    """A sink's row has the lag of its group."""
+    """A row for each connector. A sink's row has the lag of its group."""
     rows = []
-    for one in activity.connectors:
-        row = msgspec.structs.asdict(one) | dict.fromkeys(SINK_LAG)
+    for connector in activity.connectors:
+        row = msgspec.structs.asdict(connector) | dict.fromkeys(SINK_LAG)
         row["connector"], row["records_per_s"] = row.pop("name"), row.pop("rate")
-        if one.kind == "sink":
-            for read in input_rows(cluster, one.group, None, lambda _: None):
+        if connector.kind == "sink":
+            for read in input_rows(cluster, connector.group, None, lambda _: None):
                 row |= {name: read[name] for name in SINK_LAG}
         rows.append(row)
     return rows
@@ -298,11 +302,11 @@ def _title(document: Row) -> list[str]:
 
 
 def _sections(chosen: options.Options, document: Row) -> Iterator[str]:
-    """Only `-o wide` and `-o csv` list every task and error."""
+    """The tables and notes of a reading. Only `-o wide` and `-o csv` list every task and error."""
     is_full = chosen.output in ("wide", "csv")
-    tasks = [one for one in document["tasks"] if is_full or _is_notable(one)]
+    tasks = [task for task in document["tasks"] if is_full or _is_notable(task)]
     tasks.sort(key=lambda task: not is_full and task["wait_reason"] == "backlog")
-    for title, columns, rows, most in (
+    for title, columns, rows, row_limit in (
         ("steps", STEP_COLUMNS, map(_step_cells, document["steps"]), None),
         ("inputs", INPUT_COLUMNS, map(_with_rate, document["inputs"]), None),
         ("connectors", CONNECTOR_COLUMNS, map(_connector_cells, document["connectors"]), None),
@@ -311,7 +315,7 @@ def _sections(chosen: options.Options, document: Row) -> Iterator[str]:
         ("errors", ERROR_COLUMNS, map(_error_cells, document["errors"]), ROWS_SHOWN),
     ):
         listed = list(rows)
-        if shown := listed[: None if is_full else most]:
+        if shown := listed[: None if is_full else row_limit]:
             part = f" ({len(shown)} of {len(listed)})" if len(shown) < len(listed) else ""
             yield table_section(chosen, title + part, columns, shown)
     if chosen.output != "csv":

@@ -32,23 +32,23 @@ def as_text(document: Document) -> str:
             for store in document["stores"]
         ]
     for view in document.get("views", ()):
-        lines += ["", f"view {view['name']}", *(f"  {one}" for one in view["plan"].splitlines())]
+        lines += ["", f"view {view['name']}", *(f"  {line}" for line in view["plan"].splitlines())]
         lines += [f"  store {name} keeps {bound}" for name, bound in view["bounds"].items()]
     if connectors := document.get("connectors"):
         lines += ["", "connectors", *map(_connector_line, connectors)]
     return "\n".join(lines) + "\n"
 
 
-def _connector_line(one: Document) -> str:
-    ends = one["description"], one["topic"]
-    start, end = ends if one["kind"] == "source" else reversed(ends)
-    guarantee = one["guarantee"].replace("_", " ")
-    return f"  {one['kind']:<6}  {one['name']}  from {start}  to {end}  {guarantee}"
+def _connector_line(connector: Document) -> str:
+    ends = connector["description"], connector["topic"]
+    start, end = ends if connector["kind"] == "source" else reversed(ends)
+    guarantee = connector["guarantee"].replace("_", " ")
+    return f"  {connector['kind']:<6}  {connector['name']}  from {start}  to {end}  {guarantee}"
 
 
 def _step_lines(steps: list[Document]) -> Iterator[str]:
-    names = max((len(step["name"]) for step in steps), default=0)
-    kinds = max((len(step["kind"]) for step in steps), default=0)
+    name_width = max((len(step["name"]) for step in steps), default=0)
+    kind_width = max((len(step["kind"]) for step in steps), default=0)
     for step in steps:
         facts = [f"from {', '.join(step['inputs'])}"]
         if writes := step["writes"] + ["topics chosen at run time"] * step.get(
@@ -57,7 +57,7 @@ def _step_lines(steps: list[Document]) -> Iterator[str]:
             facts.append(f"to {', '.join(writes)}")
         if step["store"]:
             facts.append(f"keeps {step['store']}")
-        yield f"  step    {step['name']:<{names}}  {step['kind']:<{kinds}}  {'  '.join(facts)}"
+        yield f"  step    {step['name']:<{name_width}}  {step['kind']:<{kind_width}}  {'  '.join(facts)}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,18 +70,26 @@ class _Arrow:
 
 
 class _Drawing:
-    """Generated identifiers and arrows: names may contain a diagram language's own syntax."""
+    """The nodes and arrows of an app's diagram.
+
+    Nodes get generated identifiers, because a name may contain the diagram language's own syntax.
+    """
 
     def __init__(self, document: Document) -> None:
         self.parts = document["sub_topologies"]
         self._steps = _numbered(
-            "n", ((p["number"], s["name"]) for p in self.parts for s in p["steps"])
+            "n", ((part["number"], step["name"]) for part in self.parts for step in part["steps"])
         )
-        self.connectors = {f"c{n}": one for n, one in enumerate(document.get("connectors", ()))}
-        topics = [t for p in self.parts for t in [*p["sources"], *p["sinks"]]]
-        self.topics = _numbered("t", [*topics, *(c["topic"] for c in self.connectors.values())])
+        self.connectors = {
+            f"c{number}": connector
+            for number, connector in enumerate(document.get("connectors", ()))
+        }
+        topics = [topic for part in self.parts for topic in [*part["sources"], *part["sinks"]]]
+        self.topics = _numbered(
+            "t", [*topics, *(connector["topic"] for connector in self.connectors.values())]
+        )
         self.stores = _numbered(
-            "s", (s["store"] for p in self.parts for s in p["steps"] if s["store"])
+            "s", (step["store"] for part in self.parts for step in part["steps"] if step["store"])
         )
 
     def step(self, part: Document, name: str) -> str:
@@ -92,16 +100,18 @@ class _Drawing:
         """All arrows, in graph order."""
         for part in self.parts:
             for step in part["steps"]:
-                me = self.step(part, step["name"])
+                node_id = self.step(part, step["name"])
                 for name in step["inputs"]:
-                    yield _Arrow(self._input(part, name), me)
+                    yield _Arrow(self._input(part, name), node_id)
                 for topic in step["writes"]:
-                    yield _Arrow(me, self.topics[topic])
+                    yield _Arrow(node_id, self.topics[topic])
                 if step["store"]:
-                    yield _Arrow(me, self.stores[step["store"]], flows=False)
-        for me, one in self.connectors.items():
-            topic = self.topics[one["topic"]]
-            yield _Arrow(me, topic) if one["kind"] == "source" else _Arrow(topic, me)
+                    yield _Arrow(node_id, self.stores[step["store"]], flows=False)
+        for node_id, connector in self.connectors.items():
+            topic = self.topics[connector["topic"]]
+            yield (
+                _Arrow(node_id, topic) if connector["kind"] == "source" else _Arrow(topic, node_id)
+            )
 
     def _input(self, part: Document, name: str) -> str:
         return self._steps.get((part["number"], name)) or self.topics[name]
@@ -115,8 +125,11 @@ def as_mermaid(document: Document) -> str:
     """A flowchart for Markdown: topics as cylinders, stores as hexagons."""
     drawing = _Drawing(document)
     lines = ["flowchart LR"]
-    lines += [f"  {i}[({_mermaid(topic)})]" for topic, i in drawing.topics.items()]
-    lines += [f"  {i}([{_mermaid(c['description'])}])" for i, c in drawing.connectors.items()]
+    lines += [f"  {node_id}[({_mermaid(topic)})]" for topic, node_id in drawing.topics.items()]
+    lines += [
+        f"  {node_id}([{_mermaid(connector['description'])}])"
+        for node_id, connector in drawing.connectors.items()
+    ]
     for part in drawing.parts:
         lines.append(f'  subgraph p{part["number"]}["sub-topology {part["number"]}"]')
         for step in part["steps"]:
@@ -126,7 +139,10 @@ def as_mermaid(document: Document) -> str:
                     f"    {drawing.stores[step['store']]}{{{{{_mermaid(step['store'])}}}}}"
                 )
         lines.append("  end")
-    lines += [f"  {a.start} {'-->' if a.flows else '-.-'} {a.end}" for a in drawing.arrows()]
+    lines += [
+        f"  {arrow.start} {'-->' if arrow.flows else '-.-'} {arrow.end}"
+        for arrow in drawing.arrows()
+    ]
     return "\n".join(lines) + "\n"
 
 
@@ -138,14 +154,20 @@ def as_dot(document: Document) -> str:
     """A Graphviz digraph: topics as cylinders, stores as 3-D boxes."""
     drawing = _Drawing(document)
     lines = [f"digraph {_dot(document['app'])} {{", "  rankdir=LR;"]
-    lines += [f"  {i} [shape=cylinder, label={_dot(t)}];" for t, i in drawing.topics.items()]
-    lines += [f"  {i} [label={_dot(c['description'])}];" for i, c in drawing.connectors.items()]
+    lines += [
+        f"  {node_id} [shape=cylinder, label={_dot(topic)}];"
+        for topic, node_id in drawing.topics.items()
+    ]
+    lines += [
+        f"  {node_id} [label={_dot(connector['description'])}];"
+        for node_id, connector in drawing.connectors.items()
+    ]
     for part in drawing.parts:
         lines.append(f"  subgraph cluster_{part['number']} {{")
         lines.append(f'    label="sub-topology {part["number"]}";')
         for step in part["steps"]:
-            me = drawing.step(part, step["name"])
-            lines.append(f"    {me} [shape=box, label={_dot(step['name'])}];")
+            node_id = drawing.step(part, step["name"])
+            lines.append(f"    {node_id} [shape=box, label={_dot(step['name'])}];")
             if step["store"]:
                 store = drawing.stores[step["store"]]
                 lines.append(f"    {store} [shape=box3d, label={_dot(step['store'])}];")
@@ -161,7 +183,7 @@ def _dot(text: str) -> str:
 
 
 class TopologyCommand(LocalCommand):
-    """Has its own output formats instead of tables."""
+    """A command that has its own output formats in place of the common `--output`."""
 
     prints = False
 
