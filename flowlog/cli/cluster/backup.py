@@ -72,7 +72,7 @@ def row_of(manifest: Manifest) -> dict[str, Any]:
     return {
         "backup": manifest.number,
         "time": f"{datetime.fromtimestamp(manifest.time_ms / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}",
-        "topics": len({one.topic_id for one in manifest.partitions}),
+        "topics": len({partition.topic_id for partition in manifest.partitions}),
         "partitions": len(manifest.partitions),
         "size_bytes": manifest.size_bytes,
         "copied_bytes": manifest.copied_bytes,
@@ -81,7 +81,7 @@ def row_of(manifest: Manifest) -> dict[str, Any]:
 
 @contextmanager
 def opened(place: str) -> Iterator[Target]:
-    """The target. Meanwhile SIGTERM acts as Ctrl-C does, so that its lock is given up."""
+    """Open a backup target. Meanwhile SIGTERM acts as Ctrl-C does, so its lock is released."""
     from flowlog.backup.target import Target
     from flowlog.base.object_store import ObjectStoreError, StoreBusyError
     from flowlog.base.object_store.places import open_store

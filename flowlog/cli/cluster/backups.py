@@ -21,6 +21,8 @@ VERIFIED: Final = (Column("backup", "number"), Column("state"), Column("problem"
 
 
 class _Group(Group):
+    """A group of commands that do not connect to a cluster."""
+
     command_class = LocalCommand
     connects = False
 
@@ -62,18 +64,18 @@ def verify_command(place: str, number: int | None, is_all: bool) -> None:
     known: dict[File, str] = {}
     with opened(place) as target, shown("verifying (MB)") as done:
         numbers = target.existing_numbers()
-        for one in numbers if is_all else [number or numbers[-1]]:
+        for backup in numbers if is_all else [number or numbers[-1]]:
             try:
-                problems[one] = target.verify(target.manifest(one), done, known)
+                problems[backup] = target.verify(target.manifest(backup), done, known)
             except DamagedError as error:
-                problems[one] = [str(error)]
+                problems[backup] = [str(error)]
     rows = [
-        {"backup": one, "state": "damaged" if problem else "intact", "problem": problem or None}
-        for one, found in problems.items()
-        for problem in found or [""]
+        {"backup": backup, "state": "damaged" if problem else "intact", "problem": problem or None}
+        for backup, its_problems in problems.items()
+        for problem in its_problems or [""]
     ]
     emit(options.current(), VERIFIED, rows)
-    if damaged := [one for one, found in problems.items() if found]:
+    if damaged := [backup for backup, its_problems in problems.items() if its_problems]:
         raise FlowlogError(
             f"backup {damaged[-1]} is damaged: {problems[damaged[-1]][0]}",
             code="BACKUP_DAMAGED",

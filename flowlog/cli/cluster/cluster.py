@@ -215,7 +215,7 @@ def _health(chosen: Options) -> tuple[list[Problem], str]:
     with _admin(chosen) as admin:
         state = admin.describe()
         problems = admin.problems(SystemClock().now_ms(), state)
-    single = [one for one in state.partitions if len(one.replicas) == 1]
+    single = [part for part in state.partitions if len(part.replicas) == 1]
     if not single or len(state.brokers) < 2:
         return problems, ""
     remedy = f"flowlog cluster reassign --copies {min(len(state.brokers), 3)} --apply"
@@ -227,7 +227,7 @@ def _health(chosen: Options) -> tuple[list[Problem], str]:
 
 
 def _watched_health(chosen: Options) -> tuple[list[Problem], str]:
-    """With --watch, an unreachable cluster is reported as a problem instead of an error."""
+    """The health for --watch, where an unreachable cluster is a problem and not an error."""
     from flowlog.client.cluster_admin import Problem
     from flowlog.client.errors import ACCESS_ERRORS, ClientError
 
@@ -282,14 +282,20 @@ def _change_quorum(
 
     with _admin(chosen) as admin:
         quorum = admin.quorum()
-        voter = next((one for one in quorum.members if one.is_voter and one.node_id == node), None)
-        other = next((one for one in quorum.members if one.node_id == node and one != voter), None)
+        voter = next(
+            (member for member in quorum.members if member.is_voter and member.node_id == node),
+            None,
+        )
+        other = next(
+            (member for member in quorum.members if member.node_id == node and member != voter),
+            None,
+        )
         if is_added and (voter is not None and other is None):
             chosen.note(f"node {node} is already a voter")
             return
         brokers = admin.describe().brokers
         # A new controller may not have heard from a running broker yet.
-        is_running = any(one.node_id == node and not one.is_away for one in brokers)
+        is_running = any(broker.node_id == node and not broker.is_away for broker in brokers)
         if voter is None and not (is_added and (other or is_running)):
             raise FlowlogError(
                 f"node {node} is not {'an observer' if is_added else 'a voter'} of the metadata quorum",
@@ -311,16 +317,16 @@ def _change_quorum(
                 code="NOT_A_CONTROLLER",
                 hint="give its controller listener with --address HOST:PORT",
             )
-        before = {one.node_id for one in quorum.members if one.is_voter}
+        before = {member.node_id for member in quorum.members if member.is_voter}
         after = before | {node} if is_added else before - {node}
         rows = [
             {
-                "node": one,
-                "address": str(addresses.get(one, "")) or None,
-                "votes": one in before,
-                "will_vote": one in after,
+                "node": node_id,
+                "address": str(addresses.get(node_id, "")) or None,
+                "votes": node_id in before,
+                "will_vote": node_id in after,
             }
-            for one in sorted(before | after)
+            for node_id in sorted(before | after)
         ]
         emit(chosen, VOTER_COLUMNS, rows)
         if not apply:
@@ -340,7 +346,7 @@ def _show_quorum(chosen: Options) -> None:
     with _admin(chosen) as admin:
         quorum = admin.quorum()
     now_ms = quorum.time_ms or SystemClock().now_ms()
-    end_offset = max((m.end_offset or 0 for m in quorum.members), default=0)
+    end_offset = max((member.end_offset or 0 for member in quorum.members), default=0)
 
     def seconds_since(then_ms: int | None) -> float | None:
         return None if then_ms is None else max(0, now_ms - then_ms) / 1000
@@ -382,26 +388,26 @@ def leaders_command(dry_run: bool) -> None:
     chosen = options.current()
     with _admin(chosen) as admin:
         wanted = {
-            (one.topic, one.partition): one
-            for one in admin.describe().partitions
-            if one.leader not in (None, one.replicas[0])
+            (part.topic, part.partition): part
+            for part in admin.describe().partitions
+            if part.leader not in (None, part.replicas[0])
         }
         outcomes: Mapping[TopicPartition, str | None] = {
-            key: f"broker {one.replicas[0]} is not in sync"
-            for key, one in wanted.items()
-            if one.replicas[0] not in one.in_sync
+            key: f"broker {part.replicas[0]} is not in sync"
+            for key, part in wanted.items()
+            if part.replicas[0] not in part.in_sync
         }
         if wanted and not dry_run:
             outcomes = admin.elect_preferred_leaders(wanted)
     rows = [
         {
-            "topic": one.topic,
-            "partition": one.partition,
-            "leader": one.leader,
-            "new_leader": one.leader if outcomes.get(key) else one.replicas[0],
+            "topic": part.topic,
+            "partition": part.partition,
+            "leader": part.leader,
+            "new_leader": part.leader if outcomes.get(key) else part.replicas[0],
             "refused": outcomes.get(key),
         }
-        for key, one in wanted.items()
+        for key, part in wanted.items()
     ]
     emit(chosen, LEADER_COLUMNS, rows)
 
@@ -461,7 +467,7 @@ def drain_command(nodes: Sequence[int], plan: bool, wait: bool, throttle: int | 
 
 def _check_drained(admin: ClusterAdmin, node: int) -> None:
     """Raise FlowlogError if the broker keeps a replica."""
-    if left := _wait_for_none(admin, lambda one: node in one.replicas):
+    if left := _wait_for_none(admin, lambda part: node in part.replicas):
         raise FlowlogError(
             f"broker {node} still has {plural(len(left), 'partition')}, such as"
             f" {left[0].topic}-{left[0].partition}",
@@ -531,7 +537,7 @@ def _raise_min_isr(chosen: Options, admin: ClusterAdmin, state: ClusterState, co
 
     node = next(broker.node_id for broker in state.brokers if not broker.is_away)
     settings = describe_settings(chosen.cluster(), ResourceKind.BROKER, str(node))
-    if all(int(one.value or 1) < count for one in settings if one.name == IN_SYNC):
+    if all(int(setting.value or 1) < count for setting in settings if setting.name == IN_SYNC):
         admin.set_for_all_brokers(IN_SYNC, str(count))
         chosen.note(f"set {IN_SYNC}={count} for all brokers")
 
@@ -560,7 +566,9 @@ def throttle_command(rate: int | None) -> None:
             admin.remove_throttle()
             chosen.note("no replica is throttled any more")
         elif moves := admin.moves():
-            _throttle(chosen, admin, {(m.topic, m.partition): m.adding for m in moves}, rate)
+            _throttle(
+                chosen, admin, {(move.topic, move.partition): move.adding for move in moves}, rate
+            )
         else:
             chosen.note("nothing was changed: no reassignment is in progress")
 
@@ -596,8 +604,8 @@ def _plan(
         for broker in state.brokers
         if not broker.is_away and broker.node_id not in leaving
     }
-    now = {(one.topic, one.partition): one.replicas for one in state.partitions}
-    return plan_placement(now, racks, leaving=leaving, copies=copies)
+    current = {(part.topic, part.partition): part.replicas for part in state.partitions}
+    return plan_placement(current, racks, leaving=leaving, copies=copies)
 
 
 def _emit_plan(
@@ -605,13 +613,13 @@ def _emit_plan(
 ) -> None:
     rows = [
         {
-            "topic": one.topic,
-            "partition": one.partition,
-            "replicas": list(one.replicas),
-            "new_replicas": list(wanted[one.topic, one.partition]),
+            "topic": part.topic,
+            "partition": part.partition,
+            "replicas": list(part.replicas),
+            "new_replicas": list(wanted[part.topic, part.partition]),
         }
-        for one in state.partitions
-        if (one.topic, one.partition) in wanted
+        for part in state.partitions
+        if (part.topic, part.partition) in wanted
     ]
     emit(chosen, PLAN_COLUMNS, rows)
 
@@ -647,7 +655,9 @@ def _reassign(
     admin.elect_preferred_leaders(wanted)
     left_behind = _wait_for_none(
         admin,
-        lambda one: set(one.replicas) != set(wanted.get((one.topic, one.partition), one.replicas)),
+        lambda part: (
+            set(part.replicas) != set(wanted.get((part.topic, part.partition), part.replicas))
+        ),
     )
     if left_behind:
         raise FlowlogError(
@@ -674,16 +684,18 @@ def _note_obstacle(chosen: Options, admin: ClusterAdmin, moves: Sequence[Move]) 
     """Say why the moves cannot finish: a partition is offline, or its target is away or cannot fetch."""
     state = admin.describe()
     names = {f"{move.topic}-{move.partition}" for move in moves}
-    for one in state.problems(SystemClock().now_ms()) + admin.stalled_moves(state):
-        if one.problem in ("offline", "move-stalled") and one.subject in names:
-            chosen.note(f"{one.subject} cannot move: {one.detail}; see flowlog cluster health")
+    for problem in state.problems(SystemClock().now_ms()) + admin.stalled_moves(state):
+        if problem.problem in ("offline", "move-stalled") and problem.subject in names:
+            chosen.note(
+                f"{problem.subject} cannot move: {problem.detail}; see flowlog cluster health"
+            )
             return
     removing = {(move.topic, move.partition): move.removing for move in moves}
     targets = {
         node
-        for one in state.partitions
-        for node in set(one.replicas).difference(
-            removing.get((one.topic, one.partition), one.replicas)
+        for part in state.partitions
+        for node in set(part.replicas).difference(
+            removing.get((part.topic, part.partition), part.replicas)
         )
     }
     for broker in state.brokers:
@@ -700,7 +712,7 @@ def unregister_command(node: int, yes: bool) -> None:
     """Unregister broker NODE, which has left permanently."""
     chosen = options.current()
     with _admin(chosen) as admin:
-        if left := [one for one in admin.describe().partitions if node in one.replicas]:
+        if left := [part for part in admin.describe().partitions if node in part.replicas]:
             chosen.note(
                 f"warning: broker {node} still has {plural(len(left), 'replica')}. If you still have its disk,"
                 f" keep it until flowlog cluster drain {node} has finished"

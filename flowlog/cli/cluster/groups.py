@@ -232,7 +232,7 @@ def _describe(cluster: Cluster, group: str) -> GroupDetail:
 
 
 def _warn_if_new(cluster: Cluster, group: str) -> None:
-    """Offsets may be set before a group's first start, but the name may also be mistyped."""
+    """Warn if the group does not exist: that is allowed, but its name may be mistyped."""
     from flowlog.client.errors import ClientError
     from flowlog.client.groups import describe_group
 

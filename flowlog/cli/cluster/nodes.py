@@ -47,7 +47,7 @@ Settings = Mapping[str, str]
 
 
 class FolderCommand(InitCommand):
-    """It changes the files beside `flowlog.toml`."""
+    """A command that changes the files beside `flowlog.toml`."""
 
     reads_config = True
 
@@ -76,17 +76,17 @@ def add_node_command(node_id: int, host: str, ca_key: str | None) -> None:
     file = chosen.config()
     path, nodes = _secured_nodes(file)
     certificate = path.parent / SECRETS / f"{name}.pem"
-    is_taken = any(one.get("node.id") == str(node_id) for one in nodes.values())
+    is_taken = any(settings.get("node.id") == str(node_id) for settings in nodes.values())
     if is_taken or name in file.document["profile"] or os.path.lexists(certificate):
         raise FlowlogError(
             f"node {node_id} already has a profile or a certificate; nothing was written",
             code="FILE_EXISTS",
             hint=f"choose another id, or remove [profile.{name}] and {certificate}",
         )
-    addresses = [_advertised(one) for one in nodes.values()]
-    address = _new_address(host, {one for some in addresses for one in some.values()})
+    addresses = [_advertised(settings) for settings in nodes.values()]
+    address = _new_address(host, {taken for listeners in addresses for taken in listeners.values()})
     subject = _name_with_rights(name, nodes)
-    others = json.dumps([str(one["NODES"]) for one in addresses])
+    others = json.dumps([str(listeners["NODES"]) for listeners in addresses])
     profile = node_profile(node_id, address, f"controller.quorum.bootstrap.servers = {others}\n")
     text = path.read_bytes().decode("utf-8-sig") + profile
     parse_config(path, text, name, file.environ)  # An inline table of profiles cannot be extended.
@@ -133,7 +133,7 @@ def renew_command(
     chosen = options.current()
     path, nodes = _secured_nodes(chosen.config())
     authority = _authority(path, ca_key)
-    stems = [one.removesuffix(".pem") for one in names] or [*nodes, "http"]
+    stems = [name.removesuffix(".pem") for name in names] or [*nodes, "http"]
     try:
         renewed = _renewed(authority, _certificates(path, stems), nodes, hosts=hosts, days=days)
     except ConfigError as error:
@@ -169,7 +169,7 @@ def replace_authority_command(step: str, ca_key: str | None) -> None:
     own = _certificates(path, [*nodes, "http"])
     if step == "trust" and not plan_file.exists():
         of_nodes = [text for file, text in own.items() if file.stem in nodes]
-        signers = [one for one in trusted if any(is_signed_by(text, one) for text in of_nodes)]
+        signers = [pem for pem in trusted if any(is_signed_by(text, pem) for text in of_nodes)]
         new = Authority.create(f"flowlog CA {secrets.token_hex(4)}")  # Clients look it up by name.
         _replace(plan_file, "".join([new.key_pem, new.pem, *signers]))
     plan = _read_certificate(plan_file) if plan_file.exists() else ""
@@ -179,7 +179,9 @@ def replace_authority_command(step: str, ca_key: str | None) -> None:
             try_command="flowlog cluster replace-authority trust",
         )
     new, former = Authority.load(plan, plan), certificates_in(plan)[1:]
-    old = {file: text for file, text in own.items() if any(is_signed_by(text, x) for x in former)}
+    old = {
+        file: text for file, text in own.items() if any(is_signed_by(text, pem) for pem in former)
+    }
     if step == "trust":
         _replace(trust_file, "".join(dict.fromkeys([*trusted, new.pem])))
         note(f"added a new authority to {trust_file}. Copy that file to every server and client,")
@@ -200,7 +202,7 @@ def replace_authority_command(step: str, ca_key: str | None) -> None:
             try_command="flowlog cluster replace-authority sign",
         )
     else:
-        _replace(trust_file, "".join(one for one in trusted if one not in former))
+        _replace(trust_file, "".join(pem for pem in trusted if pem not in former))
         plan_file.unlink()
         note(f"removed the old authority from {trust_file}. Copy that file to every machine")
 
@@ -211,7 +213,7 @@ def _certificates(config: Path, names: Sequence[str]) -> dict[Path, str]:
 
 
 def _read_certificate(file: Path) -> str:
-    """Raises ConfigError unless the file has one."""
+    """The text of a PEM file. Raises ConfigError unless it has a certificate."""
     from flowlog.security.authority import certificates_in
 
     text = read_secret(file.stem, str(file))
@@ -234,7 +236,7 @@ def _renewed(
     """The new text of each file. Raises ConfigError."""
     renewed = {}
     for file, text in old.items():
-        advertised = [one.host for one in _advertised(nodes.get(file.stem, {})).values()]
+        advertised = [address.host for address in _advertised(nodes.get(file.stem, {})).values()]
         try:
             renewed[file] = authority.renew(text, [*advertised, *hosts], days=days, former=former)
         except ValueError as error:
@@ -245,8 +247,10 @@ def _renewed(
 def _secured_nodes(file: ConfigFile) -> tuple[Path, dict[str, Settings]]:
     """The file's path, and each node's settings by its profile. Raises ConfigError."""
     names = filter(_NODE_NAME.fullmatch, file.document.get("profile", ()))
-    found = {name: toml_settings(replace(file, profile=name)) for name in names}
-    nodes: dict[str, Settings] = {n: one for n, one in found.items() if "NODES" in _advertised(one)}
+    profiles = {name: toml_settings(replace(file, profile=name)) for name in names}
+    nodes: dict[str, Settings] = {
+        name: settings for name, settings in profiles.items() if "NODES" in _advertised(settings)
+    }
     if file.path is None or not nodes:
         raise ConfigError(
             f"found no {FILE_NAME} with the nodes of `flowlog init --secure`",
@@ -259,17 +263,22 @@ def _secured_nodes(file: ConfigFile) -> tuple[Path, dict[str, Settings]]:
 def _advertised(settings: Settings) -> dict[str, Address]:
     from flowlog.broker.config.listeners import ADVERTISED, endpoints
 
-    found = endpoints(settings, ADVERTISED)
-    return {name: Address(one.host, one.port) for name, one in found.items()}
+    listeners = endpoints(settings, ADVERTISED)
+    return {name: Address(listener.host, listener.port) for name, listener in listeners.items()}
 
 
 def _new_address(text: str, taken: set[Address]) -> Address:
-    """Raises ConfigError."""
+    """A new node's address: the given one, or the next whose ports no node has.
+
+    Raises ConfigError.
+    """
     given, *more = parse_bootstrap(text)
     if more:
         raise ConfigError("--host takes one address")
     candidates = (Address(given.host, port) for port in count(given.port))
-    address = next(one for one in candidates if taken.isdisjoint((one, for_nodes(one))))
+    address = next(
+        candidate for candidate in candidates if taken.isdisjoint((candidate, for_nodes(candidate)))
+    )
     if address != given and text.strip().endswith(f":{given.port}"):
         raise ConfigError(f"--host: another node uses {given} or {for_nodes(given)}")
     check_nodes("--host", [address])
@@ -282,7 +291,7 @@ def _name_with_rights(name: str, nodes: Mapping[str, Settings]) -> str:
     ACLs would not do, because nodes must trust each other before they have loaded any ACL.
     """
     listed = re.findall(
-        r"CN=(node[0-9]+)", ";".join(one.get("super.users", "") for one in nodes.values())
+        r"CN=(node[0-9]+)", ";".join(settings.get("super.users", "") for settings in nodes.values())
     )
     for candidate in (name, *listed):
         if all(_are_super_users(f"CN={candidate}", nodes)):

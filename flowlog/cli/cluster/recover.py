@@ -132,17 +132,25 @@ def command(
 
 
 def _check_store(chosen: Options, plan: Plan, place: str | None, *, apply: bool) -> None:
-    """The operator must name the store, so that a rehearsal never takes a running cluster's."""
+    """Check that the new cluster can take over the remote storage.
+
+    The operator must name the store, so that a rehearsal never takes a running cluster's.
+    """
     from flowlog.broker.controller.tiered_topics import HAS_STORE, tiered_topics
 
     image = plan.source.metadata.snapshot().image()
     tiered = set(tiered_topics(image))
-    if count := sum(p.topic in tiered and p.state in ("behind", "lost") for p in plan.partitions):
+    if count := sum(
+        partition.topic in tiered and partition.state in ("behind", "lost")
+        for partition in plan.partitions
+    ):
         chosen.note(
             f"warning: {plural(count, 'tiered partition')} may have remote records after"
             " end_offset. Those stay in the store, but are not served"
         )
-    if place is None and any(HAS_STORE.name in one.features for one in image.brokers.values()):
+    if place is None and any(
+        HAS_STORE.name in broker.features for broker in image.brokers.values()
+    ):
         problem = "the brokers have remote storage, which the new cluster must take over"
         hint = f"add their --remote-storage URL, or --remote-storage {NO_STORE} if it is lost"
         if apply:
@@ -173,7 +181,7 @@ def _take_over(plan: Plan, place: str, *, only_check: bool) -> None:
 
 
 def _settings(properties: Sequence[str]) -> dict[str, str]:
-    """Only those of internal topics are accepted, so that no secret gets into a survey."""
+    """Parse the -X settings. Only internal topics' are accepted, so no secret is in a survey."""
     from flowlog.broker.config.broker_config import BrokerConfig
     from flowlog.broker.coordinator_topics import COORDINATOR_TOPICS
     from flowlog.client.settings import parse_property
@@ -199,13 +207,13 @@ def _save(survey: Survey, path: Path) -> None:
 def _show(chosen: Options, plan: Plan) -> None:
     nodes = [
         {
-            "node": one.node_id,
-            "metadata_epoch": one.metadata.epoch,
-            "metadata_end_offset": one.metadata.end_offset,
-            "metadata_intact": one.metadata.is_intact,
-            "logs": len(one.copies),
+            "node": survey.node_id,
+            "metadata_epoch": survey.metadata.epoch,
+            "metadata_end_offset": survey.metadata.end_offset,
+            "metadata_intact": survey.metadata.is_intact,
+            "logs": len(survey.copies),
         }
-        for one in plan.surveys
+        for survey in plan.surveys
     ]
     partitions = _partition_rows(plan)
     # Unused partitions of the internal topics would hide the rest.
@@ -245,18 +253,19 @@ def _show(chosen: Options, plan: Plan) -> None:
 def _partition_rows(plan: Plan) -> list[dict[str, Any]]:
     return [
         {
-            "topic": one.topic,
-            "partition": one.index,
-            "state": one.state.value,
-            "leader": one.leader,
-            "end_offset": None if one.kept.end_offset < 0 else one.kept.end_offset,
+            "topic": partition.topic,
+            "partition": partition.index,
+            "state": partition.state.value,
+            "leader": partition.leader,
+            "end_offset": None if partition.kept.end_offset < 0 else partition.kept.end_offset,
             "copies": [
                 f"{node}:{'?' if copy.end_offset < 0 else copy.end_offset}"
-                for node, copy in one.copies.items()
+                for node, copy in partition.copies.items()
             ],
             "aborted_transactions": sum(
-                not plan.commits(one, transaction) for transaction in one.kept.open_transactions
+                not plan.commits(partition, transaction)
+                for transaction in partition.kept.open_transactions
             ),
         }
-        for one in plan.partitions
+        for partition in plan.partitions
     ]

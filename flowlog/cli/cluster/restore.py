@@ -1,4 +1,4 @@
-"""`flowlog restore`."""
+"""`flowlog restore`: make a broker's data directory from a backup."""
 
 from __future__ import annotations
 

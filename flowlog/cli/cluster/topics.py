@@ -62,16 +62,20 @@ def describe_with_readers(
     detail = describe_topic(cluster, topic, partial=True)
     partitions = [_partition_row(partition) for partition in detail.partitions]
     settings = describe_settings(cluster, ResourceKind.TOPIC, topic)
-    is_online = all(one.range is not None for one in detail.partitions)
-    is_tiered = any((s.name, s.value) == ("remote.storage.enable", "true") for s in settings)
+    is_online = all(partition.range is not None for partition in detail.partitions)
+    is_tiered = any(
+        (setting.name, setting.value) == ("remote.storage.enable", "true") for setting in settings
+    )
     return {
         "topic": topic,
         "topic_id": detail.topic_id,
         "is_internal": detail.is_internal,
         "partition_count": len(partitions),
-        "replication_factor": min((len(p.replicas) for p in detail.partitions), default=0),
+        "replication_factor": min((len(part.replicas) for part in detail.partitions), default=0),
         "records": sum(row["records"] for row in partitions) if is_online else None,
-        "settings": [setting_row(s) for s in settings if all_settings or not s.is_default],
+        "settings": [
+            setting_row(setting) for setting in settings if all_settings or not setting.is_default
+        ],
         "partitions": partitions,
         **({"tiers": _tier_rows(cluster, topic, detail.partitions)} if is_tiered else {}),
         "groups": (_reader_rows(cluster, topic) if is_online else None) if groups else [],
@@ -123,8 +127,8 @@ def _tier_rows(cluster: Any, topic: str, partitions: Any) -> list[dict[str, Any]
 
     from flowlog.client.log_dirs import topic_tiers
 
-    leaders = {one.number: one.leader for one in partitions if one.range}
-    return [asdict(one) for one in topic_tiers(cluster.wire, topic, leaders).values()]
+    leaders = {partition.number: partition.leader for partition in partitions if partition.range}
+    return [asdict(tiers) for tiers in topic_tiers(cluster.wire, topic, leaders).values()]
 
 
 def _note_tiers(chosen: Options, document: Row) -> None:
@@ -158,7 +162,9 @@ def _reader_rows(cluster: Any, topic: str) -> list[dict[str, Any]] | None:
         if error.code != NO_COORDINATOR:
             raise
         return None
-    return [{"group": one.group_id, "state": one.state, "lag": one.lag} for one in readers]
+    return [
+        {"group": reader.group_id, "state": reader.state, "lag": reader.lag} for reader in readers
+    ]
 
 
 LIST_COLUMNS = (
@@ -279,7 +285,9 @@ def config_command(topic: str) -> None:
     chosen = options.current()
     cluster = chosen.cluster()
     cluster.partitions_of(topic)
-    rows = [setting_row(s) for s in describe_settings(cluster, ResourceKind.TOPIC, topic)]
+    rows = [
+        setting_row(setting) for setting in describe_settings(cluster, ResourceKind.TOPIC, topic)
+    ]
     emit(chosen, SETTING_COLUMNS, rows)
 
 
@@ -370,14 +378,16 @@ def trim_command(topic: str, position: str, numbers: tuple[int, ...], execute: b
     target = parse_position(position, now_ms=now_ms)
     before = resolve(cluster, target, wanted)
     ranges = offset_ranges(cluster, wanted)
-    if _LIKE_A_DATE.fullmatch(position) and all(int(position) > r.end for r in ranges.values()):
+    if _LIKE_A_DATE.fullmatch(position) and all(
+        int(position) > bounds.end for bounds in ranges.values()
+    ):
         raise ConfigError(
             f"{position} is past the last offset of {topic}, and may be a date",
             hint="a time is written as @2026-12-27; --before end drops all records",
         )
-    after = {p: max(before[p], ranges[p].start) for p in wanted}
-    count = sum(after[p] - ranges[p].start for p in wanted)
-    total = sum(one.record_count for one in ranges.values())
+    after = {part: max(before[part], ranges[part].start) for part in wanted}
+    count = sum(after[part] - ranges[part].start for part in wanted)
+    total = sum(bounds.record_count for bounds in ranges.values())
     chosen.note(
         f"trimming {topic} before {position_in_words(target, now_ms=now_ms)} deletes "
         f"up to {count:,} of {plural(total, 'record')}{': all of them' if count == total > 0 else ''}"
@@ -386,12 +396,12 @@ def trim_command(topic: str, position: str, numbers: tuple[int, ...], execute: b
         after = delete_records(cluster, before)
     rows = [
         {
-            "topic": p.topic,
-            "partition": p.number,
-            "start_offset": ranges[p].start,
-            "new_start_offset": after[p],
+            "topic": part.topic,
+            "partition": part.number,
+            "start_offset": ranges[part].start,
+            "new_start_offset": after[part],
         }
-        for p in wanted
+        for part in wanted
     ]
     emit(chosen, MOVE_COLUMNS, rows)
     if not execute:

@@ -90,18 +90,18 @@ def describe_command(transactional_id: str) -> None:
     """Show a transactional id's producer, and the partitions of its transaction."""
     chosen = options.current()
     admin = _admin(chosen)
-    found = admin.describe(transactional_id)
-    partitions = [{"topic": topic, "partition": index} for topic, index in found.partitions]
+    transaction = admin.describe(transactional_id)
+    partitions = [{"topic": topic, "partition": index} for topic, index in transaction.partitions]
     age_s = None
-    if found.started_ms is not None and partitions:
-        age_s = (SystemClock().now_ms() - found.started_ms) / 1000
-    document = {**found._asdict(), "age_seconds": age_s, "partitions": partitions}
+    if transaction.started_ms is not None and partitions:
+        age_s = (SystemClock().now_ms() - transaction.started_ms) / 1000
+    document = {**transaction._asdict(), "age_seconds": age_s, "partitions": partitions}
     summary = [
-        f"transactional id {found.transactional_id}",
-        found.state,
-        f"producer {found.producer_id} epoch {found.producer_epoch}",
-        f"timeout {found.timeout_ms / 1000:g} s",
-        f"coordinator {found.coordinator}",
+        f"transactional id {transaction.transactional_id}",
+        transaction.state,
+        f"producer {transaction.producer_id} epoch {transaction.producer_epoch}",
+        f"timeout {transaction.timeout_ms / 1000:g} s",
+        f"coordinator {transaction.coordinator}",
     ]
     sections = []
     if age_s is not None:
@@ -136,9 +136,9 @@ def find_hanging_command(topics: tuple[str, ...], max_timeout: float) -> None:
     chosen = options.current()
     now_ms = SystemClock().now_ms()
     admin = _admin(chosen)
-    found = admin.find_hanging(topics, now_ms=now_ms, max_timeout_ms=round(max_timeout * 1000))
-    emit(chosen, HANGING_COLUMNS, [_hanging_row(one, now_ms) for one in found])
-    if found:
+    hanging = admin.find_hanging(topics, now_ms=now_ms, max_timeout_ms=round(max_timeout * 1000))
+    emit(chosen, HANGING_COLUMNS, [_hanging_row(transaction, now_ms) for transaction in hanging])
+    if hanging:
         chosen.note(HANGING_ADVICE)
 
 
@@ -205,9 +205,9 @@ def _producer_row(state: ProducerState) -> dict[str, Any]:
     return {"topic": topic, **state._asdict(), "partition": index}
 
 
-def _hanging_row(one: Hanging, now_ms: int) -> dict[str, Any]:
+def _hanging_row(hanging: Hanging, now_ms: int) -> dict[str, Any]:
     return {
-        **_producer_row(one.state),
-        "transactional_id": one.transactional_id,
-        "silent_seconds": (now_ms - one.state.last_timestamp_ms) / 1000,
+        **_producer_row(hanging.state),
+        "transactional_id": hanging.transactional_id,
+        "silent_seconds": (now_ms - hanging.state.last_timestamp_ms) / 1000,
     }
