@@ -44,7 +44,9 @@ class Command(click.Command):
         own = {flag for parameter in self.params for flag in parameter.opts}
         self._takes_data = self.connects and not self.logs and "--data" not in own
         if self.connects or self.reads_config:
-            self.params.extend(one for one in options.file_options() if own.isdisjoint(one.opts))
+            self.params.extend(
+                option for option in options.file_options() if own.isdisjoint(option.opts)
+            )
         self.params.extend(options.data_options() if self._takes_data else ())
         self.params.extend(_common(connects=self.connects, prints=self.prints))
         if self.logs:
@@ -132,7 +134,7 @@ class Group(click.Group):
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """As click's, but without importing the commands for their help lines."""
+        """List the commands in the help, without importing them."""
         all_names = self.list_commands(ctx)
         width = max(map(len, all_names), default=0)
         for heading, names in (self._sections or {"Commands": all_names}).items():

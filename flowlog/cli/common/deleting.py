@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def position_in_words(position: Position, *, now_ms: int, shift_from: str = "the end") -> str:
-    """`offset 5`, `the end`, or a time in UTC."""
+    """A position for people: `offset 5`, `the end`, or a time in UTC."""
     from flowlog.client.positions import Anchor
 
     match position.anchor:
@@ -32,20 +32,23 @@ def position_in_words(position: Position, *, now_ms: int, shift_from: str = "the
 
 
 def records_in(cluster: Cluster, topics: Iterable[str]) -> str:
-    """`up to 5 records`: compaction and transaction markers leave offsets without a record."""
+    """The topics' size in words, as in `up to 5 records`.
+
+    It is an upper bound, because compaction and transaction markers leave offsets without a record.
+    """
     from flowlog.client.errors import ClientError
     from flowlog.client.offsets import offset_ranges, partitions_of
 
     try:
-        partitions = [one for topic in topics for one in partitions_of(cluster, topic)]
+        partitions = [part for topic in topics for part in partitions_of(cluster, topic)]
         ranges = offset_ranges(cluster, partitions)
     except ClientError:  # A topic without a leader can still be deleted.
         return "an unknown number of records"
-    return f"up to {plural(sum(one.record_count for one in ranges.values()), 'record')}"
+    return f"up to {plural(sum(bounds.record_count for bounds in ranges.values()), 'record')}"
 
 
 def offsets_of(cluster: Cluster, group: str) -> str:
-    """`its 3 committed offsets in clicks, orders`."""
+    """A group's offsets in words, as in `its 3 committed offsets in clicks, orders`."""
     from flowlog.client.errors import ClientError
     from flowlog.client.groups import committed_offsets
 

@@ -38,7 +38,7 @@ from . import exact_json
 from .text import bytes_as_text
 
 Row = dict[str, Any]
-"""Its cells are what msgspec writes as the wanted JSON."""
+"""A row's cells by column. msgspec encodes each cell as the JSON that the file should have."""
 
 RECORD_COLUMNS: Final = ("_key", "_timestamp", "_partition", "_offset")
 _OWN_NAMES: Final = frozenset(
@@ -73,9 +73,9 @@ class RecordRows:
         )
 
     def rows(self, messages: list[Any], *, values_only: bool) -> list[Row]:
-        """Raises FlowlogError if the registry is away."""
+        """A row for each message. Raises FlowlogError if the registry is away."""
         values = self._whole_batch(parts_of(messages, "value")) or [
-            self._cells(one, "value", self._value_cells) for one in messages
+            self._cells(message, "value", self._value_cells) for message in messages
         ]
         for field in self._value.type.fields if self._keeps_json else ():
             if _is_rewritten(field.type):
@@ -93,7 +93,7 @@ class RecordRows:
                     and _OWN_NAMES.isdisjoint(chain.from_iterable(rows))
                 ):
                     return (
-                        [as_object(declared, one, Raw) for one in rows]
+                        [as_object(declared, row, Raw) for row in rows]
                         if declared.omits_defaults
                         else rows
                     )
@@ -128,7 +128,9 @@ class RecordRows:
             row.update(self._cells(message, "key", self._key_cells))
         for row, headers in zip(rows, parts_of(messages, "headers"), strict=True):
             if headers:
-                row["_headers"] = [(name, one and bytes_as_text(one)) for name, one in headers]
+                row["_headers"] = [
+                    (name, content and bytes_as_text(content)) for name, content in headers
+                ]
         return rows
 
     def _key_cells(self, data: bytes) -> Row:
@@ -153,7 +155,7 @@ class RecordRows:
 
 
 def _time_texts(times_ms: list[int]) -> list[str | None]:
-    seconds = {one: format_time(one * 1000) for one in {ms // 1000 for ms in times_ms}}
+    seconds = {second: format_time(second * 1000) for second in {ms // 1000 for ms in times_ms}}
     if all(text.endswith("Z") for text in seconds.values()):
         return [f"{seconds[ms // 1000][:-4]}{ms % 1000:03}Z" for ms in times_ms]
     return [format_time(ms) or None for ms in times_ms]
@@ -170,27 +172,27 @@ def _stored_cells(declared: DataType, data: bytes) -> Row | None:
             return dict(as_object(declared, _fields(line), Raw))
         # Python writes NaN and Infinity, which msgspec does not read.
         if text.startswith("{"):
-            found = exact_json.loads(text)
-            "".join(found).encode()  # A name with half a surrogate pair is none.
-            cells = {name: Raw(exact_json.dumps(one).encode()) for name, one in found.items()}
+            members = exact_json.loads(text)
+            "".join(members).encode()  # A name with half a surrogate pair is none.
+            cells = {name: Raw(exact_json.dumps(value).encode()) for name, value in members.items()}
             return dict(as_object(declared, cells, Raw))
     return None
 
 
 def _declared_cells(declared: DataType, value: Any, not_finite: Any = Raw) -> Row:
-    """NaN is bare only if it was so in the stored JSON."""
+    """The cells of a decoded value. NaN is unquoted only if it was so in the stored JSON."""
     value = _as_declared(declared, value)
     is_object = isinstance(value, dict) and all(type(name) is str for name in value)
     return {
-        name: Raw(as_json(one, not_finite))
-        for name, one in (value if is_object else {"value": value}).items()
+        name: Raw(as_json(member, not_finite))
+        for name, member in (value if is_object else {"value": value}).items()
     }
 
 
 def _is_rewritten(declared: DataType) -> bool:
     return any(
-        one.kind in ("decimal", "map") or one.form == "array" or one.omits_defaults
-        for one in declared.walk()
+        nested.kind in ("decimal", "map") or nested.form == "array" or nested.omits_defaults
+        for nested in declared.walk()
     )
 
 
@@ -211,7 +213,7 @@ def _cell(declared: DataType, value: Any) -> Raw:
 
 
 def _as_declared(declared: DataType, value: Any) -> Any:
-    """With numbers for the strings that spell declared ones, and a dict for each record and map."""
+    """The value in its declared types: numbers in place of their text, records as dicts."""
     value = as_object(declared, value)
     if type(value) is str and declared.kind in ("int", "float", "decimal", "bool"):
         with suppress(*MISFITS):
@@ -220,8 +222,13 @@ def _as_declared(declared: DataType, value: Any) -> Any:
     elif type(value) is list and declared.kind == "list":
         return list(map(partial(_as_declared, declared.items[0]), value))
     elif type(value) is dict and declared.kind in ("record", "map"):
-        types, other = {one.name: one.type for one in declared.fields}, [NULL, *declared.items][-1]
-        return {name: _as_declared(types.get(name, other), one) for name, one in value.items()}
+        types, other = (
+            {field.name: field.type for field in declared.fields},
+            [NULL, *declared.items][-1],
+        )
+        return {
+            name: _as_declared(types.get(name, other), member) for name, member in value.items()
+        }
     return value
 
 
@@ -245,7 +252,7 @@ def entry_rows(entries: Sequence[Mapping[str, Any]], types: SourceTypes) -> list
 
 
 def free_name(name: str, taken: Collection[str], fields: Collection[str]) -> str:
-    """A field whose name is taken gets `value.` before it."""
+    """The column name for a field: its own, with `value.` before it if that is taken."""
     free = name
     while free in taken or (free != name and free in fields):
         free = f"value.{free}"

@@ -182,7 +182,7 @@ def is_app(value: object) -> bool:
 
 
 def _failed(target: AppTarget, error: BaseException) -> FlowlogError:
-    """Importing raised: name the user's line, the last one outside flowlog and the import system."""
+    """The error for a failed import. It names the last line that is in the user's own code."""
     frames = [
         frame
         for frame in traceback.extract_tb(error.__traceback__)
@@ -222,4 +222,4 @@ class _import_path:
             sys.path.insert(0, self._folder)
 
     def __exit__(self, *_: object) -> None:
-        """The app may import more of its folder while it runs."""
+        """Keep the folder on the path: the app may import more of it while it runs."""

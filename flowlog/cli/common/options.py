@@ -69,7 +69,7 @@ class Options:
     has_own_broker: bool = False
     """Whether the command's broker and data end with it, so that no hint can name them."""
     opened: ExitStack = field(default_factory=ExitStack, repr=False, compare=False)
-    """What `data_dir` has made it open, until the command ends."""
+    """What has been opened for `data_dir`. It stays open until the command ends."""
     _folder: OpenFolder | None = None
     _stored: StoredTables | None = None
 
@@ -124,7 +124,7 @@ class Options:
         shown, _ = split_secrets(self.properties)
         is_inherited = self.bootstrap == os.environ.get("FLOWLOG_BOOTSTRAP")
         given = [value for name, value in shown.items() if name in BOOTSTRAP_NAMES]
-        named = [one for one in ("" if is_inherited else self.bootstrap, *given) if one]
+        named = [address for address in ("" if is_inherited else self.bootstrap, *given) if address]
         if len(set(named)) > 1:
             log.warning("the flags name different brokers; using %s", named[-1], extra=RARELY)
         return named[-1] if named else None
@@ -147,17 +147,25 @@ class Options:
         )
         self.user = settings.user
         defaults, _ = split_secrets(self.defaults)
-        kept = {k: value for k, value in settings.properties.items() if k not in self.replaced}
+        kept = {
+            name: value for name, value in settings.properties.items() if name not in self.replaced
+        }
         return replace(settings, properties={**defaults, **kept})
 
     def _folder_settings(self) -> Any:
-        """The logins and addresses in the environment and the file are those of another cluster."""
+        """The settings for the data folder's broker.
+
+        Logins and addresses in the environment and the file are ignored: they are another
+        cluster's.
+        """
         from flowlog.client.resolving import client_properties
 
         settings = self.folder().settings
         shown, secrets = split_secrets(self.properties)
         given = {
-            k: x for k, x in client_properties(shown | secrets).items() if k not in self.replaced
+            name: value
+            for name, value in client_properties(shown | secrets).items()
+            if name not in self.replaced
         }
         return replace(
             settings,
@@ -173,14 +181,14 @@ class Options:
 
         if self.has_stopped_folder():
             return HttpSettings()
-        found = http_settings(self.config())
+        http = http_settings(self.config())
         if self.data_dir:  # The worker of `flowlog dev` has the file's token, and no users.
-            return replace(found, worker="", logins="")
-        if not found.has_personal_logins:
-            return found
+            return replace(http, worker="", logins="")
+        if not http.has_personal_logins:
+            return http
         # The client's settings are read only if they are needed: they may ask for a password.
         return replace(
-            found,
+            http,
             own_login=lambda: str(self.settings().http.own_login()),
             names_login=self._names_login,
         )
@@ -200,8 +208,8 @@ class Options:
                     "with --data, the tables are in that folder: leave out --state-dir"
                 )
             return str(self.folder().folder.state_dir)
-        found = worker_settings(self.config(), WorkerSettings(given)).state_dir
-        return "flowlog-state" if found is None else found
+        configured = worker_settings(self.config(), WorkerSettings(given)).state_dir
+        return "flowlog-state" if configured is None else configured
 
     def _ask_password(self, user: str) -> str:
         from getpass import getpass
@@ -248,7 +256,10 @@ class Options:
         return self.data_dir and f" --data {shlex.quote(self.data_dir)}"
 
     def _with_data(self, command: str) -> str:
-        """The worker of a data folder is its next run, unless `flowlog dev` has it open."""
+        """Adapt a suggested command to --data.
+
+        The worker of a data folder is its next run, unless `flowlog dev` has it open.
+        """
         if command.startswith("flowlog worker "):
             is_dev = self._folder is not None and self._folder.holder.use == "dev"
             command = command.replace("worker", "dev" if is_dev else "run", 1)
@@ -386,7 +397,7 @@ def _store(name: str) -> Callable[[click.Context, click.Parameter, Any], None]:
 
 
 def _from_environment(context: click.Context, parameter: click.Parameter) -> bool:
-    """Environment variables are read at every command level and must not override an outer flag."""
+    """Whether a value comes from a variable, which must not override an outer command's flag."""
     assert parameter.name is not None
     return context.get_parameter_source(parameter.name) is ParameterSource.ENVIRONMENT
 
@@ -455,7 +466,7 @@ def data_options() -> list[click.Parameter]:
 
 
 def _folder_name(text: str) -> str:
-    """An unset variable in a script must not send the command to a cluster."""
+    """Refuse an empty --data: a script's unset variable must not select a cluster."""
     if not text:
         raise ValueError("the folder's name is empty")
     return text

@@ -221,7 +221,9 @@ def _headers_of(headers: Any) -> Headers:
         return ()
     if isinstance(headers, dict):
         return tuple((name, _bytes_of(headers, name)) for name in headers)
-    if isinstance(headers, list) and all(isinstance(h, dict) and "name" in h for h in headers):
+    if isinstance(headers, list) and all(
+        isinstance(header, dict) and "name" in header for header in headers
+    ):
         return tuple((str(header["name"]), _bytes_of(header, "value")) for header in headers)
     raise _invalid("headers must be an object, or a list of objects with a name")
 
@@ -254,7 +256,7 @@ class RecordPrinter:
 
 
 class JsonPrinter(RecordPrinter):
-    """One JSON list, written incrementally."""
+    """Prints records as one JSON list, as they come."""
 
     def __init__(self) -> None:
         super().__init__(record_json)
@@ -268,7 +270,7 @@ class JsonPrinter(RecordPrinter):
 
 
 class CsvPrinter(RecordPrinter):
-    """The fields of the JSON form as columns, below a header."""
+    """Prints records as CSV: a header, and a column for each field of the JSON form."""
 
     def __init__(self) -> None:
         super().__init__(self._row)

@@ -16,17 +16,17 @@ CELL_MAX: Final = 250  # characters; a topic's name has at most 249
 
 
 def short_count(number: int) -> str:
-    """950, 1.2k, 34k, 5.6M."""
+    """A count in short, as in 950, 1.2k, 34k or 5.6M."""
     return _scaled(number, _COUNT_UNITS)
 
 
 def short_size(size_bytes: int) -> str:
-    """950B, 1.2kB, 34MB; in powers of 1000."""
+    """A size in powers of 1000, as in 950B, 1.2kB or 34MB."""
     return _scaled(size_bytes, _SIZE_UNITS)
 
 
 def short_duration(seconds: float) -> str:
-    """0.4s, 12s, 3m20s, 5h10m, 2d4h."""
+    """A duration in at most two units, as in 0.4s, 12s, 3m20s, 5h10m or 2d4h."""
     if seconds < 10:
         return f"{seconds:.1f}s"
     whole = round(seconds)
@@ -41,7 +41,7 @@ def short_duration(seconds: float) -> str:
 
 
 def short_time(seconds: float) -> str:
-    """12us, 1.5ms, 40ms, 2.1s."""
+    """A brief duration, as in 12us, 1.5ms, 40ms or 2.1s."""
     value, unit = seconds, "s"
     for smaller in "ms", "us":
         if value < 1:
@@ -50,7 +50,7 @@ def short_time(seconds: float) -> str:
 
 
 def local_time(time_ms: int, *, exact: bool = False) -> str:
-    """2025-03-03 09:05:00 in the local zone, as in the console; `exact` adds the milliseconds.
+    """A time in the local zone, as in 2025-03-03 09:05:00; `exact` adds the milliseconds.
 
     A time before 1970 or after the year 9999 stays a number.
     """
