@@ -146,7 +146,7 @@ def command(
     exit_at_end |= chosen.has_stopped_folder()  # Nothing can arrive.
     stop = stop or ("end" if exit_at_end else None)
     watch = TopicChecks(cluster, topics, group=group, follows_growth=not (group or numbers or stop))
-    wanted = [p for topic in topics for p in partitions_of(cluster, topic, only=numbers)]
+    wanted = [part for topic in topics for part in partitions_of(cluster, topic, only=numbers)]
     uncommitted |= cluster.settings.text("isolation.level") == "read_uncommitted"
     member = GroupConsumer(cluster, group=group, committed_only=not uncommitted) if group else None
     try:
@@ -181,7 +181,7 @@ def command(
 
 @contextmanager
 def sigterm_as_ctrl_c() -> Iterator[None]:
-    """So that a member of a group commits and leaves."""
+    """Treat SIGTERM as Ctrl-C within the block, so that a group's member commits and leaves."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
@@ -195,7 +195,7 @@ def sigterm_as_ctrl_c() -> Iterator[None]:
 def ranges_to_read(
     cluster: Any, wanted: list[Partition], start: str, stop: str | None, uncommitted: bool
 ) -> dict[Partition, OffsetRange]:
-    """Without `stop`, they have no end. Partitions with nothing to read are omitted."""
+    """The offsets to read in each partition that has any. Without `stop`, a range has no end."""
     from flowlog.client.bounded import NO_END
     from flowlog.client.offsets import OffsetRange, last_stable_offsets
     from flowlog.client.positions import Anchor, resolve
@@ -209,13 +209,17 @@ def ranges_to_read(
         if first.anchor is Anchor.OFFSET and offset > first.number:
             options.current().note(f"warning: {partition} begins at offset {offset}")
     if stop is None:
-        return {p: OffsetRange(offset, NO_END) for p, offset in starts.items()}
+        return {part: OffsetRange(offset, NO_END) for part, offset in starts.items()}
     ends = resolve(cluster, _position(stop), wanted)
     if not uncommitted:
-        stable = last_stable_offsets(cluster, [p for p in wanted if ends[p] > starts[p]])
+        stable = last_stable_offsets(
+            cluster, [part for part in wanted if ends[part] > starts[part]]
+        )
         warn_of_open_transactions(stable, ends)
-        ends = {p: min(ends[p], offset) for p, offset in stable.items()}
-    return {p: OffsetRange(starts[p], end) for p, end in ends.items() if end > starts[p]}
+        ends = {part: min(ends[part], offset) for part, offset in stable.items()}
+    return {
+        part: OffsetRange(starts[part], end) for part, end in ends.items() if end > starts[part]
+    }
 
 
 def _group_ends(
@@ -227,8 +231,8 @@ def _group_ends(
 
     committed = committed_offsets(cluster, group)
     ranges = offset_ranges(cluster, wanted)
-    ends = {p: bounds.end for p, bounds in ranges.items()}
-    if beyond := [p for p, end in ends.items() if committed.get(p, 0) > end]:
+    ends = {part: bounds.end for part, bounds in ranges.items()}
+    if beyond := [part for part, end in ends.items() if committed.get(part, 0) > end]:
         raise FlowlogError(
             f"group {group!r} is at offset {committed[beyond[0]]} of {beyond[0]}, which ends at {ends[beyond[0]]}",
             code="OFFSET_OUT_OF_RANGE",
@@ -238,11 +242,13 @@ def _group_ends(
         readable = last_stable_offsets(cluster, wanted)
         warn_of_open_transactions(readable, ends)
         ends = readable
-    return {p: end for p, end in ends.items() if committed.get(p, ranges[p].start) < end}
+    return {
+        part: end for part, end in ends.items() if committed.get(part, ranges[part].start) < end
+    }
 
 
 def warn_of_open_transactions(readable: dict[Partition, int], ends: dict[Partition, int]) -> None:
-    if short := sorted(p for p, offset in readable.items() if offset < ends[p]):
+    if short := sorted(part for part, offset in readable.items() if offset < ends[part]):
         options.current().note(
             f"warning: an open transaction hides the last records of {', '.join(map(str, short))}"
         )

@@ -52,13 +52,13 @@ class TopicChecks:
         if time.monotonic() < self._checked_s + CHECK_INTERVAL_S:
             return []
         added: list[Partition] = []
-        for topic, found in self.check_ids().items():
-            if found is None:
+        for topic, identity in self.check_ids().items():
+            if identity is None:
                 raise ClientError(f"topic {topic!r} was deleted", code=TOPIC_NOT_FOUND)
-            numbers = range(self._known[topic].partition_count, found.partition_count)
+            numbers = range(self._known[topic].partition_count, identity.partition_count)
             if numbers and self._follows_growth:
                 added += (Partition(topic, number) for number in numbers)
-                self._known[topic] = found
+                self._known[topic] = identity
         if awaited and progress_s < self._checked_s:
             ends = end_offsets(self._cluster, awaited)
             if any(ends[partition] < end for partition, end in awaited.items()):
@@ -69,15 +69,15 @@ class TopicChecks:
     def check_ids(self) -> dict[str, TopicIdentity | None]:
         """The topics as they are now; empty in an outage. Raises FlowlogError for a recreated one."""
         try:
-            found = describe_topics(self._cluster, self._topics)
+            identities = describe_topics(self._cluster, self._topics)
         except ClientError as error:
             if is_transient(error):
                 return {}
             raise
-        for topic, now in found.items():
-            if now.topic_id != self._known.setdefault(topic, now).topic_id:
+        for topic, identity in identities.items():
+            if identity.topic_id != self._known.setdefault(topic, identity).topic_id:
                 raise self._recreated(topic)
-        return {topic: found.get(topic) for topic in self._topics}
+        return {topic: identities.get(topic) for topic in self._topics}
 
     def _recreated(self, topic: str) -> FlowlogError:
         error = FlowlogError(
@@ -121,15 +121,18 @@ class Tail:
         self, logs: LogAccess, ranges: Mapping[Partition, OffsetRange], watch: TopicChecks
     ) -> None:
         """Print these ranges; if they have ends, merged by timestamp. Raises as `TopicChecks`."""
-        has_ends = all(one.end != NO_END for one in ranges.values())
+        has_ends = all(bounds.end != NO_END for bounds in ranges.values())
         reader = BoundedReader(
-            logs, ranges, patience_s=inf, on_deleted=lambda p, gap: self._note_gap(p, gap.start)
+            logs,
+            ranges,
+            patience_s=inf,
+            on_deleted=lambda part, gap: self._note_gap(part, gap.start),
         )
         order = TimeOrder(reader) if has_ends and len(reader.left) > 1 else None
         progress_s = time.monotonic()
         with closing(reader):
             while self._left != 0 and reader.left:
-                awaited = {p: one.end for p, one in reader.left.items() if has_ends}
+                awaited = {part: bounds.end for part, bounds in reader.left.items() if has_ends}
                 if added := watch.maybe_check(awaited, progress_s=progress_s):
                     reader.add(dict.fromkeys(added, OffsetRange(0, NO_END)))
                 try:
@@ -229,7 +232,9 @@ class Tail:
 
     def is_committed(self, reader: GroupConsumer) -> bool:
         """Whether the reader's group is known to be past all records that were read."""
-        return all(reader.confirmed.get(p, 0) > last for p, last in self._last_offsets.items())
+        return all(
+            reader.confirmed.get(part, 0) > last for part, last in self._last_offsets.items()
+        )
 
     def finish(self) -> None:
         """End the output."""

@@ -136,7 +136,7 @@ def _format_of(file: str) -> str:
 
 
 def _file_beside(path: Path | None) -> IO[bytes]:
-    """The system's folder for temporary files may be in memory."""
+    """A temporary file beside `path` if possible, as the system's folder may be in memory."""
     return tempfile.TemporaryFile(
         dir=path.parent if path and os.access(path.parent, os.W_OK) else None
     )

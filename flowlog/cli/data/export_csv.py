@@ -14,7 +14,7 @@ from flowlog.errors import FlowlogError
 
 COLUMNS_MAX: Final = 16_384  # as many as a spreadsheet has
 _CELLS_MAX: Final = 20_000
-"""At one time, so that they stay in the processor's cache."""
+"""How many cells are handled at a time, so that they stay in the processor's cache."""
 
 
 class ColumnSpool:
@@ -27,7 +27,7 @@ class ColumnSpool:
         self._file = file
 
     def add(self, rows: list[Row]) -> None:
-        """Raises FlowlogError if there are too many columns."""
+        """Append rows to the file. Raises FlowlogError if there are too many columns."""
         names = dict.fromkeys(chain.from_iterable(rows))
         self.names |= names
         if len(self.names) > COLUMNS_MAX:
@@ -37,12 +37,14 @@ class ColumnSpool:
                 hint="export to JSON Lines",
             )
         for part in self._parts(len(rows)):
-            some = rows[part]
-            data = msgspec.msgpack.encode((len(some), {n: column_texts(some, n) for n in names}))
+            part_rows = rows[part]
+            data = msgspec.msgpack.encode(
+                (len(part_rows), {name: column_texts(part_rows, name) for name in names})
+            )
             self._file.write(len(data).to_bytes(4) + data)
 
     def batches(self) -> Iterator[list[Texts]]:
-        """Each has a column for each of the names."""
+        """Read the rows back in batches, each with a column for each of `names`."""
         self._file.seek(0)
         while size_bytes := int.from_bytes(self._file.read(4)):
             count, columns = msgspec.msgpack.decode(self._file.read(size_bytes))
@@ -53,4 +55,4 @@ class ColumnSpool:
 
     def _parts(self, count: int) -> list[slice]:
         step = max(32, _CELLS_MAX // max(1, len(self.names)))
-        return [slice(at, at + step) for at in range(0, count, step)]
+        return [slice(start, start + step) for start in range(0, count, step)]

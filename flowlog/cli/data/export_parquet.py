@@ -36,13 +36,16 @@ def write_topic(
     *,
     values_only: bool,
 ) -> Plan:
-    """It starts the file again if a record needs another type or column. Returns the last scan's plan."""
+    """Write a topic as Parquet, and return the plan of the last scan.
+
+    The file is started again if a record needs another type or column.
+    """
     own = [] if values_only else [*RECORD_COLUMNS, "_key_base64", "_headers"]
     unused = {"_headers", "_deleted", *UNDECODED}
     while True:
         names = [*own, *source.columns.layout.columns, "_deleted", "_value_base64"]
         plan = source.columns.plan(names, True, "null")
-        schema = pa.schema(one for one in plan.schema if one.name not in unused)
+        schema = pa.schema(field for field in plan.schema if field.name not in unused)
         convert = partial(source.columns.convert, plan=plan)
         try:
             with closing(in_threads(convert, map(batch_of, read()))) as batches:
@@ -71,15 +74,18 @@ def _has_content(name: str, column: Any) -> bool:
 
 
 def write_table(source: TableSource, file: IO[bytes]) -> None:
-    """The columns have the names that a worker gives the parts of an entry."""
-    no_rows = pa.record_batch([pa.nulls(0, one.type) for one in source.schema], source.schema)
+    """Write a table as Parquet.
+
+    The columns have the names that a worker gives the parts of an entry.
+    """
+    no_rows = pa.record_batch([pa.nulls(0, field.type) for field in source.schema], source.schema)
     batches = map(partial(_table_batch, source), source.scan(), source.entries())
     write_parquet(file, _table_batch(source, no_rows, []).schema, batches)
 
 
 def _table_batch(source: TableSource, batch: Any, entries: list[dict[str, Any]]) -> Any:
     def as_given(name: str) -> Any:
-        return pa.array([one.get(name) for one in entries], pa.string())
+        return pa.array([entry.get(name) for entry in entries], pa.string())
 
     fields = dict(zip(batch.schema.names, batch.columns, strict=True))
     before, after = (
@@ -91,5 +97,5 @@ def _table_batch(source: TableSource, batch: Any, entries: list[dict[str, Any]])
     if source.has_value_bytes:
         del fields["value_bytes"]
         after["value_base64"] = as_given("value_base64")
-    values = {free_name(name, before | after, fields): one for name, one in fields.items()}
+    values = {free_name(name, before | after, fields): column for name, column in fields.items()}
     return pa.record_batch(before | values | after)

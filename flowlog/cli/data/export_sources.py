@@ -45,8 +45,11 @@ class TopicExport:
         )
         self._types = PublishedTypes(cluster).of_topic(topic)
         self.own_columns = () if self._values_only else RECORD_COLUMNS
-        self.count, self.count_max = 0, sum(one.record_count for one in self._ranges.values())
-        self.warnings = [*self._types.warnings, *(one.text(topic) for one in self._types.caveats)]
+        self.count, self.count_max = 0, sum(bounds.record_count for bounds in self._ranges.values())
+        self.warnings = [
+            *self._types.warnings,
+            *(caveat.text(topic) for caveat in self._types.caveats),
+        ]
 
     def declared_columns(self) -> list[str]:
         declared = self._formats.value_reading((), self._value, self._types.value).type
@@ -61,7 +64,7 @@ class TopicExport:
             yield rows.rows(messages, values_only=self._values_only)
         if rows:
             self.warnings += [
-                unfilled_caveat(one).text(self._topic) for one in sorted(rows.unfilled)
+                unfilled_caveat(path).text(self._topic) for path in sorted(rows.unfilled)
             ]
             self._warn_of_undecoded(rows.bad_counts, rows.first_problems)
 
@@ -72,7 +75,7 @@ class TopicExport:
 
         from .export_parquet import write_topic
 
-        ranges, watch = {part.number: one for part, one in self._ranges.items()}, Watch()
+        ranges, watch = {part.number: bounds for part, bounds in self._ranges.items()}, Watch()
         chosen = TopicOptions(
             self._key, self._value, columns_max=export_csv.COLUMNS_MAX, keeps_text=True
         )
@@ -82,7 +85,7 @@ class TopicExport:
         plan = write_topic(source, self._messages, file, values_only=self._values_only)
         self.warnings += [
             *watch.warnings.values(),
-            *(one.text(self._topic) for one in source.caveats()),
+            *(caveat.text(self._topic) for caveat in source.caveats()),
         ]
         self._warn_of_undecoded(plan.bad_counts, plan.first_problems)
 
@@ -133,7 +136,7 @@ class TableExport:
             self._table, self._listed, self._entries(), self._stack, Watch(), keeps_text=True
         )
         write_table(source, file)
-        self.warnings += [one.text(self._table) for one in source.caveats()]
+        self.warnings += [caveat.text(self._table) for caveat in source.caveats()]
 
     def _entries(self) -> Iterator[list[Row]]:
         for entries in self._pages:
@@ -143,7 +146,7 @@ class TableExport:
 
 def _field_names(declared: DataType, taken: Sequence[str]) -> list[str]:
     names = (
-        [one.name for one in declared.fields]
+        [field.name for field in declared.fields]
         if declared.kind in ("record", "map", "null")
         else ["value"]
     )

@@ -58,20 +58,22 @@ def _for_files(pattern: str, given: Mapping[str, Any]) -> str:
     survey = FileSurvey(pattern, given)
     writer, more = ClassWriter(survey.type, _OWN_NAMES), survey.options
     if survey.has_columns:
-        columns = [one.name for one in survey.type.fields]
+        columns = [field.name for field in survey.type.fields]
         names = field_names(columns, keeps_case=False)
         value = writer.record(survey.type, survey.name, names)
         places_of = column_finder(columns)
-        if odd := [one for at, one in enumerate(columns) if places_of(names[one]) != [at]]:
-            more = {"columns": {names[one]: one for one in odd}, **more}
+        if unmatched := [
+            column for place, column in enumerate(columns) if places_of(names[column]) != [place]
+        ]:
+            more = {"columns": {names[column]: column for column in unmatched}, **more}
     else:
         value = writer.annotation(survey.type, survey.name)
     arguments = [literal(pattern), f"value={value}"]
-    arguments += [f"{name}={_source_of(one)}" for name, one in more.items()]
+    arguments += [f"{name}={_source_of(option)}" for name, option in more.items()]
     start = f"{_variable(survey.name, writer)} = app.source("
     name, source = literal(survey.name), f"fl.io.files({', '.join(arguments)})"
     if len(line := f"{start}{name}, {source})") > _LINE_CHARACTERS:
-        listed = "".join(f"        {one},\n" for one in arguments)
+        listed = "".join(f"        {argument},\n" for argument in arguments)
         line = f"{start}\n    {name},\n    fl.io.files(\n{listed}    ),\n)"
     return _module(writer, line)
 
@@ -95,9 +97,7 @@ def _source_of(option: Any) -> str:
     from flowlog.schema.class_text import literal
 
     if isinstance(option, dict):
-        return (
-            f"{{{', '.join(f'{literal(name)}: {literal(one)}' for name, one in option.items())}}}"
-        )
+        return f"{{{', '.join(f'{literal(name)}: {literal(value)}' for name, value in option.items())}}}"
     if isinstance(option, str):
         return literal(option)
     return f"[{', '.join(map(literal, option))}]" if isinstance(option, Sequence) else repr(option)

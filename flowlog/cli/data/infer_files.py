@@ -44,13 +44,15 @@ _OPTIONS: Final = (
     "nonexistent",
     "header_line",
 )
-"""Those that `fl.io.files` takes as `CsvOptions` has them."""
+"""The fields of `CsvOptions` that `fl.io.files` takes unchanged."""
 _FOUND_KINDS: Final = ("number", "json")
-"""Only the values of such a CSV column show its type."""
+"""The kinds of CSV column whose exact type only the values show."""
 
 
 class FileSurvey:
-    """Reads all files when it is made.
+    """The type of the rows in some files, and the options that read them.
+
+    Making one reads all the files.
 
     Raises:
         FlowlogError: there is no row, or a file cannot be read without another option.
@@ -58,11 +60,11 @@ class FileSurvey:
 
     def __init__(self, pattern: str, given: Mapping[str, Any]) -> None:
         self.name = _name_of(pattern)
-        """One that a topic can have."""
+        """A name for the source, which is also valid for a topic."""
         self._given, self._row_count = given, 0
         self._csv = reading_options(given, given["encoding"], LINE_MAX_BYTES)
         self._names: list[str] = []
-        """Of the columns so far. As in the reader, `Order ID` and `order_id` are one."""
+        """The columns seen so far. As in the reader, `Order ID` and `order_id` are the same."""
         self._warned: set[str] = set()
         self._has_arrays = False
         self._misfit: CsvError | None = None
@@ -91,13 +93,13 @@ class FileSurvey:
             raise FlowlogError(
                 "only some of the files have a header", code="INVALID_CSV", hint=hint
             )
-        found = {
+        arguments = {
             "format": "json" if is_array_of_others else self._given["form"],
             **{name: getattr(csv, name) for name in _OPTIONS},
             "tz": self._given["tz"],
             "header": (csv.header or False) if True in self._lacks_header else None,
         }
-        return {name: one for name, one in found.items() if one is not None}
+        return {name: value for name, value in arguments.items() if value is not None}
 
     def _by_format(self, pattern: str) -> dict[str, list[str]]:
         problems: dict[str, str] = {}
@@ -106,34 +108,37 @@ class FileSurvey:
             self._warn(f"{path_text(path)} cannot be read: {reason}")
         if not listed:
             raise click.UsageError(f"no file matches {pattern!r}; for a topic, give --topic NAME")
-        found: dict[str, list[str]] = {}
+        by_format: dict[str, list[str]] = {}
         for path in (path for path, status in listed.items() if status.st_size):
-            found.setdefault(self._given["form"] or format_of(path) or "lines", []).append(path)
-        if "lines" in found and not self._given["form"]:
-            problem = f"the name of {path_text(found['lines'][0])} does not give its format"
-            if len(found) > 1:
+            by_format.setdefault(self._given["form"] or format_of(path) or "lines", []).append(path)
+        if "lines" in by_format and not self._given["form"]:
+            problem = f"the name of {path_text(by_format['lines'][0])} does not give its format"
+            if len(by_format) > 1:
                 raise click.UsageError(f"{problem}; give --format, or a narrower pattern")
             self._warn(f"{problem}, so it is read as lines of text; for rows, give --format")
-        return found
+        return by_format
 
     # CSV
 
     def _csv_types(self, paths: Sequence[str]) -> Iterator[DataType]:
-        """The cells of all files decide a column's kind. Then they are converted, as an app would."""
+        """The row type of each CSV file.
+
+        The cells of all files decide a column's kind. Then they are converted, as an app would do.
+        """
         finders: dict[str, TypeFinder] = {}
-        found = {}
+        kinds_by_path = {}
         for path in paths:
             with _opened(path) as file:
                 table = self._table(file, path)
                 given = named_kinds(table, self._given["column"])
-                found[path] = kinds = CsvKinds(table, given)
+                kinds_by_path[path] = kinds = CsvKinds(table, given)
                 kinds.share_finders(finders, self._columns(table.names))
                 for block in table.blocks():
                     kinds.add(block)
-        orders = {one.data_type().spelling for one in finders.values()} - {""}
+        orders = {finder.data_type().spelling for finder in finders.values()} - {""}
         if len(orders) == 1 and self._csv.dates is None:  # One file may not show it.
             self._csv = replace(self._csv, dates=orders.pop())
-        for path, kinds in found.items():
+        for path, kinds in kinds_by_path.items():
             for warning in kinds.warnings():
                 self._warn(warning)
             with _opened(path) as file:
@@ -145,14 +150,14 @@ class FileSurvey:
     def _table(self, file: BinaryIO, path: str) -> CsvTable:
         return CsvTable(partial(content_blocks, file), path_text(path), self._csv)
 
-    def _csv_type(self, table: CsvTable, found: CsvKinds) -> DataType:
-        kinds, names = found.kinds(), self._columns(table.names)
+    def _csv_type(self, table: CsvTable, csv_kinds: CsvKinds) -> DataType:
+        kinds, names = csv_kinds.kinds(), self._columns(table.names)
         self._lacks_header.add(table.lacks_header)
         for warning in table.warnings():
             self._warn(warning)
         if table.lacks_header and self._csv.header is None:
             self._warn(f"{table.name} seems to have no header; name its columns with --names")
-        columns = [one for one in named_columns(table, kinds) if one.at in names]
+        columns = [column for column in named_columns(table, kinds) if column.at in names]
         converter, finders = CsvConverter(table, columns), {at: ClassFinder(1) for at in names}
         unnamed = set[int]()
         for block in table.blocks():
@@ -160,7 +165,9 @@ class FileSurvey:
                 message = f"no row of {table.name} fits: {block.problems[min(block.problems)]}"
                 self._misfit = CsvError(message, hint=missing_name_hint(table.separator))
             unnamed.update(
-                at for at, one in enumerate(block.columns) if at not in names and any(one.texts())
+                at
+                for at, cells in enumerate(block.columns)
+                if at not in names and any(cells.texts())
             )
             rows = self._values(converter.rows(block), table.name)
             for column in columns:
@@ -168,13 +175,13 @@ class FileSurvey:
                 if column.kind != "json":
                     is_found = column.kind in _FOUND_KINDS
                     values = {
-                        (type(one), one): one for one in values if is_found or one is None
+                        (type(value), value): value for value in values if is_found or value is None
                     }.values()
                 for value in values:
                     finders[column.at].add(value)
         for at in sorted(unnamed):
             self._warn(f"column {at + 1} has no name, so it is left out")
-        for warning in converter.warnings(found.guessed()):
+        for warning in converter.warnings(csv_kinds.guessed()):
             self._warn(warning)
         fields = (
             DataField(name, _column_type(kinds[at], finders[at])) for at, name in names.items()
@@ -186,27 +193,30 @@ class FileSurvey:
         known = set(self._names)
         in_file = set(names)
         others = [name for name in self._names if name not in in_file]
-        found = {}
+        known_names = {}
         for at, name in enumerate(names):
             is_new = name and name not in known
-            alike = [others[one] for one in places_of(name, others)] if is_new else []
+            alike = [others[place] for place in places_of(name, others)] if is_new else []
             if len(alike) == 1 and places_of(alike[0], names) == [at]:
-                found[at] = alike[0]
+                known_names[at] = alike[0]
             elif name:
-                found[at] = name
-        self._names += [name for name in found.values() if name not in known]
-        return found
+                known_names[at] = name
+        self._names += [name for name in known_names.values() if name not in known]
+        return known_names
 
     # Parquet and JSON
 
     def _parquet_type(self, path: str) -> DataType:
-        """Most writers declare every column as nullable, so the rows say which are."""
+        """The row type of a Parquet file.
+
+        Most writers declare every column as nullable, so the rows say which are.
+        """
         require("pyarrow", extra="parquet", needed_by=f"reading {path_text(path)}")
         from flowlog.io.reading.parquet_rows import present_type
 
         with _opened(path) as file:
             stored = present_type(file, path_text(path))
-        names = self._columns([one.name for one in stored.fields])
+        names = self._columns([field.name for field in stored.fields])
         fields = (replace(stored.fields[at], name=name) for at, name in names.items())
         return replace(stored, fields=tuple(fields))
 
@@ -224,11 +234,11 @@ class FileSurvey:
                 ):
                     for value in self._values(block, path_text(path)):
                         finder.add(value)
-        if (found := finder.class_type()).kind != "null":
-            yield found
+        if (row_type := finder.class_type()).kind != "null":
+            yield row_type
 
     def _values(self, block: RowBlock, name: str) -> list[Any]:
-        """The rows that are not bad. It warns of each file's first bad one."""
+        """The values of a block's good rows. Each file's first bad row gets a warning."""
         (rows, errors), values = block.to_json(), []
         for at, row in enumerate(rows):
             try:
@@ -252,9 +262,9 @@ class FileSurvey:
 
 
 def _column_type(kind: Any, finder: ClassFinder) -> DataType:
-    found = finder.class_type()
+    value_type = finder.class_type()
     if kind in _FOUND_KINDS:
-        return found
+        return value_type
     return DataType(kind, finder.has_nulls)
 
 
@@ -274,7 +284,7 @@ def _opened(path: str) -> Iterator[BinaryIO]:
 
 
 def _name_of(pattern: str) -> str:
-    """After the file, or else its folder, without dates and wildcards."""
+    """A source's name, from the file or else its folder, without dates and wildcards."""
     for part in reversed(os.path.normpath(pattern).split(os.sep)):
         if words := re.findall("[a-z]{2,}", part.lower().partition(".")[0]):
             return "-".join(words[:4])[:40]

@@ -23,12 +23,15 @@ from flowlog.streams.transports.direct.transport import admin_of
 from .consume import ranges_to_read
 
 END_RECORDS: Final = 10_000
-"""So many are read from the start of a topic, and as many from its end."""
+"""How many records are read from the start of a topic, and from its end."""
 _FORMAT_RECORDS: Final = 1000
 
 
 class TopicSurvey(NamedTuple):
-    """format: the function of `fl` that takes the type; empty if the type says enough."""
+    """The type and the format of a topic's values.
+
+    format: the function of `fl` that takes the type; empty if the type says enough.
+    """
 
     type: DataType
     format: str = ""
@@ -36,17 +39,20 @@ class TopicSurvey(NamedTuple):
 
 
 def survey_topic(topic: str, registry: str | None) -> TopicSurvey:
-    """Raises FlowlogError if it has no value, or values for which no class can be printed."""
+    """Find the type and the format of a topic's values, from a sample.
+
+    Raises FlowlogError if the topic has no values, or no class can be printed for them.
+    """
     cluster = options.current().cluster()
-    messages = [one for one in _sample(cluster, topic) if one.value() is not None]
-    if not (values := [one.value() for one in messages]):
+    messages = [message for message in _sample(cluster, topic) if message.value() is not None]
+    if not (values := [message.value() for message in messages]):
         raise FlowlogError(f"{topic} has no records with a value", code="INVALID_RECORD")
     declared = PublishedTypes(cluster).of_topic(topic).value
     with ExitStack() as stack:
         formats = Formats(open_decoder(cluster, stack, registry))
         reading = formats.value_reading(values[-_FORMAT_RECORDS:], "auto", declared)
         survey = _of_values(topic, values, reading, formats)
-    keys = (one.key() or b"" for one in messages)
+    keys = (message.key() or b"" for message in messages)
     return survey._replace(
         has_binary_keys=any(key != key.decode(errors="ignore").encode() for key in keys)
     )
@@ -55,14 +61,14 @@ def survey_topic(topic: str, registry: str | None) -> TopicSurvey:
 def _sample(cluster: Cluster, topic: str) -> Iterator[Any]:
     ranges = ranges_to_read(cluster, list(partitions_of(cluster, topic)), "start", "end", False)
     count, heads, tails = END_RECORDS // max(1, len(ranges)) + 1, {}, {}
-    for part, one in ranges.items():
-        heads[part] = head = OffsetRange(one.start, min(one.start + count, one.end))
-        if head.end < one.end:
-            tails[part] = OffsetRange(max(head.end, one.end - count), one.end)
-    if any(one.record_count > 2 * count for one in ranges.values()):
+    for part, bounds in ranges.items():
+        heads[part] = head = OffsetRange(bounds.start, min(bounds.start + count, bounds.end))
+        if head.end < bounds.end:
+            tails[part] = OffsetRange(max(head.end, bounds.end - count), bounds.end)
+    if any(bounds.record_count > 2 * count for bounds in ranges.values()):
         options.current().note(f"the class is for the first and last records of {topic}")
-    for some in filter(None, (heads, tails)):
-        with closing(read_by_time(admin_of(cluster), some)) as batches:
+    for sampled in filter(None, (heads, tails)):
+        with closing(read_by_time(admin_of(cluster), sampled)) as batches:
             for messages in batches:
                 yield from messages
 
@@ -95,8 +101,8 @@ def _of_values(topic: str, values: list[bytes], reading: Reading, formats: Forma
             problems.append(error)
     if problems:
         _warn(f"{plural(len(problems), 'value')} could not be decoded; the first: {problems[0]}")
-    found = with_declared_kinds(finder.class_type(), reading.type)
-    return TopicSurvey(found, "" if form == "json" else form)
+    value_type = with_declared_kinds(finder.class_type(), reading.type)
+    return TopicSurvey(value_type, "" if form == "json" else form)
 
 
 def _warn(text: str) -> None:

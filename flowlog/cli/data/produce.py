@@ -41,7 +41,7 @@ T = TypeVar("T")
 
 
 class ProduceCommand(LocalCommand):
-    """Connects, but prints no table."""
+    """A command that connects to a cluster, but prints no table."""
 
     connects = True
     prints = False

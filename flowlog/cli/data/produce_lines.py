@@ -33,7 +33,7 @@ class RecordList(NamedTuple):
         if max(map(len, self.values), default=0) + key_bytes <= limit_bytes:
             return {}
         sizes = (
-            len(key or b"") + len(one) for key, one in zip(self.keys, self.values, strict=True)
+            len(key or b"") + len(value) for key, value in zip(self.keys, self.values, strict=True)
         )
         return {at: size for at, size in enumerate(sizes) if size > limit_bytes}
 
@@ -110,7 +110,10 @@ class InputLines:
             yield first, lines
 
     def _without_blanks(self, first: int, lines: list[bytes]) -> tuple[Sequence[int], list[bytes]]:
-        """By default, blank lines are dropped at the end of the text and before a JSON object."""
+        """The line numbers and the lines that become records.
+
+        By default, blank lines are dropped at the end of the text and before a JSON object.
+        """
         if self._blank_lines == "keep" or (not self._held and all(map(bytes.strip, lines))):
             return range(first, first + len(lines)), lines
         kept = []

@@ -61,7 +61,7 @@ def row_options(command: F) -> F:
 
 
 def column_options(command: F) -> F:
-    """Adds those that say how to read CSV."""
+    """Adds the options that say how to read CSV."""
     return _with_options(command, [name for name in _OPTIONS if name not in _FOR_ALL_ROWS])
 
 

@@ -56,7 +56,10 @@ _CSV_KINDS: Final = {
     **dict.fromkeys(("list", "set", "tuple", "map", "record"), "json"),
     "bool": "bool",
 }
-"""For the fields of a schema. A date or a time may also be given as a number, so its cells decide."""
+"""The CSV kind for each kind of field in a schema.
+
+Dates and times are left out: they may also be given as numbers, so their cells decide.
+"""
 SPOOL_BYTES_MAX: Final = 512 << 20
 """Checked records wait in a temporary file up to this size. Beyond it, the file is converted twice."""
 
@@ -81,7 +84,9 @@ class RecordRules:
 
 
 class CheckedRows:
-    """Checks a whole file when it is made, so that a bad one writes no record.
+    """The rows of a file, as records.
+
+    Making one checks the whole file, so that a bad file writes no record.
 
     Raises:
         FlowlogError: the file cannot be read, or has a bad row.
@@ -129,7 +134,7 @@ class CheckedRows:
             )
 
     def records(self, *, repeat: bool) -> Generator[RecordList, None, None]:
-        """With `repeat`, again and again."""
+        """The file's records, a list at a time. With `repeat`, they start again at the end."""
         for turn in itertools.count():
             is_kept = self._spool.is_complete
             for records, skipped in (
@@ -155,14 +160,18 @@ class CheckedRows:
         self._unit = "row"
         self._file_type = parquet_type(self._file, self._name)
         for field in self._file_type.fields:
-            for kind in sorted({one.kind for one in field.type.walk()} & _AS_TEXT.keys()):
+            for kind in sorted({nested.kind for nested in field.type.walk()} & _AS_TEXT.keys()):
                 _warn(
                     f"JSON has no {kind} type, so column {field.name!r} is text in {_AS_TEXT[kind]}"
                 )
         return partial(parquet_rows, self._file, self._name, None)
 
     def _check_csv(self, options: CsvOptions, pairs: tuple[str, ...]) -> None:
-        """It converts by the kinds of the first block, and again only if later blocks change them."""
+        """Find the kinds of a CSV file's columns, and check its rows.
+
+        Rows are converted by the kinds of the first block, and again only if later blocks change
+        them.
+        """
         self._table = table = CsvTable(partial(content_blocks, self._file), self._name, options)
         if table.title_lines:
             _warn(f"the header is line {table.header_line}; the text above it is left out")
@@ -183,27 +192,27 @@ class CheckedRows:
             for at, name in enumerate(table.names)
             if at not in given and (field := fields.get(name) or fields.get("*"))
         }
-        found = CsvKinds(table, given, declared)
-        blocks = map(found.add, table.blocks())
-        first, guess, is_right = list(itertools.islice(blocks, 1)), found.kinds(), True
+        csv_kinds = CsvKinds(table, given, declared)
+        blocks = map(csv_kinds.add, table.blocks())
+        first, guess, is_right = list(itertools.islice(blocks, 1)), csv_kinds.kinds(), True
         converter, self._spool = (
             CsvConverter(table, named_columns(table, guess, declared)),
             _Spool(),
         )
         for block in itertools.chain(first, blocks):
             try:
-                if is_right := is_right and found.kinds() == guess:
+                if is_right := is_right and csv_kinds.kinds() == guess:
                     self._keep(converter.rows(block))
             except FlowlogError:  # With the final kinds, the row may be good.
                 is_right = False
-        for warning in found.warnings():
+        for warning in csv_kinds.warnings():
             _warn(warning)
         self._blocks = lambda: map(converter.rows, table.blocks())
         if not is_right:
-            converter = CsvConverter(table, named_columns(table, found.kinds(), declared))
+            converter = CsvConverter(table, named_columns(table, csv_kinds.kinds(), declared))
             self._spool.discard()
             self._check(self._blocks())
-        for warning in converter.warnings(found.guessed()):
+        for warning in converter.warnings(csv_kinds.guessed()):
             _warn(warning)
 
     def _check(self, blocks: Iterator[RowBlock]) -> None:
@@ -253,12 +262,17 @@ class CheckedRows:
         )
 
     def _schema_kinds(self) -> dict[int, str]:
-        """An enum of names may be given as a name or a number, so its cells decide."""
+        """The kinds that the values' schema gives the columns, by their place.
+
+        An enum of names may be given as a name or a number, so its cells decide.
+        """
         fields = self._rules.value_type.fields if self._rules.value_type else ()
         kinds = {
-            one.name: _CSV_KINDS.get(one.type.kind)
-            for one in fields
-            if not (one.type.symbols and all(str(name).isidentifier() for name in one.type.symbols))
+            field.name: _CSV_KINDS.get(field.type.kind)
+            for field in fields
+            if not (
+                field.type.symbols and all(str(name).isidentifier() for name in field.type.symbols)
+            )
         }
         return {at: kind for at, name in enumerate(self._table.names) if (kind := kinds.get(name))}
 
@@ -291,7 +305,7 @@ class _Spool:
             self._file.close()
 
     def read(self) -> Iterator[_Checked]:
-        """The records have passed all checks, so their lines are not kept."""
+        """Read the records back. They have passed all checks, so they need no line numbers."""
         position = 0
         for size in self._sizes:
             assert self._file is not None
@@ -329,7 +343,7 @@ def _place(table: CsvTable, name: str) -> int:
 
 
 def reading_options(given: Mapping[str, Any], encoding: str | None, max_bytes: int) -> CsvOptions:
-    """Raises ConfigError for an option that is not valid."""
+    """The `CsvOptions` that the flags give. Raises ConfigError for one that is not valid."""
     names = tuple(name.strip() for name in given["names"].split(",")) if given["names"] else None
     return CsvOptions(
         separator=given["separator"] and unescape(given["separator"]),
@@ -352,13 +366,13 @@ def _validated(lines: RowBlock) -> RowBlock:
         deque(map(check_json, values), maxlen=0)
     except (msgspec.DecodeError, RecursionError):
         errors = {
-            at: ValueError("it is not JSON") for at, one in enumerate(values) if not is_json(one)
+            at: ValueError("it is not JSON") for at, line in enumerate(values) if not is_json(line)
         }
     return lines._replace(to_json=lambda: (values, errors))
 
 
 def _key_in(row: bytes, name: str) -> bytes | None:
-    """A string without its quotes, and any other value as JSON."""
+    """A row's field as a key: a string without its quotes, and any other value as JSON."""
     members = members_of(row)
     if name not in members:
         raise ValueError(f"it has no field {name!r}, but {', '.join(map(repr, members))}")

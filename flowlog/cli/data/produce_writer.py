@@ -49,7 +49,7 @@ def can_write_batches(cluster: Cluster) -> bool:
 
 
 class BatchLoader:
-    """Writes without a Python call for each record. It counts as `RecordWriter` does.
+    """Writes records in whole batches, and keeps the same counts as `RecordWriter`.
 
     A record that is too large fails alone. Any other failure ends the load with a `ClientError`.
     """
@@ -122,7 +122,7 @@ class BatchLoader:
             self._confirm()
 
     def _keyless_partition(self) -> int:
-        """The partitions take turns, except for those without a leader."""
+        """The partition for records without a key. Those that have a leader take turns."""
         for _ in range(self._partition_count):
             self._keyless = (self._keyless + 1) % self._partition_count
             if self._producer.brokers.leader((self._topic, self._keyless)):

@@ -76,7 +76,7 @@ class RecordDecoder:
         self._decoder = open_decoder(chosen.cluster(), stack, url)
 
     def __call__(self, record: ReceivedRecord) -> ReceivedRecord:
-        """Raises FlowlogError if a part is not in the format that was asked for."""
+        """Decode a record. Raises FlowlogError if a part is not in the requested format."""
         key = self._decoded(record, "key", record.key, self._key)
         value = self._decoded(record, "value", record.value, self._value)
         if key is record.key and value is record.value:

@@ -17,7 +17,7 @@ ROW_GROUP_BYTES: Final = 32 << 20
 
 @contextmanager
 def output_file(path: Path | None) -> Iterator[IO[bytes]]:
-    """Standard output for None. A name that ends in .gz is compressed."""
+    """Open the file to write, or standard output for None. A .gz file is compressed."""
     if path is None:
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()
@@ -58,11 +58,11 @@ def _atomic(path: Path) -> Iterator[IO[bytes]]:
 
 
 def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> int:
-    """Returns the number of rows. It needs pyarrow."""
+    """Write Arrow batches as Parquet, and return the number of rows. It needs pyarrow."""
     import pyarrow.parquet
 
     group, size_bytes, count = [], 0, 0
-    schema = pyarrow.schema(one.remove_metadata() for one in schema)
+    schema = pyarrow.schema(field.remove_metadata() for field in schema)
     with pyarrow.parquet.ParquetWriter(file, schema, compression="zstd") as writer:
         for batch in batches:
             group.append(batch)

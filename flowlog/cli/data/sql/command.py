@@ -156,8 +156,10 @@ def command(
                 session, out, form, keeps_formulas=keep_formulas, can_rewrite=is_rewritable(path)
             )
             for number, text in enumerate(statements, 1):
-                with session.query(text) as one:
-                    (printer.follow if follow and number == len(statements) else printer.run)(one)
+                with session.query(text) as statement:
+                    (printer.follow if follow and number == len(statements) else printer.run)(
+                        statement
+                    )
             if file and not printer.has_written:
                 raise click.UsageError("--file needs a query that gives rows")
     if file:
@@ -214,7 +216,7 @@ def _decoding(given: dict[str, Any]) -> Decoding:
     keys, values = (_formats(part, given[f"{part}_format"]) for part in ("key", "value"))
 
     def options_of(topic: str) -> TopicOptions:
-        key, value = (one.get(topic, one.get("", "auto")) for one in (keys, values))
+        key, value = (formats.get(topic, formats.get("", "auto")) for formats in (keys, values))
         return TopicOptions(key, value, given["on_error"], samples_all=given["sample"] == "all")
 
     by_topic = {topic: options_of(topic) for topic in keys | values if topic}
@@ -222,10 +224,10 @@ def _decoding(given: dict[str, Any]) -> Decoding:
 
 
 def _formats(part: str, texts: tuple[str, ...]) -> dict[str, Any]:
-    """By topic; the empty name stands for all."""
-    found = dict(text.rpartition("=")[::2] for text in texts)
-    if unknown := set(found.values()).difference(_FORMATS):
+    """Parse [TOPIC=]FORMAT options into formats by topic. The empty name stands for all."""
+    formats = dict(text.rpartition("=")[::2] for text in texts)
+    if unknown := set(formats.values()).difference(_FORMATS):
         raise click.UsageError(
             f"--{part}-format {min(unknown)!r} is not one of {', '.join(_FORMATS)}"
         )
-    return found
+    return formats

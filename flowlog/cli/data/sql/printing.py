@@ -21,7 +21,7 @@ _CLEAR: Final = b"\x1b[H\x1b[2J"
 
 
 class Printer:
-    """`form` is a key of `WRITERS`."""
+    """Runs queries, and writes their results in `form`, which is a key of `WRITERS`."""
 
     def __init__(
         self,
@@ -34,14 +34,17 @@ class Printer:
     ) -> None:
         self.form = form
         self.row_count = 0
-        """Of the last result."""
+        """The number of rows in the last result."""
         self._session, self._out, self._keeps_formulas = session, out, keeps_formulas
         self._is_shown = out is sys.stdout.buffer and sys.stdout.isatty()
         self._can_rewrite = can_rewrite
         self.has_written = False
 
     def run(self, query: Query) -> None:
-        """Raises as `Query.run`. In a file, a result starts again if a late record needs other columns."""
+        """Run a query and write its result. Raises as `Query.run`.
+
+        In a file, the result starts again if a late record needs other columns.
+        """
         position, had_written = self._out.tell() if self._can_rewrite else 0, self.has_written
         while True:
             try:
@@ -71,7 +74,7 @@ class Printer:
             _warn(query.watch)
 
     def follow(self, query: Query) -> None:
-        """Until Ctrl-C."""
+        """Write a query's results as records arrive, until Ctrl-C."""
         writer, numbers = self._writer(), count(1)
 
         def show(result: Result, is_whole: bool) -> None:
@@ -109,6 +112,6 @@ def _progress(watch: Watch, *, is_wanted: bool) -> AbstractContextManager[None]:
 
 
 def _warn(watch: Watch) -> None:
-    """Also with --quiet, since the result may lack something."""
+    """Print a query's warnings, even with --quiet, since the result may lack something."""
     while watch.warnings:
         say(escaped(f"warning: {watch.warnings.pop(next(iter(watch.warnings)))}"))

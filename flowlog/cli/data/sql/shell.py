@@ -47,7 +47,7 @@ _BEFORE_SOURCE: Final = re.compile(r'(?i)\b(?:from|join|describe|summarize)\s+([
 
 
 class Shell:
-    """An error or Ctrl-C ends only the statement."""
+    """Prompts for statements and runs them. An error or Ctrl-C ends only the statement."""
 
     def __init__(self, session: Session, printer: Printer) -> None:
         self._session, self._printer = session, printer
@@ -94,7 +94,7 @@ class Shell:
 
 
 def is_complete(text: str) -> bool:
-    """Whether Enter runs it: its last token is a semicolon, or it is a command of the shell."""
+    """Whether Enter runs the text: it ends with a semicolon, or is a command of the shell."""
     plain = text.strip()
     if not plain or plain.lower() in _QUIT or (plain[0] == "." and plain[:7] != ".follow"):
         return True
@@ -121,7 +121,7 @@ def _keys() -> KeyBindings:
 
 
 def _history() -> History:
-    """Only its owner can read the file: queries quote data."""
+    """The shell's history. Only its owner can read the file, because queries quote data."""
     try:
         folder = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state") / "flowlog"
         folder.mkdir(parents=True, exist_ok=True)
@@ -133,36 +133,40 @@ def _history() -> History:
 
 
 class SqlCompleter(Completer):
-    """Topics and tables after FROM; elsewhere their columns, then keywords and functions."""
+    """Completes topics and tables after FROM, and elsewhere columns, keywords and functions."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self._answers: dict[str, list[str]] = {}
 
     def forget(self) -> None:
-        """Topics and columns may have changed."""
+        """Clear the cached names, as topics and columns may have changed."""
         self._answers.clear()
 
     def get_completions(
         self, document: Document, complete_event: CompleteEvent
     ) -> Iterator[Completion]:
         before = document.text_before_cursor
-        if found := _BEFORE_SOURCE.search(before):
-            yield from _matching(found[1], self._ask("show tables"))
-        elif found := _LAST_WORD.search(before):
+        if match := _BEFORE_SOURCE.search(before):
+            yield from _matching(match[1], self._ask("show tables"))
+        elif match := _LAST_WORD.search(before):
             columns = [
                 as_typed(column)
                 for source in _SOURCE.findall(document.text)
                 for column in self._ask(f"from {source} limit 0", wants_names=True)
             ]
-            yield from _matching(found[1], columns + (self._ask(_WORDS) if found[1] else []))
+            yield from _matching(match[1], columns + (self._ask(_WORDS) if match[1] else []))
 
     def _ask(self, text: str, *, wants_names: bool = False) -> list[str]:
-        """The first column, or the names of all. An error shows when the user runs a statement."""
+        """A query's first column, or its column names; cached, and empty if the query fails."""
         if text not in self._answers:
             self._answers[text] = []
-            with suppress(FlowlogError), self._session.query(text) as one, one.run("text") as rows:
-                cells = [c for batch in rows.batches() for c in batch[0].to_pylist()]
+            with (
+                suppress(FlowlogError),
+                self._session.query(text) as query,
+                query.run("text") as rows,
+            ):
+                cells = [cell for batch in rows.batches() for cell in batch[0].to_pylist()]
                 self._answers[text] = rows.names if wants_names else cells
         return self._answers[text]
 

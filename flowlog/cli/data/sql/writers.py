@@ -19,7 +19,7 @@ from flowlog.sql.result_cells import Cells
 from flowlog.sql.session import Result
 
 CELL_MAX: Final = 60
-"""Characters, in a table on a terminal."""
+"""The most characters that a table's cell shows on a terminal."""
 _MEASURED_ROWS: Final = 10_000
 _NUMBER: Final = re.compile(r"U?(TINY|SMALL|BIG|HUGE)INT|U?INTEGER|FLOAT|DOUBLE|DECIMAL\(.*\)")
 _NOT_FINITE: Final = re.compile(r'("(?:[^"\\]|\\.)*+")|-?(?:NaN|Infinity)')
@@ -28,7 +28,10 @@ _NOT_FINITE: Final = re.compile(r'("(?:[^"\\]|\\.)*+")|-?(?:NaN|Infinity)')
 
 @dataclass(frozen=True, slots=True)
 class Style:
-    """`is_shown`: the output is a terminal, so control characters are escaped."""
+    """How a `Writer` formats its output.
+
+    `is_shown`: the output is a terminal, so control characters are escaped.
+    """
 
     is_shown: bool
     cuts_cells: bool
@@ -57,29 +60,29 @@ class Writer:
         self._out.flush()
 
     def close(self) -> None:
-        """After the last result, unless there was an error."""
+        """End the output after the last result. It is not called after an error."""
 
     def _begin(self, names: list[str], result: Result) -> None:
-        """Called again if the columns change."""
+        """Write the header. It is called again if the columns change."""
 
     def _add(self, batch: Any) -> None:
         raise NotImplementedError
 
 
 def _unique(names: Sequence[str]) -> list[str]:
-    """A join may give two columns one name."""
-    found: list[str] = []
+    """The names, with a number after each repeat: a join may give two columns one name."""
+    unique: list[str] = []
     for name in names:
-        own, count = name, 0
-        while own in found or (count and own in names):
+        candidate, count = name, 0
+        while candidate in unique or (count and candidate in names):
             count += 1
-            own = f"{name}_{count}"
-        found.append(own)
-    return found
+            candidate = f"{name}_{count}"
+        unique.append(candidate)
+    return unique
 
 
 class TableWriter(Writer):
-    """The widths are those of the first rows, and grow with later ones."""
+    """Writes a table. The widths are those of the first rows, and grow with later ones."""
 
     def _begin(self, names: list[str], result: Result) -> None:
         self._is_number = [bool(_NUMBER.fullmatch(kind)) for kind in result.types]
@@ -127,7 +130,7 @@ def _width(text: str) -> int:
 
 
 class CsvWriter(Writer):
-    """Nested values are JSON."""
+    """Writes CSV. Nested values are JSON."""
 
     cells = "flat"
 
@@ -145,7 +148,7 @@ class CsvWriter(Writer):
 
 
 class JsonLinesWriter(Writer):
-    """An object a line."""
+    """Writes each row as a JSON object on a line of its own."""
 
     cells = "json"
 
@@ -158,22 +161,23 @@ class JsonLinesWriter(Writer):
             parts += [("," if parts else "{") + json.dumps(name, ensure_ascii=False) + ":", column]
         rows = pc.binary_join_element_wise(*parts, "}", "")
         # In JSON that is passed through, a line break can only be white space.
-        found: list[str] = pc.replace_substring_regex(rows, "[\r\n]", " ").to_pylist()
+        objects: list[str] = pc.replace_substring_regex(rows, "[\r\n]", " ").to_pylist()
         if pc.any(pc.match_substring_regex(rows, "NaN|Infinity")).as_py():
-            found = [_NOT_FINITE.sub(lambda m: m[1] or f'"{m[0]}"', row) for row in found]
-        return list(map(_printable_json, found)) if self._style.is_shown else found
+            objects = [_NOT_FINITE.sub(lambda m: m[1] or f'"{m[0]}"', row) for row in objects]
+        return list(map(_printable_json, objects)) if self._style.is_shown else objects
 
 
 def _printable_json(text: str) -> str:
     if text.isprintable():
         return text
     return "".join(
-        one if one.isprintable() or one == "\t" else json.dumps(one)[1:-1] for one in text
+        character if character.isprintable() or character == "\t" else json.dumps(character)[1:-1]
+        for character in text
     )
 
 
 class JsonWriter(JsonLinesWriter):
-    """One list."""
+    """Writes all rows as one JSON list."""
 
     def _add(self, batch: Any) -> None:
         start = ",\n  " if self.row_count else "[\n  "
@@ -184,7 +188,7 @@ class JsonWriter(JsonLinesWriter):
 
 
 class ParquetWriter(Writer):
-    """It takes one result."""
+    """Writes one result as a Parquet file."""
 
     cells = "typed"
 
