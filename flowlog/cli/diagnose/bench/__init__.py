@@ -1,0 +1,1 @@
+"""`flowlog bench`: the command, its clients and its statistics."""

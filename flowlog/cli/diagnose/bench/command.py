@@ -55,7 +55,7 @@ warmup_option = click.option(
 
 
 def producer_props(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Kafka's name for -X."""
+    """Add the options that Kafka's tools have in place of -X."""
     return click.option(
         "--producer-props",
         "--producer-prop",

@@ -1,0 +1,1 @@
+"""`flowlog doctor`: the command, and its checks by subject."""

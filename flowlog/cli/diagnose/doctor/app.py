@@ -46,7 +46,7 @@ _WAITS: Final = {
 
 
 def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
-    """`app`: its code, or its name."""
+    """Run all checks of an app, which is given by its code or its name."""
     name, topology = resolve_app(admin_of(cluster), app)
     inventory, first = (
         take_inventory(admin_of(cluster), name, topology),
@@ -56,7 +56,7 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     if topology is None:
         refuse_unknown(cluster, inventory, has_group=bool(first.workers or inventory.positions))
     inactive = read_inactive(admin_of(cluster), name)
-    yield from (_inactive_version(cluster, one) for one in inactive.values())
+    yield from (_inactive_version(cluster, version) for version in inactive.values())
     if name in inactive:
         message = "this version is not live, so it needs no workers, and its lag is expected"
         command = f"flowlog doctor {inactive[name].live}"
@@ -91,21 +91,24 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
         yield from check_errors(activity, given, now_ms=time.time_ns() // 1_000_000)
         yield check_steps(activity, given)
     if topology is not None:
-        sinks = {one.name for one in topology.connectors if one.kind == "sink"}
+        sinks = {connector.name for connector in topology.connectors if connector.kind == "sink"}
         names = sinks | inventory.left_connectors.keys()
-        for one in advised_findings(topology, inventory):
-            if not one.code:
-                check = "connectors" if one.subject in names else "changes"
-                command = one.command.replace(" APP", f" {given}")
-                yield Finding(check, "warning", one.message, one.hint, command)
+        for finding in advised_findings(topology, inventory):
+            if not finding.code:
+                check = "connectors" if finding.subject in names else "changes"
+                command = finding.command.replace(" APP", f" {given}")
+                yield Finding(check, "warning", finding.message, finding.hint, command)
     else:
-        for one in stale_findings(name, read_stale_tables(admin_of(cluster), name).items()):
-            yield Finding("changes", "warning", one.message, rebuild_hint(name, one.hint))
+        for finding in stale_findings(name, read_stale_tables(admin_of(cluster), name).items()):
+            yield Finding("changes", "warning", finding.message, rebuild_hint(name, finding.hint))
     yield from (check_connector(row, given) for row in connectors)
 
 
 def _inactive_version(cluster: Cluster, version: InactiveVersion) -> Finding:
-    """Its lag matters only once retention has deleted input that it would have to catch up with."""
+    """Check a version that is not live.
+
+    Its lag matters only once retention has deleted input that it would have to catch up with.
+    """
     if version.state in ("held", "kept"):
         inputs = input_rows(cluster, version.app, None, lambda _: None)
         if topics := [row["topic"] for row in inputs if row["deleted_unread"]]:
@@ -133,7 +136,10 @@ def _definition(
 
 
 def _topics(inventory: Inventory, topology: Topology) -> Iterator[Finding]:
-    """A worker creates a topic that is missing, so a misspelt input only stays empty."""
+    """Check that the app's topics exist.
+
+    A worker creates a topic that is missing, so a misspelt input only stays empty.
+    """
     existing = inventory.partition_counts
     missing = [topic.name for topic in topology.external_topics if topic.name not in existing]
     if not missing:
@@ -236,20 +242,22 @@ def check_waits(activity: AppActivity, before: AppActivity) -> Iterator[Finding]
     """Tasks that have waited for the same obstacle in both readings."""
 
     def waits(reading: AppActivity) -> set[tuple[str, str, str]]:
-        tasks = (task for one in reading.workers if one.report for task in one.report.tasks)
+        tasks = (
+            task for worker in reading.workers if worker.report for task in worker.report.tasks
+        )
         return {(task.wait_reason, task.id, task.waits_for) for task in tasks}
 
     lasting = sorted(waits(activity) & waits(before))
     for reason, (hint, command) in _WAITS.items():
-        if found := [f"{task} waits for {text}" for why, task, text in lasting if why == reason]:
-            yield Finding("tasks", "warning", f"task {listed(found)}", hint, command)
+        if waiting := [f"{task} waits for {text}" for why, task, text in lasting if why == reason]:
+            yield Finding("tasks", "warning", f"task {listed(waiting)}", hint, command)
 
 
 def check_time(activity: AppActivity) -> Iterator[Finding]:
     """One finding for each partition that keeps windows, joins and timers waiting."""
-    tasks = (task for one in activity.workers if one.report for task in one.report.tasks)
+    tasks = (task for worker in activity.workers if worker.report for task in worker.report.tasks)
     longest = {task.held_by: task for task in sorted(tasks, key=lambda task: task.held_s)}
-    for partitions, task in sorted(one for one in longest.items() if one[0]):
+    for partitions, task in sorted(entry for entry in longest.items() if entry[0]):
         message = f"time has waited for {listed(partitions)} for {short_duration(task.held_s)}"
         if task.behind_s is not None:
             message += f", and is {short_duration(task.behind_s)} behind the other input"
@@ -284,16 +292,16 @@ def check_errors(activity: AppActivity, app: str, *, now_ms: int) -> Iterator[Fi
 
 def check_steps(activity: AppActivity, app: str) -> Finding:
     """Whether one step limits the app."""
-    if all(one.busy_share is None for one in activity.steps):
+    if all(step.busy_share is None for step in activity.steps):
         message = "the steps are not measured: that takes two readings of the same worker"
         return Finding("steps", "skipped", message, "run flowlog doctor again")
-    step = next((one for one in activity.steps if one.name == activity.busiest_step), None)
+    step = next((step for step in activity.steps if step.name == activity.busiest_step), None)
     if step is None:
         return Finding("steps", "ok", "no step is busy")
     share = step.busy_share or 0.0
     each = f", {short_time(step.record_s)} a record" if step.record_s else ""
     message = f"the busiest step is {step.name}: {share:.0%} of the time{each}"
-    places = sum(one.concurrency for one in activity.graph.steps if one.name == step.name)
+    places = sum(node.concurrency for node in activity.graph.steps if node.name == step.name)
     if any(worker.report and worker.report.hanging_call for worker in activity.workers):
         return Finding("steps", "skipped", "the steps are not measured while a call hangs")
     if not places and share >= FULL_SHARE:
@@ -308,7 +316,7 @@ def check_steps(activity: AppActivity, app: str) -> Finding:
 
 
 def check_connector(row: Row, app: str) -> Finding:
-    """Whether it reaches the other side, keeps up, and takes all rows."""
+    """Whether a connector reaches the other side, keeps up, and takes all rows."""
     name, top = f"{row['kind']} {row['connector']}", f"flowlog app top {app}"
     if (failing_s := row.get("failing_s", 0)) >= FAILING_S:
         reason = row["error"] or "the worker's log has the error"

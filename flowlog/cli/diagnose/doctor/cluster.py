@@ -65,30 +65,45 @@ def _by_kind(found: Sequence[Problem]) -> Iterator[Finding]:
     for problem in found:
         kinds[problem.problem].append(problem)
     for kind, problems in kinds.items():
-        subjects = list(dict.fromkeys(one.subject for one in problems))
+        subjects = list(dict.fromkeys(problem.subject for problem in problems))
         message = f"{kind}: {listed(subjects)} ({problems[0].detail})"
         yield Finding(kind, "failed", message, _REMEDIES.get(kind, ""), "flowlog cluster health")
 
 
 def _remote_storage(cluster: Cluster, brokers: Sequence[Broker]) -> Iterator[Finding]:
     with closing(ClusterAdmin(cluster.settings)) as admin:
-        found = [one for b in brokers if not b.is_away for one in admin.tiering_problems_on(b)]
-    yield from _by_kind(found)
+        problems = [
+            problem
+            for broker in brokers
+            if not broker.is_away
+            for problem in admin.tiering_problems_on(broker)
+        ]
+    yield from _by_kind(problems)
 
 
 def _set_aside(cluster: Cluster, brokers: Sequence[Broker]) -> Iterator[Finding]:
-    """Only each broker itself knows what it has set aside."""
+    """Ask each broker for the records that it has set aside, which only it knows."""
     with closing(ClusterAdmin(cluster.settings)) as admin:
-        found = [one for b in brokers if not b.is_away for one in admin.set_aside_on(b)]
-    if found:
-        message = f"set-aside: {listed([one.subject for one in found])} ({found[0].detail})"
+        problems = [
+            problem
+            for broker in brokers
+            if not broker.is_away
+            for problem in admin.set_aside_on(broker)
+        ]
+    if problems:
+        message = (
+            f"set-aside: {listed([problem.subject for problem in problems])} ({problems[0].detail})"
+        )
         hint = "these records are kept, but not served. Export them, then discard their folder"
         yield Finding("set-aside", "failed", message, hint, "flowlog cluster health")
 
 
 def check_broker_versions(cluster: Cluster) -> Iterator[Finding]:
     """One finding for each broker. Versions may differ, as they do during an upgrade."""
-    brokers = {node: Address(b.host, b.port) for node, b in cluster.metadata().brokers.items()}
+    brokers = {
+        node: Address(broker.host, broker.port)
+        for node, broker in cluster.metadata().brokers.items()
+    }
     for node, version in sorted(broker_versions(cluster.wire, brokers).items()):
         if version is None:
             yield Finding("broker-version", "skipped", f"cannot ask broker {node} for its version")
@@ -100,21 +115,23 @@ def check_broker_versions(cluster: Cluster) -> Iterator[Finding]:
 
 
 def check_retention(cluster: Cluster) -> Iterator[Finding]:
-    """Only a warning, because the brokers differ while a rolling restart changes a setting."""
+    """Warn if the brokers' default retentions differ, as they may during a rolling restart."""
     nodes = sorted(cluster.metadata().brokers)
     if len(nodes) < 2:
         return
-    found: dict[int, dict[str, str]] = {}
+    by_node: dict[int, dict[str, str]] = {}
     for node in nodes:
         try:
-            found[node] = _default_retention(cluster, node)
+            by_node[node] = _default_retention(cluster, node)
         except ClientError as error:
             if not is_transient(error):
                 raise
             yield Finding("retention", "skipped", f"cannot ask broker {node} for its retention")
     for name in _RETENTION:
-        if len({settings[name] for settings in found.values()}) > 1:
-            values = ", ".join(f"{one[name]} on broker {node}" for node, one in found.items())
+        if len({settings[name] for settings in by_node.values()}) > 1:
+            values = ", ".join(
+                f"{settings[name]} on broker {node}" for node, settings in by_node.items()
+            )
             yield Finding(
                 "retention",
                 "warning",
@@ -126,7 +143,7 @@ def check_retention(cluster: Cluster) -> Iterator[Finding]:
 
 def _default_retention(cluster: Cluster, node: int) -> dict[str, str]:
     described = describe_settings(cluster, ResourceKind.BROKER, str(node))
-    values = {one.name: one.value for one in described if one.value is not None}
+    values = {setting.name: setting.value for setting in described if setting.value is not None}
     for name, unit_ms in ("log.retention.minutes", 60_000), ("log.retention.hours", 3_600_000):
         if name in values:  # Apache Kafka shows the time only in the unit in which it was given.
             values.setdefault("log.retention.ms", str(max(-1, int(values[name]) * unit_ms)))
@@ -134,14 +151,14 @@ def _default_retention(cluster: Cluster, node: int) -> dict[str, str]:
 
 
 def check_transactions(cluster: Cluster) -> Iterator[Finding]:
-    """As `flowlog txn find-hanging`."""
+    """Look for hanging transactions, as `flowlog txn find-hanging` does."""
     now_ms, limit_ms = SystemClock().now_ms(), round(MAX_TIMEOUT_S * 1000)
     admin = TransactionAdmin(cluster)
-    found = admin.find_hanging(now_ms=now_ms, max_timeout_ms=limit_ms)
-    if not found:
+    hanging = admin.find_hanging(now_ms=now_ms, max_timeout_ms=limit_ms)
+    if not hanging:
         yield Finding("transactions", "ok", "no transaction hangs")
-    for one in found[:NAMES_SHOWN]:
-        (topic, partition), offset = one.state.partition, one.state.start_offset
+    for transaction in hanging[:NAMES_SHOWN]:
+        (topic, partition), offset = transaction.state.partition, transaction.state.start_offset
         yield Finding(
             "transactions",
             "failed",
@@ -150,6 +167,6 @@ def check_transactions(cluster: Cluster) -> Iterator[Finding]:
             " end it, because an abort would then lose its records",
             f"flowlog txn find-hanging -t {topic}",
         )
-    if len(found) > NAMES_SHOWN:
-        message = f"{len(found) - NAMES_SHOWN} more transactions hang"
+    if len(hanging) > NAMES_SHOWN:
+        message = f"{len(hanging) - NAMES_SHOWN} more transactions hang"
         yield Finding("transactions", "failed", message, "list them", "flowlog txn find-hanging")

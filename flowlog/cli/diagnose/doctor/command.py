@@ -61,7 +61,7 @@ def command(app: str | None, strict: bool) -> int:
 
 
 def _findings(chosen: options.Options, app: str | None) -> Iterator[tuple[str, Finding]]:
-    """Each area needs the ones before it, even to be imported."""
+    """Each finding with its area. An area needs those before it, even to be imported."""
     areas = ["installation", "connection", "cluster", *(["app"] if app else [])]
 
     def skipped_after(area: str) -> Iterator[tuple[str, Finding]]:
@@ -94,7 +94,7 @@ def _findings(chosen: options.Options, app: str | None) -> Iterator[tuple[str, F
 def _installation(chosen: options.Options) -> Iterator[Finding]:
     programs = list(check_programs())
     yield from programs
-    if any(one.status == "failed" for one in programs):
+    if any(finding.status == "failed" for finding in programs):
         return
     try:
         yield check_transport(chosen.settings(), chosen.config())
@@ -104,7 +104,7 @@ def _installation(chosen: options.Options) -> Iterator[Finding]:
 
 
 def _area(area: str, findings: Iterable[Finding]) -> Generator[tuple[str, Finding], None, bool]:
-    """Returns whether none has failed."""
+    """Yield the findings with their area, and return whether none has failed."""
     has_failed = False
     for finding in findings:
         has_failed |= finding.status == "failed"

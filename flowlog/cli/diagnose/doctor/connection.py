@@ -31,7 +31,7 @@ _ADVERTISE: Final = (
 
 
 def check_connection(cluster: Cluster) -> Iterator[Finding]:
-    """The cluster can be used unless one of the findings has failed."""
+    """Check the way to the brokers. The cluster can be used unless a finding has failed."""
     settings = replace(cluster.settings, timeout_s=max(PROBE_MIN_S, cluster.timeout_s))
     addresses = settings.addresses()
     obstacles = _obstacles(addresses, settings)
@@ -48,7 +48,9 @@ def check_connection(cluster: Cluster) -> Iterator[Finding]:
         return
     login = f", as {settings.user}" if settings.user and "sasl" in settings.protocol else ""
     yield Finding("protocol", "ok", f"the broker answers over {settings.protocol}{login}")
-    yield from _advertised({n: Address(b.host, b.port) for n, b in brokers.items()}, settings)
+    yield from _advertised(
+        {node: Address(broker.host, broker.port) for node, broker in brokers.items()}, settings
+    )
 
 
 def _obstacles(addresses: Sequence[Address], settings: ClientSettings) -> dict[Address, OSError]:
@@ -64,8 +66,8 @@ def _obstacles(addresses: Sequence[Address], settings: ClientSettings) -> dict[A
         return None
 
     with ThreadPoolExecutor(16) as pool:
-        found = zip(addresses, pool.map(obstacle, addresses), strict=True)
-        return {address: error for address, error in found if error is not None}
+        outcomes = zip(addresses, pool.map(obstacle, addresses), strict=True)
+        return {address: error for address, error in outcomes if error is not None}
 
 
 def _why(error: OSError) -> str:
@@ -77,13 +79,17 @@ def _why(error: OSError) -> str:
 
 
 def _unreached(address: Address, error: OSError, status: Status) -> Finding:
-    found = partial(Finding, "bootstrap", status, f"cannot connect to {address}: {_why(error)}")
+    finding_with = partial(
+        Finding, "bootstrap", status, f"cannot connect to {address}: {_why(error)}"
+    )
     if isinstance(error, socket.gaierror):
-        return found("check its spelling. A container's name resolves only inside its network")
+        return finding_with(
+            "check its spelling. A container's name resolves only inside its network"
+        )
     if isinstance(error, ConnectionRefusedError):
         command = "flowlog dev" if is_loopback(address.host) else ""
-        return found("start a broker, or name the right one with -b HOST:PORT", command)
-    return found("check that the machine is up, and that no firewall drops this port")
+        return finding_with("start a broker, or name the right one with -b HOST:PORT", command)
+    return finding_with("check that the machine is up, and that no firewall drops this port")
 
 
 def _advertised(brokers: dict[int, Address], settings: ClientSettings) -> Iterator[Finding]:

@@ -27,36 +27,39 @@ TIME_LIMIT_S: Final = 20.0
 def diagnose_connectors(
     admin: Admin, connectors: Sequence[DeclaredConnector], limit_s: float = TIME_LIMIT_S
 ) -> Iterator[Finding]:
-    """All run at once. The thread of a connector that hangs ends with the process."""
-    found: list[list[Finding]] = [[] for _ in connectors]
+    """Run all connectors' checks at once. The thread of one that hangs ends with the process."""
+    findings_of_each: list[list[Finding]] = [[] for _ in connectors]
     calls = [
-        in_background(partial(_collect, admin, one, findings), "flowlog-diagnose")
-        for one, findings in zip(connectors, found, strict=True)
+        in_background(partial(_collect, admin, connector, findings), "flowlog-diagnose")
+        for connector, findings in zip(connectors, findings_of_each, strict=True)
     ]
     late = wait(calls, limit_s).not_done
-    for connector, findings, call in zip(connectors, found, calls, strict=True):
+    for connector, findings, call in zip(connectors, findings_of_each, calls, strict=True):
         timeout = Finding(CHECK, "failed", f"no answer within {limit_s:g} s")
-        for one in findings + [timeout] * (call in late):
-            needs_hint = one.status in ("warning", "failed") and not one.hint
-            hint = f"check {connector.info.description}" if needs_hint else one.hint
-            yield one._replace(
-                message=f"{connector.kind} {connector.name}: {one.message}", hint=hint
+        for finding in findings + [timeout] * (call in late):
+            needs_hint = finding.status in ("warning", "failed") and not finding.hint
+            hint = f"check {connector.info.description}" if needs_hint else finding.hint
+            yield finding._replace(
+                message=f"{connector.kind} {connector.name}: {finding.message}", hint=hint
             )
 
 
-def _collect(admin: Admin, connector: DeclaredConnector, found: list[Finding]) -> None:
+def _collect(admin: Admin, connector: DeclaredConnector, findings: list[Finding]) -> None:
     try:
         log = ConnectorLog(admin, connector.app).read()
         refuse_removed(log, connector)
         outside, run = outside_run(admin, connector)
         if connector.kind == "source" and is_snapshot_due(admin, log, connector):
-            found.append(Finding(CHECK, "ok", "a resync waits for a worker"))
+            findings.append(Finding(CHECK, "ok", "a resync waits for a worker"))
             run = replace(run, positions={}, is_resync=True)
         if not isinstance(outside, DiagnosedConnector):
-            found.append(Finding(CHECK, "skipped", "it has no checks of its own"))
+            findings.append(Finding(CHECK, "skipped", "it has no checks of its own"))
             return
-        found.extend(Finding(CHECK, x.status, x.message, x.hint) for x in outside.diagnose(run))
+        findings.extend(
+            Finding(CHECK, result.status, result.message, result.hint)
+            for result in outside.diagnose(run)
+        )
     except FlowlogError as error:
-        found.append(of_error(CHECK, error)._replace(hint=hint_for(connector, error)))
+        findings.append(of_error(CHECK, error)._replace(hint=hint_for(connector, error)))
     except Exception as error:  # A connector's driver may raise anything.
-        found.append(Finding(CHECK, "failed", f"{type(error).__name__}: {error}"))
+        findings.append(Finding(CHECK, "failed", f"{type(error).__name__}: {error}"))

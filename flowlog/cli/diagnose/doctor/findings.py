@@ -14,7 +14,10 @@ NAMES_SHOWN: Final = 5
 
 
 class Finding(NamedTuple):
-    """`check` is a stable name for scripts. A warning or a failure says what to do, in `hint`."""
+    """One result of a check.
+
+    `check` is a stable name for scripts. A warning or a failure says what to do, in `hint`.
+    """
 
     check: str
     status: Status
@@ -32,7 +35,7 @@ def guarded(check: str, run: Callable[[], Iterable[Finding]]) -> Iterator[Findin
 
 
 def of_error(check: str, error: FlowlogError) -> Finding:
-    """A check that the cluster does not allow, or cannot serve, has not found a fault."""
+    """The finding for an error. A check that the cluster forbids or cannot serve is skipped."""
     code = error.code
     if (
         code == NOT_ALLOWED
@@ -45,6 +48,6 @@ def of_error(check: str, error: FlowlogError) -> Finding:
 
 
 def listed(names: Sequence[str]) -> str:
-    """The first few, and how many follow."""
+    """The first few names, and how many follow."""
     more = len(names) - NAMES_SHOWN
     return ", ".join(names[:NAMES_SHOWN]) + (f" and {more:,} more" if more > 0 else "")

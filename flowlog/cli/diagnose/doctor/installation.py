@@ -67,7 +67,7 @@ def _native_codec() -> Finding:
 
 
 def _open_files() -> Finding:
-    """Brokers and workers raise their soft limit to the hard one."""
+    """Check the hard limit on open files, to which brokers and workers raise their soft one."""
     import resource
 
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
@@ -93,7 +93,7 @@ def check_transport(settings: ClientSettings, file: ConfigFile) -> Finding:
 
 def check_state_dir(folder: Path) -> Iterator[Finding]:
     """Whether a worker could keep its tables there. Nothing is created."""
-    nearest = next(one for one in (folder, *folder.absolute().parents) if os.path.exists(one))
+    nearest = next(path for path in (folder, *folder.absolute().parents) if os.path.exists(path))
     elsewhere = "or give workers another folder with --state-dir"
     if not (nearest.is_dir() and os.access(nearest, os.W_OK | os.X_OK)):
         message = f"workers cannot write to {folder}"

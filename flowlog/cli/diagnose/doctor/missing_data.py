@@ -34,7 +34,10 @@ def check_losses(activity: AppActivity) -> Iterator[Finding]:
 
 
 def check_left_out(activity: AppActivity) -> Iterator[Finding]:
-    """Only counts: `check_losses` warns of late records that no `late=` topic keeps."""
+    """Count the records that steps have left out, without a warning.
+
+    `check_losses` warns of late records that no `late=` topic keeps.
+    """
     counts = [
         f"{count:,} {text} in {step.name}"
         for outcome, text in _LEFT_OUT.items()
@@ -54,11 +57,11 @@ def check_letters(admin: Admin, app: str, topology: Topology | None) -> Iterator
     """One finding for each topic with open dead letters that are past half of its retention."""
     store, now_ms = AppLetters(admin, app, topology), admin.clock.now_ms()
     letters = store.read(offsets_max=LETTER_OFFSETS) if store.topics else []
-    records = [one.record for one in letters if not one.is_settled]
-    for topic in sorted({one.topic for one in records}):
+    records = [letter.record for letter in letters if not letter.is_settled]
+    for topic in sorted({record.topic for record in records}):
         if (kept_ms := retention_ms(admin.topic_settings(topic))) is None:
             continue
-        ages = (now_ms - one.timestamp_ms for one in records if one.topic == topic)
+        ages = (now_ms - record.timestamp_ms for record in records if record.topic == topic)
         if old := [age_ms for age_ms in ages if age_ms > kept_ms / 2]:
             left_s = (kept_ms - max(old)) / 1000
             when = f"in {short_duration(left_s)}" if left_s > 0 else "at any moment"

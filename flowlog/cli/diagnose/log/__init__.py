@@ -1,0 +1,1 @@
+"""`flowlog log`: the commands that read a broker's files."""

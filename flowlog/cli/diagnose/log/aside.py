@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 
 
 class AsideGroup(Group):
-    """Its commands read files, and need no broker."""
+    """A group of commands that read files, and need no broker."""
 
     command_class = LocalCommand
 
 
 class ExportCommand(LocalCommand):
-    """Always prints JSON lines."""
+    """A command that always prints JSON lines, and so has no `--output`."""
 
     prints = False
 
@@ -47,9 +47,9 @@ def list_command(paths: tuple[str, ...]) -> None:
     the broker deletes the folder if it has them. Offsets below COMMITTED_BELOW are known to be
     committed, and later ones may be.
     """
-    found = [aside for path in paths for aside in _in_directory(path)]
-    _print(found)
-    if not found:
+    asides = [aside for path in paths for aside in _in_directory(path)]
+    _print(asides)
+    if not asides:
         options.current().note("nothing is set aside")
 
 
@@ -77,20 +77,20 @@ def export_command(folder: str, undecided: bool) -> None:
     batches = CommittedBatches(ReadOnlyFiles(), aside, _in_directory(os.path.dirname(aside.path)))
     count = unsure_count = 0
     for batch in batches.read(with_undecided=undecided):
-        for one in iter_records(batch, max_decompressed_bytes=MAX_DECOMPRESSED_BYTES):
-            if one.offset >= aside.start_offset:
+        for stored in iter_records(batch, max_decompressed_bytes=MAX_DECOMPRESSED_BYTES):
+            if stored.offset >= aside.start_offset:
                 record = ReceivedRecord(
                     topic=aside.topic,
                     partition=aside.partition,
-                    offset=one.offset,
-                    timestamp_ms=one.timestamp_ms,
-                    key=one.key,
-                    value=one.value,
-                    headers=tuple(one.headers),
+                    offset=stored.offset,
+                    timestamp_ms=stored.timestamp_ms,
+                    key=stored.key,
+                    value=stored.value,
+                    headers=tuple(stored.headers),
                 )
                 output.write(record_json(record))
                 count += 1
-                unsure_count += one.offset >= aside.high_watermark
+                unsure_count += stored.offset >= aside.high_watermark
     output.flush()
     chosen.note(f"exported {plural(count, 'record')} of {aside.name}")
     if unsure_count:
@@ -121,15 +121,15 @@ def discard_command(folders: tuple[str, ...], execute: bool) -> None:
     from flowlog.broker.storage.files.os_file_system import OsFiles
 
     chosen, files = options.current(), OsFiles()
-    found = list({aside.path: aside for aside in map(_folder, folders)}.values())
-    _print(found)
+    asides = list({aside.path: aside for aside in map(_folder, folders)}.values())
+    _print(asides)
     if not execute:
         chosen.note("nothing was changed. This may be the last copy; add --execute to delete it")
         return
-    for aside in found:
+    for aside in asides:
         files.remove_dir(mark_deleted(files, aside))
         files.sync_dir(os.path.dirname(aside.path))
-    chosen.note(f"deleted {plural(len(found), 'folder')}")
+    chosen.note(f"deleted {plural(len(asides), 'folder')}")
 
 
 def _in_directory(path: str) -> list[Aside]:
@@ -138,10 +138,10 @@ def _in_directory(path: str) -> list[Aside]:
     from flowlog.broker.storage.lenient_scan import ReadOnlyFiles
 
     files, real = ReadOnlyFiles(), os.path.realpath(user_path(path))
-    found = find_aside(files, real) if os.path.isdir(real) else []
-    if not found and not (os.path.isdir(real) and is_data_directory(files, real)):
+    asides = find_aside(files, real) if os.path.isdir(real) else []
+    if not asides and not (os.path.isdir(real) and is_data_directory(files, real)):
         raise ConfigError(f"{path} is not a data directory", hint="give the broker's --data-dir")
-    return found
+    return asides
 
 
 def _folder(path: str) -> Aside:
@@ -160,7 +160,7 @@ def _folder(path: str) -> Aside:
     return read_aside(ReadOnlyFiles(), real)
 
 
-def _print(found: list[Aside]) -> None:
+def _print(asides: list[Aside]) -> None:
     from flowlog.cli.common.output import Column, emit
 
     numbers = ("partition", "first_offset", "last_offset", "committed_below")
@@ -170,7 +170,7 @@ def _print(found: list[Aside]) -> None:
         Column("state"),
         Column("folder"),
     )
-    emit(options.current(), columns, list(map(_row, found)))
+    emit(options.current(), columns, list(map(_row, asides)))
 
 
 def _row(aside: Aside) -> dict[str, Any]:

@@ -20,7 +20,7 @@ path_argument = click.argument("paths", nargs=-1, required=True, metavar="PATH..
 
 
 class LogGroup(Group):
-    """Its commands read files and need no broker."""
+    """A group of commands that read files, and need no broker."""
 
     command_class = LocalCommand
 

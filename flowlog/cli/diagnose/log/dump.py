@@ -61,7 +61,7 @@ def sections(
 
 
 class LinesPrinter:
-    """JSON lines: each row with its file and kind."""
+    """Prints each row as a line of JSON, with its file and kind."""
 
     def section(self, section: Section) -> None:
         """Print the rows as they are read; read errors propagate."""
@@ -72,11 +72,11 @@ class LinesPrinter:
         utf8_stdout().write(to_json(row) + "\n")
 
     def close(self) -> None:
-        """Nothing is open."""
+        """End the output. Lines need no ending."""
 
 
 class JsonPrinter(LinesPrinter):
-    """One JSON list, written incrementally."""
+    """Prints the rows as one JSON list, as they come."""
 
     def __init__(self) -> None:
         self._list = JsonList()
@@ -89,7 +89,7 @@ class JsonPrinter(LinesPrinter):
 
 
 class TablePrinter(LinesPrinter):
-    """For each file its name and a table; records are lines below their batch."""
+    """Prints each file's name and a table. Records are lines below their batch."""
 
     def __init__(self, form: str, style: Style) -> None:
         self._form = form
@@ -116,7 +116,9 @@ class TablePrinter(LinesPrinter):
         """The batch that the records belong to, in one line."""
         for row in block:
             shown = (
-                f"{c.name}={c.cell(row[c.name], shorten=False)}" for c in columns if not c.wide
+                f"{column.name}={column.cell(row[column.name], shorten=False)}"
+                for column in columns
+                if not column.wide
             )
             utf8_stdout().write(f"batch  {'  '.join(shown)}\n")
         block.clear()
@@ -128,7 +130,7 @@ class TablePrinter(LinesPrinter):
 
 
 class CsvPrinter(LinesPrinter):
-    """Rows with their file and kind. Rows with other fields begin a new table, after a blank line."""
+    """Prints rows as CSV. A row with other fields begins a new table, after a blank line."""
 
     def __init__(self, *, with_records: bool) -> None:
         self._with_records = with_records

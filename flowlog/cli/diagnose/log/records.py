@@ -69,7 +69,9 @@ def record_line(row: Mapping[str, Any]) -> str:
     if "decoded" in row:
         return f"{start}  {_pairs(row['decoded'])}"
     parts = [_shown_field(row, "key"), _shown_field(row, "value")]
-    parts += [f"{printable(h['name'])}: {_shown_field(h, 'value')}" for h in row["headers"]]
+    parts += [
+        f"{printable(header['name'])}: {_shown_field(header, 'value')}" for header in row["headers"]
+    ]
     return "  ".join([start, *parts])
 
 
@@ -147,7 +149,11 @@ def _part_of_group(decoded: Any) -> Mapping[str, Any]:
     """The type and fields of a consumer group or share group record."""
     fields: dict[str, Any] = decoded._asdict()
     group = fields.pop("group_id")
-    return {"type": _kind(decoded), "group": group, **{k: v and str(v) for k, v in fields.items()}}
+    return {
+        "type": _kind(decoded),
+        "group": group,
+        **{name: value and str(value) for name, value in fields.items()},
+    }
 
 
 def _kind(record: object) -> str:
@@ -200,7 +206,7 @@ def read_topics(files: ReadableFiles, data_directory: str) -> dict[UUID, TopicFa
                     file.close()
     except (OSError, FlowlogError, LookupError):
         return None  # The damage is reported when the metadata log itself is verified.
-    return {topic_id: _facts(image, t.name) for topic_id, t in image.topics_by_id.items()}
+    return {topic_id: _facts(image, topic.name) for topic_id, topic in image.topics_by_id.items()}
 
 
 def _snapshot_image(files: ReadableFiles, folder: str, names: Iterable[str]) -> MetadataImage:
@@ -212,10 +218,10 @@ def _snapshot_image(files: ReadableFiles, folder: str, names: Iterable[str]) -> 
 
 
 def _good_batches(file: ReadableFile) -> Iterator[RecordBatchView]:
-    for item in scan(file, file.size_bytes()):
-        if not isinstance(item, ScannedBatch) or not item.crc_ok:
+    for scanned in scan(file, file.size_bytes()):
+        if not isinstance(scanned, ScannedBatch) or not scanned.crc_ok:
             return
-        yield whole_batch(file, item)
+        yield whole_batch(file, scanned)
 
 
 def _facts(image: MetadataImage, name: str) -> TopicFacts:

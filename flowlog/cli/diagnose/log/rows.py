@@ -129,19 +129,19 @@ def folder_paths(files: ReadableFiles, folder: str) -> list[str]:
 def _batches(
     files: ReadableFiles, path: str, *, with_records: bool, decoder: Decoder | None
 ) -> Iterator[Row]:
-    """Raises FlowlogError where the file stops being readable."""
+    """A row for each batch. Raises FlowlogError where the file stops being readable."""
     file = files.open(path)
     try:
-        for item in scan(file, file.size_bytes()):
-            if isinstance(item, Unreadable):
+        for scanned in scan(file, file.size_bytes()):
+            if isinstance(scanned, Unreadable):
                 raise FlowlogError(
-                    f"{path}:{item.position}: {item.what}",
+                    f"{path}:{scanned.position}: {scanned.what}",
                     code="CORRUPT_BATCH",
                     try_command=f"flowlog log verify {path}",
                 )
-            yield batch_row(item)
+            yield batch_row(scanned)
             if with_records:
-                yield from record_rows(whole_batch(file, item), decoder)
+                yield from record_rows(whole_batch(file, scanned), decoder)
     finally:
         file.close()
 

@@ -48,13 +48,13 @@ def salvage(path: str, *, execute: bool) -> Iterator[dict[str, Any]]:
             if key not in (None, (log.topic_id, log.partition)):
                 continue
             is_metadata = log.topic_id == METADATA_ID
-            found = remove_damage(log) if execute and not is_metadata else find_damage(log)
-            if found and is_metadata and execute:
+            damages = remove_damage(log) if execute and not is_metadata else find_damage(log)
+            if damages and is_metadata and execute:
                 raise ConfigError(
                     f"{log.directory} is the metadata log: topics would be lost with its records",
                     hint="restore the data directory from a backup",
                 )
-            for damage in found:
+            for damage in damages:
                 yield {
                     "topic": log.topic,
                     "partition": log.partition,

@@ -96,7 +96,7 @@ DIRECTORY: Final = (
 
 
 def directory_sections(files: ReadableFiles, path: str) -> Iterator[Section]:
-    """The data directory at `path`."""
+    """The sections for a data directory: its identity, and its partitions."""
     identity = f"{path}/{df.META_PROPERTIES}"
     section = file_section(files, identity, with_records=False, decoder=None)
     assert section is not None, "meta.properties can be shown"
@@ -117,14 +117,14 @@ def _partition_row(
     """One partition of a data directory, by names, sizes and checkpoints alone."""
     key = _key(folder)
     entries = files.list_dir(f"{directory}/{folder}")
-    logs = [e for e in entries if e.name.endswith(".log")]
-    bases = sorted(named[0] for e in logs if (named := parse(e.name)) is not None)
+    logs = [entry for entry in entries if entry.name.endswith(".log")]
+    bases = sorted(named[0] for entry in logs if (named := parse(entry.name)) is not None)
     return {
         "folder": folder,
         "topic": _topic(files, f"{directory}/{folder}/{PARTITION_METADATA}"),
         "partition": None if key is None else key[1],
         "segments": len(logs),
-        "size_bytes": sum(e.size_bytes for e in logs),
+        "size_bytes": sum(entry.size_bytes for entry in logs),
         "first_offset": bases[0] if bases else None,
         "log_start_offset": offsets.get(df.LOG_STARTS, {}).get(key, 0),
         "recovery_point": offsets.get(df.RECOVERY_POINTS, {}).get(key),
@@ -140,7 +140,7 @@ def _key(folder: str) -> df.LogKey | None:
 def _topic(files: ReadableFiles, path: str) -> str | None:
     try:
         return next(
-            (r["value"] for r in properties(files, path, ": ") if r["key"] == "topic"), None
+            (row["value"] for row in properties(files, path, ": ") if row["key"] == "topic"), None
         )
     except (OSError, FlowlogError):
         return None

@@ -1,0 +1,1 @@
+"""`flowlog monitoring`: the command, the alert rules and the dashboard."""

@@ -7,7 +7,10 @@ from typing import Final, Literal, NamedTuple
 
 
 class Alert(NamedTuple):
-    """It fires once `expression` has had a result for `duration`. `remedy` is one line."""
+    """A Prometheus alert rule.
+
+    It fires once `expression` has had a result for `duration`. `remedy` is one line.
+    """
 
     name: str
     severity: Literal["critical", "warning"]
@@ -32,7 +35,7 @@ def _named(series: str) -> str:
 _INACTIVE: Final = "flowlog_stream_inactive_version"
 _UNLESS_INACTIVE: Final = f'unless on (app) label_replace(group without (app) ({_INACTIVE}), "app", "$1", "group", "(.*)")'
 _LAST_BACKUP: Final = "max by (job) (last_over_time(flowlog_last_backup_timestamp_seconds[15m]))"
-"""It keeps its value while the brokers restart."""
+"""PromQL for the time of the last backup, which keeps its value while the brokers restart."""
 _CERTIFICATE: Final = "The certificate of {{ $labels.subject }} on {{ $labels.instance }}"
 
 ALERTS: Final = (
@@ -320,7 +323,7 @@ ALERTS: Final = (
 
 
 def rules_file() -> str:
-    """The rules in YAML, of which JSON's strings are a part."""
+    """The rules as a YAML file. Strings are quoted as JSON, which is valid YAML."""
     lines = ["groups:", "  - name: flowlog", "    rules:"]
     for alert in ALERTS:
         lines += [

@@ -16,7 +16,10 @@ _WAITING_APIS: Final = '{api!~"fetch|share_fetch|join_group|sync_group"}'
 
 
 class Panel(NamedTuple):
-    """`unit` is Grafana's. A number under `HEALTH` turns red at `red_from`."""
+    """One chart or number on the dashboard.
+
+    `unit` is Grafana's. A number under `HEALTH` turns red at `red_from`.
+    """
 
     title: str
     unit: str
@@ -174,6 +177,6 @@ def _panels() -> Iterator[dict[str, Any]]:
 def _of_chosen_jobs(expression: str) -> str:
     return re.sub(
         r"(flowlog_\w+)(\{?)",
-        lambda found: found[1] + '{job=~"$job"' + (", " if found[2] else "}"),
+        lambda match: match[1] + '{job=~"$job"' + (", " if match[2] else "}"),
         expression,
     )
