@@ -115,7 +115,7 @@ def _child_failed(event: ChildExited, log: IO[bytes]) -> FlowlogError:
     """The error to raise, with the child's error line or last line as the hint."""
     log.seek(0)
     written = log.read().decode("utf-8", "replace").strip().splitlines()
-    lines = [line for one in written for line in text_lines(one)]
+    lines = [line for log_line in written for line in text_lines(log_line)]
     error_line = next(
         (line for line in lines if line.startswith("error[")), lines[-1] if lines else ""
     )

@@ -130,7 +130,10 @@ def command(
 
 
 def _check_last_recompute(data_dir: Path, *, keep_state: bool) -> None:
-    """For a session that will not finish a recompute. Without an app, it may only be read from."""
+    """Check for an unfinished recompute, in a session that would not finish it.
+
+    With --keep-state that is an error. Otherwise it is a warning, as the data can still be read.
+    """
     from flowlog.streams.control.commands.recompute.code_record import unsafe_for_workers
     from flowlog.streams.errors import StateError
 
@@ -332,5 +335,5 @@ def _say(text: str) -> None:
 
 
 def _ask(question: str) -> None:
-    """Also with --quiet. It ends its line, because the earlier worker may log meanwhile."""
+    """Print a question, even with --quiet, as a whole line: a worker may log meanwhile."""
     say(question, level=logging.WARNING)

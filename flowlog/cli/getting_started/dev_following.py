@@ -20,7 +20,10 @@ POLL_S: Final = 0.25
 
 
 class DevFollowing:
-    """Give the worker its `backlog`, and run the worker within `beside`."""
+    """Watches a worker's files, and asks `flowlog dev` for a reload when they need one.
+
+    Give the worker its `backlog`, and run the worker within `beside`.
+    """
 
     def __init__(
         self,
@@ -70,13 +73,20 @@ class DevFollowing:
 def watching_after_failure(
     link: DevLink, files: ReadFiles, topology: Topology | None = None
 ) -> Iterator[None]:
-    """If the block fails, a save of one of the sources' files may mend that too."""
+    """If the block fails, also watch the sources' files: saving one of them may mend it."""
     try:
         yield
     except Exception:  # It is raised again.
         sources = [
-            x.source for x in (topology.connectors if topology else ()) if x.kind == "source"
+            connector.source
+            for connector in (topology.connectors if topology else ())
+            if connector.kind == "source"
         ]
-        listed = (name for x in sources if isinstance(x, ListedSource) for name in x.unread({}))
+        listed = (
+            name
+            for source in sources
+            if isinstance(source, ListedSource)
+            for name in source.unread({})
+        )
         link.request("watch", json.dumps([*files.paths(), *listed]))
         raise

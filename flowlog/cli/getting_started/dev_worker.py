@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 POLL_S: Final = 0.25
 REPORT_S: Final = 2.0
-"""How often progress is a line, where there is no terminal for a bar."""
+"""How often a line of progress is printed, if there is no terminal for a bar."""
 _AFTER_FAILURE: Final = "Nothing was recomputed. To run this code on new records only, start flowlog dev with --keep-state"
 _IS_HELD: Final = re.compile(r"\block(ed)?\b|in use|temporarily unavailable", re.IGNORECASE)
 
@@ -88,7 +88,7 @@ def prepare_worker(
 def _bring_up_to_date(
     link: DevLink, app: Any, admin: Admin, own: WorkerSettings, files: ReadFiles, started_s: float
 ) -> DevTargets | None:
-    """None if the follower runs the worker."""
+    """Keep or recompute the state for this code. Return None if the follower runs the worker."""
     targets = DevTargets(
         app, admin, link.record_dir, lambda text: link.request("ask", text) == "yes"
     )
@@ -103,7 +103,7 @@ def _bring_up_to_date(
     question, edit = _Question(link, recompute), recompute.edit
     is_rebuilt = link.role == "switch" and edit.change.can_start
     decision = Decision("restart") if is_rebuilt else question.decide()
-    for source in (one for one in edit.edited_connectors if one.kind == "source"):
+    for source in (connector for connector in edit.edited_connectors if connector.kind == "source"):
         link.request("say", f"warning: {kept_records(source)}")
     may_try = link.role == "save" and edit.code_reason and not repeated_calls(app.topology())
     trial = None
@@ -138,7 +138,7 @@ def _warm_up(app: Any, admin: Admin) -> None:
 
 
 class _Question:
-    """Has `Recompute` decide, with the user at the terminal of `flowlog dev`."""
+    """Puts the questions of `Recompute` to the user at the terminal of `flowlog dev`."""
 
     def __init__(self, link: DevLink, recompute: Recompute) -> None:
         self._link, self._recompute, self._answer = link, recompute, ""
@@ -152,7 +152,10 @@ class _Question:
         return again if again.action == decision.action else self._explained(again)
 
     def confirm_replacing(self, decision: Decision) -> None:
-        """Raises FlowlogError if an earlier recompute cannot be finished."""
+        """Ask again if an unfinished recompute has gained risks since the user agreed.
+
+        Raises FlowlogError if an earlier recompute cannot be finished.
+        """
         risks, reason = (
             self._recompute.added_since_consent(decision),
             "the last recompute has not ended",
@@ -168,7 +171,10 @@ class _Question:
         return self._answer == "yes"
 
     def _explained(self, decision: Decision) -> Decision:
-        """Raises FlowlogError if the code cannot run on the state that is kept."""
+        """Tell the user why the state is kept, if it is, and return the decision.
+
+        Raises FlowlogError if the code cannot run on the state that is kept.
+        """
         if decision.action != "keep":
             return decision
         line = f"kept the state, although {decision.reason}"
@@ -176,7 +182,9 @@ class _Question:
             nobody = "there is no terminal to ask at, and " * (self._answer == "nobody")
             line += f": {nobody}recomputing would {'; '.join(decision.plan.risks)}"
         self._link.request("say", line)
-        for finding in (one for one in self._recompute.edit.change.findings if one.code):
+        for finding in (
+            finding for finding in self._recompute.edit.change.findings if finding.code
+        ):
             hint = "undo the edit; or save it again at a terminal, and agree to the recompute"
             raise FlowlogError(finding.message, code=finding.code, hint=hint)
         return decision
@@ -188,7 +196,13 @@ def _report(
     """Wait until the follower has recomputed the state, and say so."""
     plan, rereads = decision.plan, decision.rereads or {}
     assert plan is not None, "a recompute has a plan"
-    _watch(link, app, admin, trial.record_count, {x: one.row_count for x, one in rereads.items()})
+    _watch(
+        link,
+        app,
+        admin,
+        trial.record_count,
+        {topic: reread.row_count for topic, reread in rereads.items()},
+    )
     duration_s = time.monotonic() - started_s
     line = summary(app.topology(), decision.reason, plan, trial.record_count, duration_s)
     if trial.failed_count:
@@ -199,12 +213,15 @@ def _report(
 
 
 def _try(link: DevLink, app: Any, admin: Admin, decision: Decision) -> Trial:
-    """Raises FlowlogError if the code fails. Afterwards, only the follower may run the worker."""
+    """Try the new code on the input.
+
+    Raises FlowlogError if the code fails. Afterwards, only the follower may run the worker.
+    """
     assert decision.plan is not None, "the plan names the input"
     link.request("trial")
     from flowlog.running.trial import Trial
 
-    rows = {name: one.rows for name, one in (decision.rereads or {}).items()}
+    rows = {name: reread.rows for name, reread in (decision.rereads or {}).items()}
     kept = decision.plan.kept
     trial = Trial(app, admin, decision.plan.inputs, rows, kept.steps if kept else ())
     try:
@@ -226,8 +243,8 @@ def summary(
         f"{reason}: recomputed {tables} from {plural(record_count, 'record')} in {duration_s:.1f} s"
     )
     outputs = [
-        *(f"topic {one}" for one in plan.outputs),
-        *(x.info.description for x in plan.cleared),
+        *(f"topic {topic}" for topic in plan.outputs),
+        *(sink.info.description for sink in plan.cleared),
     ]
     return f"{line}, and rewrote {listed(list(dict.fromkeys(outputs)))}" if outputs else line
 
@@ -237,7 +254,10 @@ def _watch(link: DevLink, app: Any, admin: Admin, total: int, reread: dict[str, 
     topology, done = app.topology(), 0
     inputs = set(topology.source_topics()) - topology.own_topics()
     # A sink that gathers rows for a minute must not hold up the line.
-    has_quick_sinks = all(x.kind == "source" or x.info.batch_s <= 1 for x in topology.connectors)
+    has_quick_sinks = all(
+        connector.kind == "source" or connector.info.batch_s <= 1
+        for connector in topology.connectors
+    )
 
     def wait_for_worker() -> None:
         for topic, count in reread.items():
@@ -253,8 +273,12 @@ def _watch(link: DevLink, app: Any, admin: Admin, total: int, reread: dict[str, 
     with progress("recomputing", lambda: done, total):
         while not wait([waiting], POLL_S).done:
             with suppress(FlowlogError):  # The group may not exist yet.
-                offsets = (x.offset for x in admin.commits(topology.app) if x.topic in inputs)
-                done = min(total, sum(max(0, one) for one in offsets))
+                offsets = (
+                    commit.offset
+                    for commit in admin.commits(topology.app)
+                    if commit.topic in inputs
+                )
+                done = min(total, sum(max(0, offset) for offset in offsets))
             if not sys.stderr.isatty() and time.monotonic() >= report_s + REPORT_S:
                 link.request("say", f"recomputing: {done:,} of {plural(total, 'record')}")
                 report_s = time.monotonic()

@@ -100,7 +100,7 @@ certificate = "secrets/node{number}.pem"
 
 
 class InitCommand(LocalCommand):
-    """It prints commands, not a table."""
+    """A command that prints the next commands to run, and no table."""
 
     prints = False
 
@@ -200,7 +200,9 @@ def _secret_files(nodes: Sequence[Address]) -> dict[str, str]:
     from flowlog.security.scram import initial_user_line
 
     authority, password = Authority.create(), secrets.token_urlsafe(24)
-    http_hosts = dict.fromkeys([HTTP_NAME, "localhost", "127.0.0.1", *(one.host for one in nodes)])
+    http_hosts = dict.fromkeys(
+        [HTTP_NAME, "localhost", "127.0.0.1", *(node.host for node in nodes)]
+    )
     return {
         ".gitignore": "*\n",
         "ca.pem": authority.pem,
