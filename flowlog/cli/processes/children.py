@@ -125,7 +125,7 @@ class StopRequested:
 
 @dataclass(frozen=True, slots=True)
 class ChildRequest:
-    """A child with a link waits for `Child.answer`."""
+    """A request from a child with a link, which waits for `Child.answer`."""
 
     child: Child
     kind: Request

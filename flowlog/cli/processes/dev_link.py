@@ -22,8 +22,11 @@ REPLACED: Final = 75
 """The exit code of such a worker after a rebuild or a rollback has switched to another version."""
 
 Role = Literal["start", "save", "switch", "follow"]
-"""The first two compare the code with the state. After a "switch", the state is the result of the code.
-"follow" only runs the worker after a recompute."""
+"""Why a child was started.
+
+With "start" and "save", it compares the code with the state. After a "switch", the state is already
+the result of the code. With "follow", it only runs the worker after a recompute.
+"""
 Request = Literal["ask", "say", "trial", "stop", "start", "done", "run", "busy", "reload", "watch"]
 """What a child sends. It gets an answer to each.
 
@@ -38,18 +41,20 @@ reload: from the worker. Its files have changed, so that its state may need a re
 watch: a save of one of these files, a JSON list, is an edit too.
 """
 Answer = Literal["yes", "no", "nobody"]
-""""nobody": there is no terminal to ask at."""
+"""The parent's reply to a request. "nobody" means that there is no terminal to ask at."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Terms:
+    """What the parent tells a child through `VARIABLE`, so that it can open the link."""
+
     descriptor: int
     role: Role
     record_dir: str
 
 
 class DevLink:
-    """The child's end."""
+    """The child's end of the link, which sends requests to `flowlog dev`."""
 
     def __init__(self, terms: _Terms) -> None:
         os.set_inheritable(terms.descriptor, False)
@@ -59,12 +64,12 @@ class DevLink:
 
     @classmethod
     def from_environment(cls) -> DevLink | None:
-        """None unless `flowlog dev` has started this process, and recomputes."""
+        """The link, or None unless a `flowlog dev` that recomputes has started this process."""
         text = os.environ.pop(VARIABLE, "")
         return cls(msgspec.json.decode(text, type=_Terms)) if text else None
 
     def request(self, kind: Request, text: str = "") -> str:
-        """Return the `Answer`. The process exits if `flowlog dev` is gone."""
+        """Send a request, and return its `Answer`. Exit if `flowlog dev` is gone."""
         try:
             with self._lock:
                 self._pipe.send_bytes(msgspec.json.encode((kind, text)))
@@ -74,7 +79,10 @@ class DevLink:
 
 
 class ChildLink:
-    """The parent's end. Start the child with `descriptor` and `variables`, and then `listen`."""
+    """The parent's end of the link, which receives a child's requests.
+
+    Start the child with `descriptor` and `variables`, and then call `listen`.
+    """
 
     def __init__(self, role: Role, record_dir: Path) -> None:
         own, self._theirs = socket.socketpair()

@@ -20,12 +20,14 @@ from .watching import NamedFiles
 
 
 class Keyboard(Protocol):
+    """Where the user's answers come from."""
+
     def listen(self) -> bool:
         """From now on, typed lines are `Typed` events. False if there is no terminal."""
 
 
 class TerminalKeyboard:
-    """Standard input is read only once there has been a question."""
+    """A `Keyboard` on standard input, which it reads only once there has been a question."""
 
     def __init__(self, events: Events) -> None:
         self._events = events
@@ -56,7 +58,10 @@ class TerminalKeyboard:
 
 
 class Reloader:
-    """Its methods are called by the thread that reads the events."""
+    """Starts and stops the candidate, the follower and the worker, and answers their requests.
+
+    Only the thread that reads the events calls it.
+    """
 
     def __init__(
         self,
@@ -183,7 +188,10 @@ class Reloader:
         self._is_deleting, self._is_watching = False, True
 
     def _start_alone(self) -> None:
-        """The follower's import has failed, perhaps because the candidate holds a port or a lock."""
+        """Stop the candidate, and start a new worker.
+
+        The follower's import has failed, perhaps because the candidate holds a port or a lock.
+        """
         self.is_recomputing = False
         self._give_up()
         self._session.stop_worker()
@@ -192,7 +200,10 @@ class Reloader:
             self._say(self._unwatched_line)
 
     def _give_up(self) -> None:
-        """Neither has anything to save, and a trial may be caught in the user's endless loop."""
+        """Stop the candidate and the follower, with little patience.
+
+        Neither has anything to save, and a trial may be caught in the user's endless loop.
+        """
         for child in self._candidate, self._follower:
             if child is not None:
                 child.stop(timeout_s=2)

@@ -113,7 +113,7 @@ class DevSession:
     def start_linked(self, app: str, role: Role) -> Child:
         """Start a process that imports the app, and asks before it runs a worker; see `reloading`."""
         child = self._start_app(app, ChildLink(role, self.data_dir / "code"))
-        self._linked = [*(one for one in self._linked if one.poll() is None), child]
+        self._linked = [*(other for other in self._linked if other.poll() is None), child]
         return child
 
     def _start_app(self, app: str, link: ChildLink | None) -> Child:
@@ -139,7 +139,7 @@ class DevSession:
     def close(self) -> None:
         """Stop everything in order; a second Ctrl-C meanwhile kills what is left."""
         try:
-            others = [one for one in self._linked if one is not self.worker]
+            others = [child for child in self._linked if child is not self.worker]
             for child in others:
                 child.terminate()
             self.stop_worker()
@@ -253,25 +253,25 @@ def address_in(text: str) -> str | None:
 
 def broker_failed(lines: list[str], port: int) -> FlowlogError:
     """Why the broker ended, from its own error lines."""
-    found: dict[str, str] = {}
+    fields: dict[str, str] = {}
     for line in lines:
         match = re.fullmatch(r"(error\[(?P<code>\w+)\]|hint|try): (?P<text>.*)", line)
         if match:
-            found[match[1].partition("[")[0]] = match["text"]
-            found.setdefault("code", match["code"] or "")
-    code = found.get("code") or "BROKER_FAILED"
+            fields[match[1].partition("[")[0]] = match["text"]
+            fields.setdefault("code", match["code"] or "")
+    code = fields.get("code") or "BROKER_FAILED"
     if code == "ADDRESS_IN_USE":
         return FlowlogError(
-            found["error"],
+            fields["error"],
             code=code,
             hint="stop it, or choose another port",
             try_command=f"flowlog dev --port {port + 1}",
         )
     return FlowlogError(
-        found.get("error") or (lines[-1] if lines else "the broker exited before it was ready"),
+        fields.get("error") or (lines[-1] if lines else "the broker exited before it was ready"),
         code=code,
-        hint=found.get("hint", ""),
-        try_command=found.get("try", ""),
+        hint=fields.get("hint", ""),
+        try_command=fields.get("try", ""),
     )
 
 

@@ -48,8 +48,8 @@ def run_several(
             )
     check_folders(count, settings)
     plans = [
-        [*repeated, *http_arguments(http, number), *one]
-        for number, one in enumerate(plan_brokers(count, settings))
+        [*repeated, *http_arguments(http, number), *plan]
+        for number, plan in enumerate(plan_brokers(count, settings))
     ]
     events: Events = SimpleQueue()
     ready: set[str] = set()
@@ -115,8 +115,8 @@ def check_folders(count: int, settings: Mapping[str, str]) -> None:
     """Raise ConfigError if a broker has another cluster's data: it would wait for that cluster."""
     own = _cluster_id(settings, 0)
     for number in range(1, count):
-        found = _cluster_id(settings, number)
-        if found is not None and found != own:
+        cluster_id = _cluster_id(settings, number)
+        if cluster_id is not None and cluster_id != own:
             folder = _folders(settings.get("log.dirs") or DEFAULT_DIR, number)
             raise ConfigError(
                 f"{folder} has data of another cluster",

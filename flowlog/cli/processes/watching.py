@@ -82,7 +82,7 @@ class NamedFiles:
         self._stamps: dict[str, tuple[int, int] | None] = {}
 
     def watch(self, paths: Iterable[str], *, is_complete: bool) -> None:
-        """`is_complete`: other files no longer matter."""
+        """Watch these files. With `is_complete`, stop watching all others."""
         named = {path: self._stamps.get(path) or _stamp(path) for path in paths}
         self._stamps = named if is_complete else self._stamps | named
 
@@ -99,7 +99,10 @@ def _stamp(path: str) -> tuple[int, int] | None:
 
 
 def forget_bytecode(paths: Iterable[str]) -> None:
-    """Python misses an edit that keeps a file's size, within the second of the last one."""
+    """Delete the cached bytecode of these files.
+
+    Python misses an edit that keeps a file's size, within the second of the last one.
+    """
     for path in paths:
         with suppress(OSError):
             Path(cache_from_source(path)).unlink()
