@@ -88,7 +88,7 @@ def read_file(path: Path, environ: Mapping[str, str], profile: str = "") -> dict
 
 
 def _read_text(path: Path) -> str:
-    """A properties file that is not Unicode is Latin-1, as Java has it."""
+    """A settings file's text. A properties file that is not Unicode is Latin-1, as in Java."""
     try:
         return read_text(path, max_bytes=FILE_MAX_BYTES)
     except EncodingError:
@@ -98,7 +98,7 @@ def _read_text(path: Path) -> str:
 
 
 def _is_toml(path: Path, text: str) -> bool:
-    """The name decides; if it says neither, a TOML file is one with a table."""
+    """Whether the file is TOML: by its name, or else by whether it has a table."""
     import tomllib
 
     name = path.name.lower()
@@ -121,13 +121,13 @@ def toml_settings(file: ConfigFile) -> dict[str, str]:
         if is_folder_store or name.endswith((".location", ".file")):
             settings[name] = file.located(settings[name])
     folders = {name: re.split(r"\s*,\s*", settings[name]) for name in _FOLDERS if name in settings}
-    if not _stays_in_current_folder(file, [one for some in folders.values() for one in some]):
-        settings |= {name: ",".join(map(file.located, some)) for name, some in folders.items()}
+    if not _stays_in_current_folder(file, [path for paths in folders.values() for path in paths]):
+        settings |= {name: ",".join(map(file.located, paths)) for name, paths in folders.items()}
     return settings
 
 
 def _stays_in_current_folder(file: ConfigFile, folders: Iterable[str]) -> bool:
-    """Data that an earlier release put under the current folder stays in use."""
+    """Whether an earlier release put data under the current folder, where it stays in use."""
     for folder in folders:
         if Path(folder, "meta.properties").exists():
             if Path(folder).resolve() == Path(file.located(folder)).resolve():

@@ -130,7 +130,10 @@ class BrokerRoutes(Collector):
         return app
 
     def status(self) -> channel.Status:
-        """Raises OSError if a broker that has started does not answer."""
+        """Ask the broker for its status.
+
+        Raises OSError if a broker that has started does not answer.
+        """
         timeout_s = STATUS_WAIT_S if self.bootstrap else STARTING_WAIT_S
         try:
             status = channel.ask(self._broker, channel.STATUS, channel.Status, timeout_s=timeout_s)
@@ -142,7 +145,7 @@ class BrokerRoutes(Collector):
         return status
 
     def collect(self) -> Iterator[Metric]:
-        """Raises OSError if the broker does not answer."""
+        """Ask the broker for its metrics. Raises OSError if the broker does not answer."""
         snapshot = channel.ask(
             self._broker, channel.METRICS, catalogue.Snapshot, timeout_s=METRICS_WAIT_S
         )

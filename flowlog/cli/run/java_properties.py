@@ -50,7 +50,7 @@ def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
 
 
 def _unescaped(text: str) -> str:
-    """Escapes are UTF-16 code units, so two of them may be one character."""
+    """Resolve the escapes. Escapes are UTF-16 code units, so two of them may be one character."""
     return _ESCAPE.sub(_character, text).encode("utf-16", "surrogatepass").decode("utf-16")
 
 

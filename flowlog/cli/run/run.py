@@ -126,13 +126,15 @@ def _print(chosen: options.Options, summary: RunSummary, *, has_windows: bool) -
             shown = preview(table, is_whole=summary.has_closed_windows)
             document.setdefault("tables", {})[table.node.name] = shown
             sections.append(preview_section(chosen, table, shown))
-        lines = [f"Lost: {one}." for one in summary.losses]
+        lines = [f"Lost: {loss}." for loss in summary.losses]
         if summary.recomputed:
             lines.append(f"Recomputed the results, because {summary.recomputed}.")
-        lines += [f"Replaced the rows of an earlier run in {one}." for one in summary.replaced]
         lines += [
-            f"The records of stream {one} are not kept: give it a sink, or run without --data and a cluster."
-            for one in summary.tables.unkept
+            f"Replaced the rows of an earlier run in {target}." for target in summary.replaced
+        ]
+        lines += [
+            f"The records of stream {stream} are not kept: give it a sink, or run without --data and a cluster."
+            for stream in summary.tables.unkept
         ]
         if not summary.is_complete:
             lines.append("The results lack some of the input; the warnings above say why.")

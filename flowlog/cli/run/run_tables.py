@@ -22,20 +22,23 @@ if TYPE_CHECKING:
 
 SHOWN_ROWS: Final = 10
 COUNTED_ROWS: Final = 10_000
-"""Of a table that is kept between runs, so that a small run does not read a large table."""
+"""The most rows counted in a kept table, so that a small run does not read a large table."""
 
 
 def preview(table: RunTable, *, is_whole: bool) -> dict[str, Any]:
-    """As `-o json` prints it. `row_count` is None if there are more than `COUNTED_ROWS`."""
+    """A table's first rows and its size, as `-o json` prints them.
+
+    Unless `is_whole`, `row_count` is None if there are more than `COUNTED_ROWS`.
+    """
     try:
-        with table.open() as found:
-            rows = [_entry(table, row) for row in islice(found.rows, SHOWN_ROWS)]
+        with table.open() as scan:
+            rows = [_entry(table, row) for row in islice(scan.rows, SHOWN_ROWS)]
             limit = None if is_whole else COUNTED_ROWS + 1 - len(rows)
-            count = len(rows) + sum(1 for _ in islice(found.rows, limit))
+            count = len(rows) + sum(1 for _ in islice(scan.rows, limit))
     except FlowlogError as error:  # The run itself has ended well.
         return {"rows": [], "row_count": None, "warning": f"it cannot be shown: {error}"}
     is_counted = is_whole or count <= COUNTED_ROWS
-    return {"rows": rows, "row_count": count if is_counted else None, "warning": found.gap or None}
+    return {"rows": rows, "row_count": count if is_counted else None, "warning": scan.gap or None}
 
 
 def preview_section(chosen: Options, table: RunTable, shown: dict[str, Any]) -> str:
@@ -49,15 +52,15 @@ def preview_section(chosen: Options, table: RunTable, shown: dict[str, Any]) -> 
         if count == len(entries)
         else f"{name}: the first {len(entries)} of {total}"
     )
-    rows = [_cells(one, is_view=table.node.in_view is not None) for one in entries]
+    rows = [_cells(entry, is_view=table.node.in_view is not None) for entry in entries]
     names = list(dict.fromkeys(name for row in rows for name in row))
-    columns = [Column(one, _kind([row.get(one) for row in rows])) for one in names]
-    texts = [{one: _text(row.get(one)) for one in names} for row in rows]
+    columns = [Column(column, _kind([row.get(column) for row in rows])) for column in names]
+    texts = [{column: _text(row.get(column)) for column in names} for row in rows]
     return table_section(chosen, title, columns, texts) + warning
 
 
 def _entry(table: RunTable, row: Row) -> dict[str, Any]:
-    """With the fields of `flowlog state scan`."""
+    """A row with the fields that `flowlog state scan` prints."""
     entry: dict[str, Any] = {"key": None}
     if row.key is not None and table.key_serde.format in ("windowed", "session"):
         window: Windowed[Any] = table.key_serde.decode(row.key)
@@ -78,7 +81,7 @@ def _json(value: Any) -> bytes:
 
 
 def _cells(entry: dict[str, Any], *, is_view: bool) -> dict[str, Any]:
-    """A view has only the columns of its query."""
+    """An entry's cells by column. A view has only the columns of its query."""
     cells = dict(entry)
     for name in cells.keys() & {"start", "end"}:
         cells[name] = (
@@ -87,16 +90,22 @@ def _cells(entry: dict[str, Any], *, is_view: bool) -> dict[str, Any]:
     if type(value := cells.get("value")) is not dict or not value:
         return cells
     del cells["value"]
-    own = {} if is_view else {f"_{x}" if x in value else x: cell for x, cell in cells.items()}
+    own = (
+        {}
+        if is_view
+        else {f"_{name}" if name in value else name: cell for name, cell in cells.items()}
+    )
     return own | value
 
 
 def _kind(values: list[Any]) -> str:
     return (
-        "number" if all(type(one) in (int, float) for one in values if one is not None) else "text"
+        "number"
+        if all(type(value) in (int, float) for value in values if value is not None)
+        else "text"
     )
 
 
 def _text(value: Any) -> Any:
-    """A float is text already, so that the table does not round it."""
+    """A value for a cell. A float becomes text, so that the table does not round it."""
     return to_json(value) if isinstance(value, dict | list | float) else value

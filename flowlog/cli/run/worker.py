@@ -35,7 +35,7 @@ from flowlog.web.server import parse_http
 
 
 class WorkerCommand(ProcessCommand):
-    """Connects, but prints no table."""
+    """A long-running command that connects to a cluster."""
 
     connects = True
 
