@@ -67,7 +67,12 @@ def list_groups(cluster: Cluster) -> tuple[GroupSummary, ...]:
 def _listed(cluster: Cluster) -> Any:
     request = messages.list_groups.ListGroupsRequest()
     responses = cluster.wire.ask_brokers(request, (0, 5), "list the groups of all brokers").values()
-    return [g for one in responses for g in one.groups if g.protocol_type in _OF_CONSUMERS]
+    return [
+        group
+        for response in responses
+        for group in response.groups
+        if group.protocol_type in _OF_CONSUMERS
+    ]
 
 
 def describe_group(cluster: Cluster, group_id: str) -> GroupDetail:
@@ -110,7 +115,7 @@ def group_detail(
         type=_word(getattr(row, "group_type", kind)),
         assignor=row.protocol_data if kind == "classic" else row.assignor_name,
         coordinator="" if isinstance(node, ClientError) else str(Address(node.host, node.port)),
-        members=tuple(sorted(map(_member, row.members), key=lambda one: one.member_id)),
+        members=tuple(sorted(map(_member, row.members), key=lambda member: member.member_id)),
     )
 
 

@@ -75,17 +75,17 @@ class ClassFinder(TypeFinder):
         return mixed if classes <= {bool, int, float, Decimal, str} else ANY_JSON
 
 
-def common_type(one: DataType, other: DataType) -> DataType:
+def common_type(first: DataType, other: DataType) -> DataType:
     """The type that reads the values of both, such as the rows of two files."""
-    is_optional = one.is_optional or other.is_optional
-    if "null" in (one.kind, other.kind):
-        return (other if one.kind == "null" else one).optional(is_optional)
-    if one.kind in _NUMBERS and other.kind in _NUMBERS:
-        return DataType(max(one.kind, other.kind, key=_NUMBERS.index), is_optional)
-    if one.kind != other.kind or (one.kind == "union" and one.items != other.items):
+    is_optional = first.is_optional or other.is_optional
+    if "null" in (first.kind, other.kind):
+        return (other if first.kind == "null" else first).optional(is_optional)
+    if first.kind in _NUMBERS and other.kind in _NUMBERS:
+        return DataType(max(first.kind, other.kind, key=_NUMBERS.index), is_optional)
+    if first.kind != other.kind or (first.kind == "union" and first.items != other.items):
         return ANY_JSON
     by_name: dict[str, list[DataField]] = {}
-    for field in (*one.fields, *other.fields):
+    for field in (*first.fields, *other.fields):
         by_name.setdefault(field.name, []).append(field)
     fields = (
         DataField(
@@ -95,8 +95,8 @@ def common_type(one: DataType, other: DataType) -> DataType:
         )
         for name, same in by_name.items()
     )
-    items = tuple(map(common_type, one.items, other.items))
-    return DataType(one.kind, is_optional, items=items, fields=tuple(fields))
+    items = tuple(map(common_type, first.items, other.items))
+    return DataType(first.kind, is_optional, items=items, fields=tuple(fields))
 
 
 def with_declared_kinds(found: DataType, declared: DataType) -> DataType:

@@ -319,7 +319,7 @@ async def gather_results(
     """Collect each key's result or error, concurrently: the states may be on another broker."""
     answers: dict[SharePartitionKey, R | KafkaError] = {}
 
-    async def one(key: SharePartitionKey) -> None:
+    async def collect_answer(key: SharePartitionKey) -> None:
         try:
             answers[key] = await call(key)
         except KafkaError as error:
@@ -327,7 +327,7 @@ async def gather_results(
 
     async with anyio.create_task_group() as tasks:
         for number, key in enumerate(tuple(keys), 1):
-            tasks.start_soon(one, key)
+            tasks.start_soon(collect_answer, key)
             if number % STATES_AT_ONCE == 0:
                 await checkpoint()  # Other clients are served in between.
     return answers

@@ -154,7 +154,9 @@ class TransactionalProducer(Producer):
         try:
             if (response := self.complete(call, give_up)) is None:
                 return False
-            levels = {one.name: one.max_version_level for one in response.finalized_features}
+            levels = {
+                feature.name: feature.max_version_level for feature in response.finalized_features
+            }
         except ClientError as error:
             if error.code != UNSUPPORTED:
                 raise

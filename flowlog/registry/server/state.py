@@ -59,8 +59,10 @@ def _record(keytype: str, value: Any, magic: int = 0, **key: Any) -> Record:
 NOOP: Final = _record("NOOP", None)
 
 
-def version_record(one: Version, *, is_gone: bool = False) -> Record:
-    return _record("SCHEMA", None if is_gone else one, 1, subject=one.subject, version=one.version)
+def version_record(version: Version, *, is_gone: bool = False) -> Record:
+    return _record(
+        "SCHEMA", None if is_gone else version, 1, subject=version.subject, version=version.version
+    )
 
 
 def level_record(scope: Scope, level: str | None) -> Record:

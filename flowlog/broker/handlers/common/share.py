@@ -60,7 +60,7 @@ async def acknowledge(
     """Apply a member's acknowledgements. An outcome of None means they are durable."""
     outcomes: Outcomes = {}
 
-    async def one(partition: TopicPartition, rows: Sequence[Any]) -> None:
+    async def acknowledge_partition(partition: TopicPartition, rows: Sequence[Any]) -> None:
         try:
             if context.services.authorizer is not None:
                 context.rights.require_read(None, partition.topic_id)
@@ -73,11 +73,11 @@ async def acknowledge(
 
     if len(batches) == 1:
         for partition, rows in batches.items():
-            await one(partition, rows)
+            await acknowledge_partition(partition, rows)
         return outcomes
     async with anyio.create_task_group() as tasks:
         for partition, rows in batches.items():
-            tasks.start_soon(one, partition, rows)
+            tasks.start_soon(acknowledge_partition, partition, rows)
     return outcomes
 
 
