@@ -240,9 +240,10 @@ def reset_command(
         chosen.note(f"warning: {erased}. flowlog app rebuild does not write them")
     for note in connector_notes(plan, inventory.partition_counts):
         chosen.note(note)
-    for finding in advised_findings(topology, inventory) if topology else ():
-        if finding.recomputes and not finding.command.startswith("flowlog app reset"):
-            chosen.note(f"{finding.message}. That needs no reset: {finding.hint}")
+    if topology:
+        for finding in advised_findings(topology, inventory):
+            if finding.recomputes and not finding.command.startswith("flowlog app reset"):
+                chosen.note(f"{finding.message}. That needs no reset: {finding.hint}")
     in_sinks = " and their rows in sinks" if plan.cleared else ""
     effect = f"resetting {name} deletes its tables{in_sinks}, which are then recomputed"
     warning = f"{effect}; {erased}" if erased else effect

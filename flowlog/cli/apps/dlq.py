@@ -222,9 +222,10 @@ def _to_change(verb: str, selection: dict[str, Any]) -> tuple[str, AppLetters, l
     """Select the letters that are not settled, as `_select` does, and print their counts."""
     note = options.current().note
     app, store, chosen = _select(**selection)
-    for letter in chosen if selection["ids"] else ():
-        if letter.is_settled:
-            note(f"{letter.id} is already {letter.state}")
+    if selection["ids"]:
+        for letter in chosen:
+            if letter.is_settled:
+                note(f"{letter.id} is already {letter.state}")
     letters = [letter for letter in chosen if not letter.is_settled]
     counts = Counter(letter.step or "?" for letter in letters)
     steps = ", ".join(f"{count} of {step}" for step, count in sorted(counts.items()))

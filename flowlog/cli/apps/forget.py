@@ -44,7 +44,9 @@ def forget_command(
     require_code(app)
     if len(keys) > 1:  # Otherwise only the last one would be erased.
         raise ConfigError("--key is given more than once", hint="run the command for each key")
-    loaded, chosen, [key] = load_app_with_login(app), options.current(), keys
+    [key] = keys
+    loaded = load_app_with_login(app)
+    chosen = options.current()
     topology = loaded.topology()
     plan = plan_forget(topology, key, lambda node: key_from_text(node.state_key_serde, key), tables)
     admin = admin_of(chosen.cluster())

@@ -58,7 +58,8 @@ def show_steps(steps: Iterable[tuple[str, str]]) -> None:
 
 
 def remove_connector(app: str, kind: str, name: str, *, yes: bool, dry_run: bool) -> None:
-    (_, connector), chosen = load_connector(app, kind, name), options.current()
+    _, connector = load_connector(app, kind, name)
+    chosen = options.current()
     command = prepare_removal(admin_of(chosen.cluster()), connector)
     show_steps(command.plan.steps())
     carry_out(command, name, f"this removes {kind} {name}", yes=yes, dry_run=dry_run)

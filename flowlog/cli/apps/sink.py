@@ -38,7 +38,8 @@ def resync_command(
     run it where a worker could run. It first deletes all rows of a SQL table. The workers write the
     new rows, and the command waits for them if they are running.
     """
-    (_, sink), chosen = load_connector(app, "sink", name), options.current()
+    _, sink = load_connector(app, "sink", name)
+    chosen = options.current()
     admin = admin_of(chosen.cluster())
     resync = prepare_sink_resync(
         admin, sink, chosen.note, accepts_gap=accept_gap, is_emptied=emptied

@@ -44,7 +44,8 @@ def resync_command(
     For a source of files, on the data of flowlog dev or flowlog run, it withdraws the files that are
     missing. The results are then recomputed from the files that are there.
     """
-    (topology, source), chosen = load_connector(app, "source", name), options.current()
+    topology, source = load_connector(app, "source", name)
+    chosen = options.current()
     admin = admin_of(chosen.cluster())
     if chosen.data_dir and isinstance(source.source, CorrectedSource) and not accept_gap:
         _withdraw_missing_files(admin, app, source, yes=yes, dry_run=dry_run)

@@ -51,9 +51,10 @@ def _step_lines(steps: list[Document]) -> Iterator[str]:
     kind_width = max((len(step["kind"]) for step in steps), default=0)
     for step in steps:
         facts = [f"from {', '.join(step['inputs'])}"]
-        if writes := step["writes"] + ["topics chosen at run time"] * step.get(
-            "may_write_more", False
-        ):
+        writes = list(step["writes"])
+        if step.get("may_write_more"):
+            writes.append("topics chosen at run time")
+        if writes:
             facts.append(f"to {', '.join(writes)}")
         if step["store"]:
             facts.append(f"keeps {step['store']}")

@@ -460,9 +460,10 @@ def drain_command(nodes: Sequence[int], plan: bool, wait: bool, throttle: int | 
         _emit_plan(chosen, state, moves)
         if not plan:
             _reassign(chosen, admin, moves, wait=wait, throttle=throttle)
-            for node in nodes if wait else ():
-                _check_drained(admin, node)
-                chosen.note(f"broker {node} has no partitions any more")
+            if wait:
+                for node in nodes:
+                    _check_drained(admin, node)
+                    chosen.note(f"broker {node} has no partitions any more")
 
 
 def _check_drained(admin: ClusterAdmin, node: int) -> None:

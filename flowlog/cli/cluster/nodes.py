@@ -162,9 +162,8 @@ def replace_authority_command(step: str, ca_key: str | None) -> None:
     note = options.current().note
     path, nodes = _secured_nodes(options.current().config())
     trust_file, key_file = _authority_files(path, ca_key)
-    plan_file = key_file.with_name(
-        f"{key_file.name}.next"
-    )  # Its key, itself, and those it replaces.
+    # The plan has the new key, the new certificate, and the certificates that it replaces.
+    plan_file = key_file.with_name(f"{key_file.name}.next")
     trusted = certificates_in(_read_certificate(trust_file))
     own = _certificates(path, [*nodes, "http"])
     if step == "trust" and not plan_file.exists():

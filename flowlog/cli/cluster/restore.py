@@ -63,7 +63,8 @@ def command(
     emit(chosen, COLUMNS, [row_of(manifest)])
     chosen.note("the restored cluster has a new id, so back it up to a new target")
     words = ["flowlog", "broker", "--data-dir", data_dir, "--node-id", str(node_id)]
-    words += ["--remote-storage", remote_storage] if remote_storage else []
+    if remote_storage:
+        words += ["--remote-storage", remote_storage]
     for name, value in sorted(manifest.broker_settings.items()):
         words += ["-X", f"{name}={value}"]
     if manifest.broker_settings or not chosen.quiet:  # The default retention may delete records.

@@ -47,7 +47,8 @@ class Command(click.Command):
             self.params.extend(
                 option for option in options.file_options() if own.isdisjoint(option.opts)
             )
-        self.params.extend(options.data_options() if self._takes_data else ())
+        if self._takes_data:
+            self.params.extend(options.data_options())
         self.params.extend(_common(connects=self.connects, prints=self.prints))
         if self.logs:
             self.params.extend(options.log_options())
@@ -108,8 +109,9 @@ class Group(click.Group):
         super().__init__(*args, **kwargs)
         self._lazy = dict(lazy or {})
         self._sections = sections
-        self.params.extend(options.file_options() if self.connects else ())
-        self.params.extend(options.data_options() if self.connects else ())
+        if self.connects:
+            self.params.extend(options.file_options())
+            self.params.extend(options.data_options())
         self.params.extend(_common(connects=self.connects, prints=True))
 
     def list_commands(self, ctx: click.Context) -> list[str]:

@@ -77,9 +77,10 @@ class RecordRows:
         values = self._whole_batch(parts_of(messages, "value")) or [
             self._cells(message, "value", self._value_cells) for message in messages
         ]
-        for field in self._value.type.fields if self._keeps_json else ():
-            if _is_rewritten(field.type):
-                _rewrite(values, field.name, field.type)
+        if self._keeps_json:
+            for field in self._value.type.fields:
+                if _is_rewritten(field.type):
+                    _rewrite(values, field.name, field.type)
         return values if values_only else list(map(or_, self._own_cells(messages), values))
 
     def _whole_batch(self, values: list[Any]) -> list[Row] | None:
@@ -124,8 +125,9 @@ class RecordRows:
             {"_key": key, "_timestamp": time, "_partition": number, "_offset": offset}
             for key, time, number, offset in zip(*parts, strict=True)
         ]
-        for row, message in zip(rows, messages, strict=True) if texts is None else ():
-            row.update(self._cells(message, "key", self._key_cells))
+        if texts is None:
+            for row, message in zip(rows, messages, strict=True):
+                row.update(self._cells(message, "key", self._key_cells))
         for row, headers in zip(rows, parts_of(messages, "headers"), strict=True):
             if headers:
                 row["_headers"] = [
@@ -222,10 +224,8 @@ def _as_declared(declared: DataType, value: Any) -> Any:
     elif type(value) is list and declared.kind == "list":
         return list(map(partial(_as_declared, declared.items[0]), value))
     elif type(value) is dict and declared.kind in ("record", "map"):
-        types, other = (
-            {field.name: field.type for field in declared.fields},
-            [NULL, *declared.items][-1],
-        )
+        types = {field.name: field.type for field in declared.fields}
+        other = declared.items[-1] if declared.items else NULL
         return {
             name: _as_declared(types.get(name, other), member) for name, member in value.items()
         }

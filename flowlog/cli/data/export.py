@@ -108,7 +108,8 @@ def command(
                 spool = ColumnSpool(stack.enter_context(_file_beside(path)), source.own_columns)
                 for rows in source.rows():
                     spool.add(rows)
-                spool.names |= dict.fromkeys([] if source.count else source.declared_columns())
+                if not source.count:
+                    spool.names |= dict.fromkeys(source.declared_columns())
             elif is_rewritable(path):
                 source.write_parquet(out)
             else:

@@ -87,7 +87,7 @@ def _for_topic(topic: str, registry: str | None) -> str:
     writer = ClassWriter(survey.type, _OWN_NAMES)
     value = writer.annotation(survey.type.optional(False), topic)
     value = f"fl.{survey.format}({value})" if survey.format else value
-    key = ", key=bytes" * survey.has_binary_keys
+    key = ", key=bytes" if survey.has_binary_keys else ""
     return _module(
         writer, f"{_variable(topic, writer)} = app.topic({literal(topic)}{key}, value={value})"
     )

@@ -239,7 +239,8 @@ class FileSurvey:
 
     def _values(self, block: RowBlock, name: str) -> list[Any]:
         """The values of a block's good rows. Each file's first bad row gets a warning."""
-        (rows, errors), values = block.to_json(), []
+        rows, errors = block.to_json()
+        values = []
         for at, row in enumerate(rows):
             try:
                 if at not in errors:

@@ -140,8 +140,9 @@ class CheckedRows:
             for records, skipped in (
                 self._spool.read() if is_kept else map(self._checked, self._blocks())
             ):
-                for problem in () if turn else skipped:
-                    _warn(f"skipped {problem}")
+                if turn == 0:
+                    for problem in skipped:
+                        _warn(f"skipped {problem}")
                 yield records
             if not (repeat and self.row_count):
                 return
@@ -194,11 +195,11 @@ class CheckedRows:
         }
         csv_kinds = CsvKinds(table, given, declared)
         blocks = map(csv_kinds.add, table.blocks())
-        first, guess, is_right = list(itertools.islice(blocks, 1)), csv_kinds.kinds(), True
-        converter, self._spool = (
-            CsvConverter(table, named_columns(table, guess, declared)),
-            _Spool(),
-        )
+        first = list(itertools.islice(blocks, 1))
+        guess = csv_kinds.kinds()
+        is_right = True
+        converter = CsvConverter(table, named_columns(table, guess, declared))
+        self._spool = _Spool()
         for block in itertools.chain(first, blocks):
             try:
                 if is_right := is_right and csv_kinds.kinds() == guess:
@@ -226,20 +227,22 @@ class CheckedRows:
         self.row_count += len(checked[0].values)
 
     def _checked(self, block: RowBlock) -> _Checked:
-        rules, (values, errors) = self._rules, block.to_json()
+        rules = self._rules
+        values, errors = block.to_json()
         keys = [rules.key] * len(values)
         if self._key_column is not None and block.cells is not None:
             keys = [cell.encode() or None for cell in block.cells(self._key_at)]
         finds_keys = self._key_column is not None and block.cells is None
-        for at in range(len(values)) if finds_keys or rules.encode else ():
-            try:
-                if at not in errors and finds_keys:
-                    keys[at] = _key_in(values[at], self._key_column)
-                if at not in errors and rules.encode:
-                    record = rules.encode(OutgoingRecord(keys[at], values[at]))
-                    keys[at], values[at] = record.key, record.value or b""
-            except (ValueError, FlowlogError) as error:
-                errors[at] = error
+        if finds_keys or rules.encode:
+            for at in range(len(values)):
+                try:
+                    if at not in errors and finds_keys:
+                        keys[at] = _key_in(values[at], self._key_column)
+                    if at not in errors and rules.encode:
+                        record = rules.encode(OutgoingRecord(keys[at], values[at]))
+                        keys[at], values[at] = record.key, record.value or b""
+                except (ValueError, FlowlogError) as error:
+                    errors[at] = error
         for at in errors:
             values[at] = b""
         records = RecordList(block.numbers, keys, values)

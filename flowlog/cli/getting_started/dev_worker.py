@@ -103,8 +103,9 @@ def _bring_up_to_date(
     question, edit = _Question(link, recompute), recompute.edit
     is_rebuilt = link.role == "switch" and edit.change.can_start
     decision = Decision("restart") if is_rebuilt else question.decide()
-    for source in (connector for connector in edit.edited_connectors if connector.kind == "source"):
-        link.request("say", f"warning: {kept_records(source)}")
+    for connector in edit.edited_connectors:
+        if connector.kind == "source":
+            link.request("say", f"warning: {kept_records(connector)}")
     may_try = link.role == "save" and edit.code_reason and not repeated_calls(app.topology())
     trial = None
     if decision.action == "recompute" or (may_try and decision.plan is not None):
@@ -156,10 +157,8 @@ class _Question:
 
         Raises FlowlogError if an earlier recompute cannot be finished.
         """
-        risks, reason = (
-            self._recompute.added_since_consent(decision),
-            "the last recompute has not ended",
-        )
+        risks = self._recompute.added_since_consent(decision)
+        reason = "the last recompute has not ended"
         if risks and not self._agrees(reason, risks):
             hint = "move them to another table; or start it again at a terminal, and agree"
             message = f"{reason}, and finishing it would {'; '.join(risks)}"
@@ -179,14 +178,13 @@ class _Question:
             return decision
         line = f"kept the state, although {decision.reason}"
         if decision.plan is not None and (self._answer == "nobody" or decision.is_optional):
-            nobody = "there is no terminal to ask at, and " * (self._answer == "nobody")
+            nobody = "there is no terminal to ask at, and " if self._answer == "nobody" else ""
             line += f": {nobody}recomputing would {'; '.join(decision.plan.risks)}"
         self._link.request("say", line)
-        for finding in (
-            finding for finding in self._recompute.edit.change.findings if finding.code
-        ):
-            hint = "undo the edit; or save it again at a terminal, and agree to the recompute"
-            raise FlowlogError(finding.message, code=finding.code, hint=hint)
+        for finding in self._recompute.edit.change.findings:
+            if finding.code:
+                hint = "undo the edit; or save it again at a terminal, and agree to the recompute"
+                raise FlowlogError(finding.message, code=finding.code, hint=hint)
         return decision
 
 

@@ -174,7 +174,10 @@ class Reloader:
                 return
             case "start":
                 self._unwatched_line, self.is_recomputing = request.text, bool(request.text)
-                (self._start_alone if self._follower is None else self._start_follower)()
+                if self._follower is None:
+                    self._start_alone()
+                else:
+                    self._start_follower()
             case "run":
                 session.worker, self._candidate, self._is_deleting = child, None, False
         child.answer(answer)

@@ -268,7 +268,8 @@ def command(
 def _repeated(file: str | None, properties: Mapping[str, str], *, insecure: bool) -> list[str]:
     """The arguments to pass to every broker process."""
     arguments = [] if file is None else ["--config", file]
-    arguments += ["--insecure"] * insecure
+    if insecure:
+        arguments.append("--insecure")
     if (level := options.current().log_level) != "":
         arguments += ["--log-level", level]
     for name, value in properties.items():

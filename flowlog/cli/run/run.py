@@ -95,8 +95,11 @@ def command(
     has_cluster = uses_cluster(chosen.given_bootstrap(), data_dir, chosen.config())
     chosen.data_dir, chosen.has_own_broker = data_dir or "", not has_cluster  # For the hints.
     set_data_option(chosen.data_option())
-    again = ["flowlog", "run", app, *(("--data", data_dir) if data_dir else ())]
-    again += ("-b", chosen.bootstrap) if has_cluster and chosen.bootstrap else ()
+    again = ["flowlog", "run", app]
+    if data_dir:
+        again += ["--data", data_dir]
+    if has_cluster and chosen.bootstrap:
+        again += ["-b", chosen.bootstrap]
     with closing(ReadFiles()) as files:
         with files.importing() if data_dir else nullcontext():
             loaded = load_app(app)

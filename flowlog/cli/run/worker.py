@@ -152,7 +152,9 @@ def child_arguments(app: str, number: int, own: WorkerSettings) -> list[str]:
     host, port, takes_next = parse_http(http)
     if port and not takes_next:
         http = f"{host}:{port + number}"
-    arguments = ["worker", app, "--http", http, *["--standbys"] * own.standbys]
+    arguments = ["worker", app, "--http", http]
+    if own.standbys:
+        arguments.append("--standbys")
     arguments += ["--state-dir", str(Path(own.state_dir or "flowlog-state") / f"worker-{number}")]
     if own.state_memory is not None:
         arguments += ["--state-memory", own.state_memory]

@@ -157,9 +157,10 @@ def command(
             )
             for number, text in enumerate(statements, 1):
                 with session.query(text) as statement:
-                    (printer.follow if follow and number == len(statements) else printer.run)(
-                        statement
-                    )
+                    if follow and number == len(statements):
+                        printer.follow(statement)
+                    else:
+                        printer.run(statement)
             if file and not printer.has_written:
                 raise click.UsageError("--file needs a query that gives rows")
     if file:

@@ -88,7 +88,10 @@ class Shell:
             for statement in self._session.split(rest if word == ".follow" else text):
                 started_s = time.monotonic()
                 with self._session.query(statement) as query:
-                    (self._printer.follow if word == ".follow" else self._printer.run)(query)
+                    if word == ".follow":
+                        self._printer.follow(query)
+                    else:
+                        self._printer.run(query)
                 rows = plural(self._printer.row_count, "row")
                 options.current().note(f"{rows} in {time.monotonic() - started_s:.2f} s")
 

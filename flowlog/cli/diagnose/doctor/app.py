@@ -48,10 +48,8 @@ _WAITS: Final = {
 def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     """Run all checks of an app, which is given by its code or its name."""
     name, topology = resolve_app(admin_of(cluster), app)
-    inventory, first = (
-        take_inventory(admin_of(cluster), name, topology),
-        read_app(admin_of(cluster), name),
-    )
+    inventory = take_inventory(admin_of(cluster), name, topology)
+    first = read_app(admin_of(cluster), name)
     given = shlex.quote(app)
     if topology is None:
         refuse_unknown(cluster, inventory, has_group=bool(first.workers or inventory.positions))

@@ -119,6 +119,7 @@ def _print(chosen: options.Options, row: Row, *, is_first: bool) -> None:
     message, hint, command = (
         shortened(escaped(row[name]), MESSAGE_MAX) for name in ("message", "hint", "try")
     )
-    lines = [row["area"]] * is_first + [f"  {status} {message}"]
+    lines = [row["area"]] if is_first else []
+    lines.append(f"  {status} {message}")
     lines += [f"{'':11}{name}: {text}" for name, text in (("hint", hint), ("try", command)) if text]
     print("\n".join(lines), file=utf8_stdout(), flush=True)

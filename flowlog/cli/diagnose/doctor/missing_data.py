@@ -28,9 +28,10 @@ _LEFT_OUT: Final = {
 def check_losses(activity: AppActivity) -> Iterator[Finding]:
     """One finding for each kind of loss that a worker has noticed since its start."""
     for worker in activity.workers:
-        for kind in worker.report.losses if worker.report else ():
-            hint = f"the log of the worker at {worker.address} has the details"
-            yield Finding("losses", "warning", MEANINGS.get(kind, kind), hint)
+        if worker.report:
+            for kind in worker.report.losses:
+                hint = f"the log of the worker at {worker.address} has the details"
+                yield Finding("losses", "warning", MEANINGS.get(kind, kind), hint)
 
 
 def check_left_out(activity: AppActivity) -> Iterator[Finding]:

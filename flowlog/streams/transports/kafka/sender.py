@@ -425,7 +425,8 @@ class TransactionalSender(KafkaSender):
         return True
 
     def _end(self) -> None:
-        self._is_open, used_share = False, (time.monotonic() - self._begun_s) / self._timeout_s
+        self._is_open = False
+        used_share = (time.monotonic() - self._begun_s) / self._timeout_s
         self._ration.note_transaction(used_share, was_throttled=bool(self._throttles))
         self._throttles.clear()
 

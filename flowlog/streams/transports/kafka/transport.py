@@ -53,10 +53,8 @@ class KafkaTransport:
         return KafkaSender(self.settings)
 
     def open_input(self, terms: GroupTerms, stop: threading.Event) -> GroupInput:
-        cluster, reader_class = (
-            self._cluster_for(terms),
-            ConnectorReader if terms.connector_id else GroupReader,
-        )
+        cluster = self._cluster_for(terms)
+        reader_class = ConnectorReader if terms.connector_id else GroupReader
         return reader_class(cluster, prepare_group(cluster, terms), terms, stop)
 
     def _cluster_for(self, terms: GroupTerms) -> Cluster:

@@ -48,10 +48,8 @@ class Transaction:
         """Queue records, blocking while the queue is full."""
         produce, topic, number = self._producer.produce, part.topic, part.number
         for key, value, time_ms, headers, _ in rows:
-            time_ms, headers = (
-                max(1, time_ms),
-                list(headers) if headers else None,
-            )  # 0 would be "now".
+            time_ms = max(1, time_ms)  # 0 would be "now".
+            headers = list(headers) if headers else None
             while True:
                 try:
                     produce(topic, value, key, number, timestamp=time_ms, headers=headers)

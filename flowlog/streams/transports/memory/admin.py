@@ -127,10 +127,11 @@ class MemoryAdmin(Admin):
                 cluster.write(topic, row, 0)
 
     def delete_records(self, before: Mapping[Partition, int]) -> None:
-        for part, offset in before.items() if self._cluster.trims else ():
-            with self._change() as cluster:
-                log = cluster.log(part.topic, part.number)
-                log.start_offset = max(log.start_offset, min(offset, log.end_offset))
+        if self._cluster.trims:
+            for part, offset in before.items():
+                with self._change() as cluster:
+                    log = cluster.log(part.topic, part.number)
+                    log.start_offset = max(log.start_offset, min(offset, log.end_offset))
 
     def group_names(self) -> Collection[str]:
         return [

@@ -127,6 +127,8 @@ class Group:
             self._assign()
 
     def _assign(self) -> None:
+        if not self.members:
+            return
         members = self.members.values()
         counts = {name: count for member in members for name, count in member.topics.items()}
         ids = {name: UUID(int=number) for number, name in enumerate(sorted(counts))}
@@ -142,7 +144,7 @@ class Group:
             {ids[name]: TopicSpec(name, count) for name, count in counts.items()},
             next((member.together for member in reversed(members)), ()),
         )
-        for member_id, parts in (ASSIGNORS[self.assignor](spec) if members else {}).items():
+        for member_id, parts in ASSIGNORS[self.assignor](spec).items():
             self.members[member_id].target = {
                 (spec.topics[topic_id].name, number) for topic_id, number in parts
             }
