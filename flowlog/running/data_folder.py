@@ -252,7 +252,7 @@ def _end_worker_sessions(bootstrap: str) -> None:
     from flowlog.client.cluster import Cluster
     from flowlog.client.groups import describe_group, list_groups, remove_member
     from flowlog.streams.activity.connector_status import worker_of
-    from flowlog.streams.transports.kafka.group_protocol import ASSIGNOR
+    from flowlog.streams.transports.shared.group_protocol import ASSIGNOR
 
     cluster = Cluster(ClientSettings(bootstrap=bootstrap))
     for name in (one.group_id for one in list_groups(cluster) if one.state != "empty"):

@@ -21,7 +21,8 @@ from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.transports.direct.group_input import DirectInput
-from flowlog.streams.transports.kafka.leader_watch import SILENT_S, LeaderWatch
+from flowlog.streams.transports.kafka.leader_watch import LeaderWatch
+from flowlog.streams.transports.shared.group_input import SILENT_S
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
 from tests.e2e.transports import on_both_transports

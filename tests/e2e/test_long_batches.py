@@ -19,8 +19,8 @@ from flowlog.client.cluster import Cluster
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.ports import GroupTerms
 from flowlog.streams.transports.direct.group_input import DirectInput
-from flowlog.streams.transports.kafka.group_protocol import GroupProtocol
 from flowlog.streams.transports.kafka.group_reader import GroupReader
+from flowlog.streams.transports.shared.group_protocol import GroupProtocol
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.transports import DIRECT, on_both_transports
 from tests.waiting import wait_until

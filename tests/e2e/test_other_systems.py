@@ -25,8 +25,8 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.control.checks.topics import prepare_topics
 from flowlog.streams.control.watches import app_topics
 from flowlog.streams.transports.direct.transport import admin_of
-from flowlog.streams.transports.kafka import commit_throttle
 from flowlog.streams.transports.kafka.leader_watch import LeaderWatch
+from flowlog.streams.transports.shared import commit_throttle
 from flowlog.testing.cluster_process import ClusterProcess
 from flowlog.wire import messages
 from tests.e2e.broker_proxy import (

@@ -31,7 +31,7 @@ from flowlog.streams.runtime.restoring import restorer
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.changelog import Restoring
 from flowlog.streams.transports.direct.transport import admin_of
-from flowlog.streams.transports.kafka import sender
+from flowlog.streams.transports.shared import producer_rules
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
 from tests.e2e.transports import on_both_transports
@@ -233,7 +233,7 @@ def test_a_record_may_take_longer_than_a_transaction(
     bootstrap: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The broker ends transactions that take too long, and with them what other tasks have done."""
-    monkeypatch.setattr(sender, "TRANSACTION_TIMEOUT_MS", 2_000)
+    monkeypatch.setattr(producer_rules, "TRANSACTION_TIMEOUT_MS", 2_000)
     app = fl.App(name, partitions=2)
     numbers = app.topic(f"{name}-numbers", value=int)
     out = app.topic(f"{name}-out", value=int)

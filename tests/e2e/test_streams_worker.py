@@ -364,8 +364,10 @@ def read_latest(words: WordCount, topic: str) -> dict[str, int]:
 def test_a_worker_outlasts_a_broker_that_is_away_for_longer_than_its_transactions_live(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("flowlog.streams.transports.kafka.sender.TRANSACTION_TIMEOUT_MS", 2_000)
-    monkeypatch.setattr("flowlog.streams.transports.kafka.sender.START_WAIT_S", 1.0)
+    monkeypatch.setattr(
+        "flowlog.streams.transports.shared.producer_rules.TRANSACTION_TIMEOUT_MS", 2_000
+    )
+    monkeypatch.setattr("flowlog.streams.transports.shared.producer_rules.START_WAIT_S", 1.0)
     with BrokerProcess(tmp_path / "broker", {"offsets.topic.num.partitions": "4"}) as broker:
         words = WordCount(broker.bootstrap, tmp_path)
         with words.worker() as worker:

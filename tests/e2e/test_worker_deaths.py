@@ -20,8 +20,8 @@ from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.streams.control.watches import compaction
 from flowlog.streams.losses import noted_losses
-from flowlog.streams.transports.kafka import abandoned_commits, group_input
 from flowlog.streams.transports.kafka.sender import end_transaction_of
+from flowlog.streams.transports.shared import abandoned_commits, group_input
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.running_worker import RunningWorker, producing, read_committed
 from tests.e2e.streams_chaos.rounds import BROKER

@@ -14,7 +14,8 @@ from flowlog.broker.config.unused_keys import IGNORED_KEYS, REFUSED_KEYS
 from flowlog.cli.run import worker
 from flowlog.client.direct.settings import HONOURED
 from flowlog.running.app import App
-from flowlog.streams.transports.kafka import group_protocol, group_reader, sender
+from flowlog.streams.transports.kafka import group_reader, sender
+from flowlog.streams.transports.shared import group_protocol
 
 from . import docstrings
 from .cli_page import option_table, own_options

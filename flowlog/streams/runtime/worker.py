@@ -132,7 +132,7 @@ class Worker(ServedWorker):
         )
         self._wanted = transport or os.environ.get("FLOWLOG_TRANSPORT")
         self._choice = choose_transport(settings, self._wanted)
-        self._transport: KafkaTransport = open_transport(settings, self._choice)
+        self._transport: DirectTransport | KafkaTransport = open_transport(settings, self._choice)
         memory = StateMemory(
             state_memory or os.environ.get("FLOWLOG_STATE_MEMORY") or DEFAULT_MEMORY
         )
@@ -346,6 +346,6 @@ class Worker(ServedWorker):
         return self.has_started and self.unready_reason() is None
 
 
-def open_transport(settings: ClientSettings, choice: Choice) -> KafkaTransport:
+def open_transport(settings: ClientSettings, choice: Choice) -> DirectTransport | KafkaTransport:
     """Nothing connects yet."""
-    return (DirectTransport if choice.is_direct else KafkaTransport)(settings)
+    return DirectTransport(settings) if choice.is_direct else KafkaTransport(settings)

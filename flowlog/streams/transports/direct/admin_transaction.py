@@ -14,7 +14,7 @@ from flowlog.client.errors import TIMED_OUT, ClientError
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.ports import GiveUp, OutRow
-from flowlog.streams.transports.kafka import upgrade_transaction as shared
+from flowlog.streams.transports.shared import upgrade_rules
 
 from .topic_batches import TopicBatches
 
@@ -67,8 +67,8 @@ class BatchTransaction:
             part.topic,
             producer.partition_count(part.topic),
             batch_bytes=_BATCH_BYTES,
-            record_bytes_max=shared.RECORD_BYTES_MAX,
-            sticky_s=shared.CALL_S,
+            record_bytes_max=upgrade_rules.RECORD_BYTES_MAX,
+            sticky_s=upgrade_rules.CALL_S,
         )
         return batches
 
@@ -82,9 +82,9 @@ def batch_transaction(settings: ClientSettings, app: str) -> Iterator[BatchTrans
     with closing(Brokers(settings, timeout_s=settings.timeout_s)) as brokers:
         producer = TransactionalProducer(
             brokers,
-            shared.transactional_id(app),
-            timeout_ms=shared.TIMEOUT_MS,
-            delivery_timeout_s=shared.TIMEOUT_MS / 1000,
+            upgrade_rules.transactional_id(app),
+            timeout_ms=upgrade_rules.TIMEOUT_MS,
+            delivery_timeout_s=upgrade_rules.TIMEOUT_MS / 1000,
         )
         is_fenced = False
         try:
@@ -92,8 +92,8 @@ def batch_transaction(settings: ClientSettings, app: str) -> Iterator[BatchTrans
             _finish(producer.initialize)
             yield BatchTransaction(producer, app)
         except ClientError as error:
-            if is_fenced := error.code in shared.FENCED:
-                raise shared.interrupted(app, str(error)) from None
+            if is_fenced := error.code in upgrade_rules.FENCED:
+                raise upgrade_rules.interrupted(app, str(error)) from None
             raise
         finally:
             if producer.is_open and not is_fenced:
@@ -102,7 +102,7 @@ def batch_transaction(settings: ClientSettings, app: str) -> Iterator[BatchTrans
                     _finish(producer.initialize, 1.0)
 
 
-def _finish(call: Callable[[GiveUp], bool], timeout_s: float = shared.CALL_S) -> None:
+def _finish(call: Callable[[GiveUp], bool], timeout_s: float = upgrade_rules.CALL_S) -> None:
     end_s = time.monotonic() + timeout_s
     if not call(lambda: time.monotonic() > end_s):
         raise ClientError("the cluster does not respond to a transaction", code=TIMED_OUT)

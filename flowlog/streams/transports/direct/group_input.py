@@ -39,15 +39,14 @@ from flowlog.streams.ports import (
     Polled,
     TopicPart,
 )
-from flowlog.streams.transports.kafka.group_input import ClusterInput
-from flowlog.streams.transports.kafka.group_protocol import (
+from flowlog.streams.transports.shared.group_input import CUT_OFF, SILENT_S, WARN_S, ClusterInput
+from flowlog.streams.transports.shared.group_protocol import (
     CLASSIC_SETTINGS,
     GroupProtocol,
     protocol_lost,
 )
-from flowlog.streams.transports.kafka.leader_watch import CUT_OFF, SILENT_S, WARN_S
-from flowlog.streams.transports.kafka.sender import SILENT_BROKER_MS
-from flowlog.streams.transports.kafka.transport import CONNECTOR_ASSIGNOR
+from flowlog.streams.transports.shared.producer_rules import SILENT_BROKER_MS
+from flowlog.streams.transports.shared.transport import CONNECTOR_ASSIGNOR
 
 from .sender import end_transaction_of
 

@@ -44,10 +44,10 @@ from flowlog.streams.ports import (
     SendError,
 )
 from flowlog.streams.state.entry import ChangelogRow
-from flowlog.streams.transports.kafka import sender as shared
-from flowlog.streams.transports.kafka.commit_throttle import CommitThrottle
-from flowlog.streams.transports.kafka.quota_ration import QuotaRation
-from flowlog.streams.transports.kafka.topic_limits import KnownLimits
+from flowlog.streams.transports.shared import producer_rules
+from flowlog.streams.transports.shared.commit_throttle import CommitThrottle
+from flowlog.streams.transports.shared.quota_ration import QuotaRation
+from flowlog.streams.transports.shared.topic_limits import KnownLimits
 
 from .topic_batches import TopicBatches
 
@@ -66,7 +66,7 @@ _TICKS_S: Final = (0.005, 0.05)
 _IDLE_WAIT_S: Final = 5.0
 _RETRY_PAUSE_S: Final = 0.1
 _STALE: Final = {"ILLEGAL_GENERATION", "STALE_MEMBER_EPOCH", "FENCED_MEMBER_EPOCH"}
-_LOST: Final = shared.LOST | _STALE | {GROUP_NOT_FOUND}
+_LOST: Final = producer_rules.LOST | _STALE | {GROUP_NOT_FOUND}
 _FOR_THE_WORKER: Final = (UNSUPPORTED, WRONG_CLUSTER)
 """After these errors the worker changes its transport, or stops."""
 
@@ -89,7 +89,7 @@ def open_sender(
         return DirectTransactionalSender(settings, app, is_stopping, fixed_id)
     delivery_s = _delivery_timeout_s(settings, inf)
     producer = Producer(_connect(settings), delivery_timeout_s=delivery_s)
-    return DirectSender(producer, is_stopping, linger_ms=shared.LINGER_MS)
+    return DirectSender(producer, is_stopping, linger_ms=producer_rules.LINGER_MS)
 
 
 class DirectSender:
@@ -176,8 +176,8 @@ class DirectSender:
                 topic,
                 count,
                 batch_bytes=self._limits.batch_bytes(number("batch.size", BATCH_BYTES), topic),
-                record_bytes_max=number("message.max.bytes", shared.RECORD_BYTES_MAX),
-                sticky_s=number("sticky.partitioning.linger.ms", shared.STICKY_MS) / 1000,
+                record_bytes_max=number("message.max.bytes", producer_rules.RECORD_BYTES_MAX),
+                sticky_s=number("sticky.partitioning.linger.ms", producer_rules.STICKY_MS) / 1000,
             )
         return batches
 
@@ -197,7 +197,7 @@ class DirectSender:
                 brokers.refresh()
             return count > max(partition, 0)
 
-        if not producer.wait(is_known, _until(shared.START_WAIT_S, self._is_stopping)):
+        if not producer.wait(is_known, _until(producer_rules.START_WAIT_S, self._is_stopping)):
             raise ClientError(f"no broker describes topic {topic}", code=TIMED_OUT)
         return producer.partition_count(topic)
 
@@ -414,7 +414,7 @@ class DirectSender:
         if error.code in _FOR_THE_WORKER:
             self._failure = error
         if self._failure is None:
-            is_redone = self._is_limit(error) or shared.is_redone(error.code)
+            is_redone = self._is_limit(error) or producer_rules.is_redone(error.code)
             self._failure = (
                 CommitRefusedError(str(error))
                 if is_redone
@@ -441,11 +441,11 @@ class DirectTransactionalSender(DirectSender):
         is_stopping: Callable[[], bool],
         fixed_id: str = "",
     ) -> None:
-        self.transactional_id = fixed_id or shared.new_transactional_id(app)
-        self._begun_s, self._timeout_s = inf, shared.transaction_timeout_ms(settings) / 1000
+        self.transactional_id = fixed_id or producer_rules.new_transactional_id(app)
+        self._begun_s, self._timeout_s = inf, producer_rules.transaction_timeout_ms(settings) / 1000
         producer = _transactional_producer(settings, self.transactional_id)
         try:
-            super().__init__(producer, is_stopping, linger_ms=shared.TRANSACTION_LINGER_MS)
+            super().__init__(producer, is_stopping, linger_ms=producer_rules.TRANSACTION_LINGER_MS)
             producer.brokers.wait_for_topics([], settings.timeout_s)
             self._replace_producer()
         except BaseException as error:
@@ -471,7 +471,7 @@ class DirectTransactionalSender(DirectSender):
     def _replace_producer(self) -> None:
         if not self._producer.is_initialized:
             self._producer.reset()
-            _initialize(self._producer, _until(shared.START_WAIT_S, self._is_stopping))
+            _initialize(self._producer, _until(producer_rules.START_WAIT_S, self._is_stopping))
 
     def _begin(self) -> None:
         super()._begin()
@@ -520,11 +520,11 @@ def end_transaction_of(
     log.info("ending any open transaction of %s", transactional_id)
     producer = _transactional_producer(settings, transactional_id)
     with closing(producer.brokers):
-        _initialize(producer, _until(shared.START_WAIT_S, is_stopping))
+        _initialize(producer, _until(producer_rules.START_WAIT_S, is_stopping))
 
 
 def _connect(settings: ClientSettings) -> Brokers:
-    return Brokers(settings, timeout_s=shared.SILENT_BROKER_MS / 1000, creates_topics=True)
+    return Brokers(settings, timeout_s=producer_rules.SILENT_BROKER_MS / 1000, creates_topics=True)
 
 
 def _delivery_timeout_s(settings: ClientSettings, longest_s: float) -> float:
@@ -533,7 +533,7 @@ def _delivery_timeout_s(settings: ClientSettings, longest_s: float) -> float:
 
 
 def _transactional_producer(settings: ClientSettings, name: str) -> TransactionalProducer:
-    timeout_ms = shared.transaction_timeout_ms(settings)
+    timeout_ms = producer_rules.transaction_timeout_ms(settings)
     delivery_s = _delivery_timeout_s(settings, timeout_ms / 1000)
     return TransactionalProducer(
         _connect(settings), name, timeout_ms=timeout_ms, delivery_timeout_s=delivery_s
@@ -551,7 +551,7 @@ def _initialize(producer: TransactionalProducer, give_up: GiveUp) -> None:
     except ClientError as error:
         if error.code in _FOR_THE_WORKER:
             raise
-        if shared.is_redone(error.code):
+        if producer_rules.is_redone(error.code):
             raise CommitRefusedError(str(error)) from None
         raise SendError(str(error), is_denial=error.code == NOT_ALLOWED) from None
     reason = producer.brokers.last_error or "its coordinator is not ready"

@@ -21,15 +21,15 @@ from flowlog.streams.ports import (
     SendError,
 )
 from flowlog.streams.transports.kafka.admin import KafkaAdmin
-from flowlog.streams.transports.kafka.group_protocol import prepare_group
-from flowlog.streams.transports.kafka.transport import KafkaTransport
+from flowlog.streams.transports.shared.group_protocol import prepare_group
+from flowlog.streams.transports.shared.transport import ClusterTransport
 
 from .admin_transaction import batch_transaction
 from .group_input import DirectInput
 from .sender import open_sender
 
 
-class DirectTransport(KafkaTransport):
+class DirectTransport(ClusterTransport):
     """A `Transport` on the direct client. It needs the native codec."""
 
     def open_admin(self, *, is_quick: bool = False) -> KafkaAdmin:

@@ -27,8 +27,9 @@ from flowlog.streams.ports import (
     OutRow,
     TopicPart,
 )
+from flowlog.streams.transports.shared.producer_rules import owner_of
 
-from .sender import end_transaction_of, owner_of
+from .sender import end_transaction_of
 from .upgrade_transaction import transaction
 
 T = TypeVar("T")

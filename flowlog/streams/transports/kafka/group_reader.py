@@ -29,11 +29,12 @@ from flowlog.streams.ports import (
     Polled,
     TopicPart,
 )
+from flowlog.streams.transports.shared.group_input import POLL_INTERVAL_MS, ClusterInput
+from flowlog.streams.transports.shared.group_protocol import GroupProtocol, protocol_lost
+from flowlog.streams.transports.shared.producer_rules import SILENT_BROKER_MS
 
-from .group_input import POLL_INTERVAL_MS, ClusterInput
-from .group_protocol import GroupProtocol, protocol_lost
 from .leader_watch import LeaderWatch
-from .sender import SILENT_BROKER_MS, end_transaction_of
+from .sender import end_transaction_of
 
 log: Final = logging.getLogger("flowlog.streams.group")
 

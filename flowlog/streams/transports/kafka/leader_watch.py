@@ -25,22 +25,13 @@ from flowlog.base.logs import RARELY
 from flowlog.client.cluster import Cluster
 from flowlog.client.fallback.requests import NO_RESPONSE
 from flowlog.streams.ports import TopicPart
+from flowlog.streams.transports.shared.group_input import CUT_OFF, SILENT_S, WARN_S
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
 ASK_S: Final = 0.25
-SILENT_S: Final = 0.75
-"""How long a partition may go unconfirmed before it counts as cut off.
-
-Far less than a cluster takes to replace a silent leader.
-"""
 TIMEOUT_S: Final = 3.0
 RECONNECT_S: Final = 5.0
-WARN_S: Final = 30.0
-CUT_OFF: Final = (
-    "nothing could be fetched from %s-%d for %d s, so its task waits. If flowlog cluster health finds"
-    " no problem and this worker can reach the brokers, restart it"
-)
 
 
 class LeaderWatch:

@@ -10,14 +10,12 @@ No callback per record: librdkafka reports failures only, so a success costs not
 from __future__ import annotations
 
 import logging
-import re
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
-from uuid import uuid4
 
 from flowlog.base.background import in_background
 from flowlog.client.cluster import Cluster, check_bootstrap
@@ -26,12 +24,10 @@ from flowlog.client.errors import (
     CANNOT_CONNECT,
     NOT_ALLOWED,
     TIMED_OUT,
-    TOPIC_NOT_FOUND,
     ClientError,
     client_error,
     code_of,
 )
-from flowlog.client.remedies import has_remedy
 from flowlog.client.settings import ClientSettings, new_client
 from flowlog.streams.errors import RecordTooLargeError
 from flowlog.streams.ports import (
@@ -45,67 +41,31 @@ from flowlog.streams.ports import (
     SendError,
 )
 from flowlog.streams.state.entry import ChangelogRow
+from flowlog.streams.transports.shared import producer_rules
+from flowlog.streams.transports.shared.commit_throttle import CommitThrottle
+from flowlog.streams.transports.shared.quota_ration import QuotaRation
+from flowlog.streams.transports.shared.topic_limits import KnownLimits
 
 from .address_watch import AddressWatch
-from .commit_throttle import CommitThrottle
-from .quota_ration import QuotaRation
-from .topic_limits import KnownLimits
 
 log: Final = logging.getLogger("flowlog.streams.commit")
 
-SILENT_BROKER_MS: Final = 10_000
-"""After this a request goes to the new leader; by default a dead machine stalls it for a minute."""
 BATCH_BYTES: Final = 1_000_000
-RECORD_BYTES_MAX: Final = 64 << 20
-"""The client's limit is high, so that the topic's limit decides; see `topic_limits`."""
-LINGER_MS: Final = 5
-STICKY_MS: Final = 10
 _SETTINGS: Final = {
-    "socket.timeout.ms": SILENT_BROKER_MS,
-    "message.max.bytes": RECORD_BYTES_MAX,
+    "socket.timeout.ms": producer_rules.SILENT_BROKER_MS,
+    "message.max.bytes": producer_rules.RECORD_BYTES_MAX,
     "enable.idempotence": True,
     "partitioner": "murmur2_random",  # same as Java, so that joined topics are co-partitioned
     "delivery.report.only.error": True,
-    "linger.ms": LINGER_MS,
+    "linger.ms": producer_rules.LINGER_MS,
     "batch.num.messages": 4_000,  # they are still in the processor's cache when they are sent
     "queue.buffering.max.messages": 2_000_000,
     "queue.buffering.max.kbytes": 256 << 10,
-    "sticky.partitioning.linger.ms": STICKY_MS,
+    "sticky.partitioning.linger.ms": producer_rules.STICKY_MS,
 }
-TRANSACTION_TIMEOUT_MS: Final = 60_000
-"""A dead worker's transaction is ended sooner, by the worker that takes over its tasks."""
-TRANSACTION_LINGER_MS: Final = 500
-"""Nobody reads a record before the commit, which sends what is left. With a short linger,
-librdkafka's thread spins whenever a batch is due while the previous one is in flight."""
-PRODUCER_SUFFIX: Final = "-[0-9a-f]{12}"
-"""What follows the app's id in a worker's transactional id."""
 _CALL_S: Final = 5.0
 STUCK_S: Final = 2 * _CALL_S
-START_WAIT_S: Final = 30.0
-"""How long a producer waits, per attempt, for the cluster to be ready for transactions."""
 _RETRY_PAUSE_S: Final = 0.1
-
-LOST: Final = {
-    "ILLEGAL_GENERATION",
-    "UNKNOWN_MEMBER_ID",
-    "REBALANCE_IN_PROGRESS",
-    "FENCED_INSTANCE_ID",
-    "_ILLEGAL_GENERATION",
-    "_FENCED",
-    "_ASSIGNMENT_LOST",
-}
-_NEW_PRODUCER_HELPS: Final = {
-    *("STATE", "FATAL", "FENCED"),  # librdkafka's own
-    "PARTITION_NOT_FOUND",  # A partitioner chose a partition that is newer than the producer.
-    *("INVALID_PRODUCER_EPOCH", "PRODUCER_FENCED", "INVALID_PRODUCER_ID_MAPPING"),
-    *("INVALID_TXN_STATE", "TRANSACTION_ABORTABLE", "TRANSACTION_COORDINATOR_FENCED"),
-    *("UNKNOWN_PRODUCER_ID", "OUT_OF_ORDER_SEQUENCE_NUMBER"),
-}
-
-
-def is_redone(code: str) -> bool:
-    """Whether the work is worth doing again after this error has ended a transaction or a producer."""
-    return code in _NEW_PRODUCER_HELPS or (has_remedy(code) and code != TOPIC_NOT_FOUND)
 
 
 class KafkaSender:
@@ -203,7 +163,7 @@ class KafkaSender:
             if problem is None:
                 return True
             self._note_refusal(problem)
-            if problem.name() in LOST or problem.fatal():
+            if problem.name() in producer_rules.LOST or problem.fatal():
                 raise CommitRefusedError(problem.str())
             log.warning("commit failed, retrying: %s", problem.str())
             if give_up():
@@ -348,7 +308,7 @@ class KafkaSender:
         if name == "TOPIC_AUTHORIZATION_FAILED":
             text = f"record for {topic} refused: {error.args[0].str()}"
             raise SendError(text, is_denial=True) from None
-        if name and is_redone(code_of(error.args[0])):
+        if name and producer_rules.is_redone(code_of(error.args[0])):
             self._serve(self._producer.poll, 0)
             self._raise_error()
             self._is_broken = self._is_broken or name in ("_FATAL", "_FENCED", "_UNKNOWN_PARTITION")
@@ -369,7 +329,7 @@ class KafkaSender:
         text = f"record for {topic}-{partition} refused: {error.str()}"
         if self._limits.note_refusal(topic, error.name()):
             raise CommitRefusedError(text)  # on retry, the row is checked before it is sent
-        if is_redone(code_of(error)) or error.retriable():
+        if producer_rules.is_redone(code_of(error)) or error.retriable():
             self._is_broken = self._is_broken or error.fatal()
             raise CommitRefusedError(text)
         raise SendError(text, is_denial=code_of(error) == NOT_ALLOWED)
@@ -403,9 +363,9 @@ class TransactionalSender(KafkaSender):
             SendError: it refuses transactions.
             ClientError: it does not respond.
         """
-        self.transactional_id = fixed_id or new_transactional_id(app)
+        self.transactional_id = fixed_id or producer_rules.new_transactional_id(app)
         self._is_open = False
-        self._begun_s, self._timeout_s = 0.0, transaction_timeout_ms(settings) / 1000
+        self._begun_s, self._timeout_s = 0.0, producer_rules.transaction_timeout_ms(settings) / 1000
         self._ration, self._throttles = QuotaRation(), deque[Any](maxlen=1)
         self._is_stopping = is_stopping
         self._addresses = AddressWatch(settings)
@@ -563,20 +523,6 @@ def commit_requests(offsets: Sequence[Committed]) -> list[list[Any]]:
     ]
 
 
-def new_transactional_id(app: str) -> str:
-    """A unique transactional id for a worker of the app. It ends with `PRODUCER_SUFFIX`."""
-    return f"{app}-{uuid4().hex[:12]}"
-
-
-def owner_of(transactional_id: str) -> str:
-    """The app for which a transactional id was made. A fixed id is its own owner."""
-    return re.sub(r"-[0-9a-f]{12}$", "", transactional_id)
-
-
-def transaction_timeout_ms(settings: ClientSettings) -> int:
-    return settings.number("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS)
-
-
 def _transactional_producer(
     settings: ClientSettings,
     transactional_id: str,
@@ -592,7 +538,7 @@ def _transactional_producer(
     """
     from confluent_kafka import KafkaException, Producer
 
-    timeout_ms = transaction_timeout_ms(settings)
+    timeout_ms = producer_rules.transaction_timeout_ms(settings)
     own = {
         **_SETTINGS,
         # librdkafka 2.16 loses the coordinator for good if it bootstraps again within a transaction.
@@ -600,12 +546,12 @@ def _transactional_producer(
         "transactional.id": transactional_id,
         "transaction.timeout.ms": timeout_ms,
         "message.timeout.ms": timeout_ms,
-        "linger.ms": TRANSACTION_LINGER_MS,
+        "linger.ms": producer_rules.TRANSACTION_LINGER_MS,
         **own,
     }
     check_bootstrap(settings)
     producer = new_client(Producer, settings.librdkafka(own))
-    deadline_s = time.monotonic() + START_WAIT_S
+    deadline_s = time.monotonic() + producer_rules.START_WAIT_S
     while True:
         try:
             producer.init_transactions(_CALL_S)

@@ -2,43 +2,24 @@
 
 from __future__ import annotations
 
-import dataclasses
 import threading
 import time
 from contextlib import suppress
 from typing import Final
 
-from flowlog.base.clock import SystemClock
-from flowlog.client.cluster import Cluster
-from flowlog.client.settings import ClientSettings
-from flowlog.streams.ports import GroupInput, GroupTerms, Output, Work
-from flowlog.streams.transports.threads import WorkThread
+from flowlog.streams.ports import GroupInput, GroupTerms, Output
+from flowlog.streams.transports.shared.group_protocol import prepare_group
+from flowlog.streams.transports.shared.transport import ClusterTransport
 
 from .admin import KafkaAdmin
-from .group_protocol import prepare_group
 from .group_reader import GroupReader
 from .sender import KafkaSender, TransactionalSender
 
 LEAVE_WAIT_S: Final = 3.0
-CONNECTOR_ASSIGNOR: Final = "roundrobin"
-_CONNECTOR_GROUP: Final = {
-    "group.protocol": "classic",
-    "partition.assignment.strategy": CONNECTOR_ASSIGNOR,
-    "enable.auto.commit": "false",
-}
-"""The user's settings are meant for the app's own group, and do not change these."""
 
 
-class KafkaTransport:
+class KafkaTransport(ClusterTransport):
     """A `Transport` on librdkafka. It connects on first use."""
-
-    def __init__(self, settings: ClientSettings) -> None:
-        self.settings = settings
-        self.clock = SystemClock()
-        self.cluster = Cluster(settings)
-
-    def start(self, name: str, work: Work) -> WorkThread:
-        return WorkThread(name, work)
 
     def open_admin(self, *, is_quick: bool = False) -> KafkaAdmin:
         return KafkaAdmin(self.cluster.quick() if is_quick else self.cluster)
@@ -56,14 +37,6 @@ class KafkaTransport:
         cluster = self._cluster_for(terms)
         reader_class = ConnectorReader if terms.connector_id else GroupReader
         return reader_class(cluster, prepare_group(cluster, terms), terms, stop)
-
-    def _cluster_for(self, terms: GroupTerms) -> Cluster:
-        if not terms.connector_id:
-            return self.cluster
-        own = {"client.id": terms.connector_id, "heartbeat.interval.ms": "1000"}
-        own |= {**self.settings.properties, **_CONNECTOR_GROUP}
-        own.pop("group.remote.assignor", None)
-        return Cluster(dataclasses.replace(self.settings, properties=own))
 
 
 class ConnectorReader(GroupReader):

@@ -4,34 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
-from typing import Any, Final
+from typing import Any
 
 from flowlog.client.cluster import Cluster, check_bootstrap
-from flowlog.client.errors import ClientError, client_error
+from flowlog.client.errors import client_error
 from flowlog.client.offsets import Partition
 from flowlog.client.settings import new_client
-from flowlog.streams.ports import INTERRUPTED, Committed, OutRow
+from flowlog.streams.ports import Committed, OutRow
+from flowlog.streams.transports.shared.upgrade_rules import (
+    CALL_S,
+    FENCED,
+    RECORD_BYTES_MAX,
+    TIMEOUT_MS,
+    interrupted,
+    transactional_id,
+)
 
 from .sender import commit_requests
-
-CALL_S: Final = 30.0
-TIMEOUT_MS: Final = 900_000
-"""The most that brokers allow by default. If the worker dies, the next one aborts it sooner."""
-RECORD_BYTES_MAX: Final = 100 << 20
-FENCED: Final = "_FENCED", "_FATAL", "PRODUCER_FENCED", "INVALID_PRODUCER_EPOCH"
-
-
-def transactional_id(app: str) -> str:
-    return f"{app}-upgrade"
-
-
-def interrupted(app: str, reason: str) -> ClientError:
-    return ClientError(
-        f"the conversion of the state of {app} was interrupted: {reason}",
-        code=INTERRUPTED,
-        hint="start one worker alone, and the others when it runs",
-        retriable=True,
-    )
 
 
 class Transaction:

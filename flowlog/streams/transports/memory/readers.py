@@ -18,8 +18,8 @@ from flowlog.streams.ports import (
     Polled,
     TopicPart,
 )
-from flowlog.streams.transports.kafka.abandoned_commits import ABANDONED_MS
-from flowlog.streams.transports.kafka.group_input import POLL_INTERVAL_MS, RETRY_PAUSE_S
+from flowlog.streams.transports.shared.abandoned_commits import ABANDONED_MS
+from flowlog.streams.transports.shared.group_input import POLL_INTERVAL_MS, RETRY_PAUSE_S
 
 from .cluster import MemoryCluster
 from .group import Member

@@ -18,8 +18,8 @@ from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.ports import GroupTerms
-from flowlog.streams.transports.kafka import group_input
 from flowlog.streams.transports.kafka.group_reader import GroupReader
+from flowlog.streams.transports.shared import group_input
 
 
 def reader(**properties: str) -> GroupReader:

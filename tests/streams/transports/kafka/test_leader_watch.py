@@ -9,7 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from flowlog.streams.transports.kafka import leader_watch
-from flowlog.streams.transports.kafka.leader_watch import WARN_S, LeaderWatch
+from flowlog.streams.transports.kafka.leader_watch import LeaderWatch
+from flowlog.streams.transports.shared.group_input import WARN_S
 
 PART = ("in", 0)
 

@@ -16,15 +16,15 @@ from flowlog.client.settings import ClientSettings
 from flowlog.streams.errors import RecordTimeError, RecordTooLargeError
 from flowlog.streams.ports import CommitRefusedError, Committed, SendError
 from flowlog.streams.transports.kafka import sender as module
-from flowlog.streams.transports.kafka import topic_limits
-from flowlog.streams.transports.kafka.quota_ration import QuotaRation
 from flowlog.streams.transports.kafka.sender import (
     KafkaSender,
     TransactionalSender,
     end_transaction_of,
 )
-from flowlog.streams.transports.kafka.topic_limits import TopicLimits
 from flowlog.streams.transports.memory.log import Message
+from flowlog.streams.transports.shared import topic_limits
+from flowlog.streams.transports.shared.quota_ration import QuotaRation
+from flowlog.streams.transports.shared.topic_limits import TopicLimits
 
 SETTINGS = ClientSettings(bootstrap="127.0.0.1:1")
 NOW_MS = 10**9

@@ -16,7 +16,7 @@ from flowlog.client.errors import ClientError
 from flowlog.errors import ConfigError
 from flowlog.streams.ports import CommitRefusedError
 
-from .sender import PRODUCER_SUFFIX
+from .producer_rules import PRODUCER_SUFFIX
 
 log: Final = logging.getLogger("flowlog.streams.commit")
 

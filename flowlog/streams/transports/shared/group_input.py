@@ -33,6 +33,17 @@ RETRY_PAUSE_S: Final = 0.2
 POLL_INTERVAL_MS: Final = 300_000
 OFFSET_BEGINNING: Final = -2
 
+SILENT_S: Final = 0.75
+"""How long a partition may go unconfirmed before it counts as cut off.
+
+Far less than a cluster takes to replace a silent leader.
+"""
+WARN_S: Final = 30.0
+CUT_OFF: Final = (
+    "nothing could be fetched from %s-%d for %d s, so its task waits. If flowlog cluster health finds"
+    " no problem and this worker can reach the brokers, restart it"
+)
+
 
 class ClusterInput(GroupInput):
     """The base of a `GroupInput` on a Kafka cluster. Used by the task thread only."""
