@@ -37,8 +37,8 @@ from benchmarks.streams.programs.model import Bid
 from benchmarks.streams.topics import create_input, delete_topics
 from benchmarks.streams.usage import compiler_cpu_s
 from flowlog.base.ports import free_port
+from flowlog.client.admin.log_dirs import describe_log_dirs
 from flowlog.client.cluster import Cluster
-from flowlog.client.log_dirs import describe_log_dirs
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.transports.direct.transport import admin_of
 

@@ -10,7 +10,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.acls import Acl, AclFilter
 from flowlog.wire import messages
 
-from .cluster_admin import ClusterAdmin
+from .admin.cluster_admin import ClusterAdmin
 from .errors import ClientError, refusal
 from .permissions import Permission
 

@@ -11,9 +11,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from flowlog.client.access.people import Actor
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
-from flowlog.client.people import Actor
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.reading import (
     TIMEOUT_S,

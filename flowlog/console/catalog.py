@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from flowlog.client.admin.cluster_admin import Broker, PartitionState
 from flowlog.client.cluster import Cluster
-from flowlog.client.cluster_admin import Broker, PartitionState
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.streams.topology.graph.names import RESET_SUFFIX
 

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import partial
 
+from flowlog.client.access.people import UNRESTRICTED, Actor
 from flowlog.client.cluster import Cluster
-from flowlog.client.people import UNRESTRICTED, Actor
 from flowlog.client.settings import ClientSettings
 from flowlog.registry import display
 from flowlog.registry.client import named_registry

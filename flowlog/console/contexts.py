@@ -9,8 +9,8 @@ from functools import partial
 from typing import Final
 
 from flowlog.base.background import in_background
+from flowlog.client.access.people import UNRESTRICTED, Actor, Person
 from flowlog.client.errors import NOT_ALLOWED
-from flowlog.client.people import UNRESTRICTED, Actor, Person
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.registry.server.store import Store

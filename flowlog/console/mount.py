@@ -102,7 +102,7 @@ def serving(
     """
     from starlette.responses import PlainTextResponse
 
-    from flowlog.client.logins import ClusterLogins
+    from flowlog.client.access.logins import ClusterLogins
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
         """The probe does not ask the cluster: restarting the console would not bring that back."""

@@ -10,16 +10,16 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from flowlog.base.clock import SystemClock
-from flowlog.client.broker_versions import broker_versions
+from flowlog.client.admin.broker_versions import broker_versions
+from flowlog.client.admin.cluster_admin import ClusterAdmin, ClusterState, Problem
 from flowlog.client.cluster import Cluster
-from flowlog.client.cluster_admin import ClusterAdmin, ClusterState, Problem
 from flowlog.client.committed import Commits, commits_of_groups
 from flowlog.client.direct.rows import grouped
 from flowlog.client.errors import NO_COORDINATOR, NOT_ALLOWED, ClientError, is_transient
 from flowlog.client.groups import GroupSummary, list_groups
+from flowlog.client.lag.unread import Unread, unread_records
 from flowlog.client.mismatch import probe
 from flowlog.client.offsets import Partition, end_offsets
-from flowlog.client.unread import Unread, unread_records
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.inactive_versions import InactiveVersion, inactive_among
 from flowlog.streams.transports.direct.transport import admin_of

@@ -7,8 +7,8 @@ from contextlib import closing, contextmanager
 from typing import Any, Final
 
 from flowlog.acls import Operation
+from flowlog.client.access.people import Actor
 from flowlog.client.cluster import Cluster
-from flowlog.client.people import Actor
 
 from .client import Registry, get_from, named_registry, subject_path
 from .errors import RefusedError

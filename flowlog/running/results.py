@@ -26,8 +26,8 @@ from flowlog.base.extras import require
 from flowlog.base.text_values import format_time
 from flowlog.client.bounded import stable_ranges
 from flowlog.client.cluster import Cluster
+from flowlog.client.reading.time_order import read_by_time
 from flowlog.client.settings import ClientSettings
-from flowlog.client.time_order import read_by_time
 from flowlog.errors import ConfigError
 from flowlog.schema.model import NULL, DataType
 from flowlog.streams.api.app_core import AppCore

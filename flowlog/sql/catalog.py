@@ -12,9 +12,9 @@ from typing import Final
 
 import duckdb
 
+from flowlog.client.access.people import Actor
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import NOT_ALLOWED
-from flowlog.client.people import Actor
 from flowlog.errors import FlowlogError
 from flowlog.frames.app_table import AppTable
 from flowlog.frames.known import KnownTopics

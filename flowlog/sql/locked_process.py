@@ -18,8 +18,8 @@ import msgspec
 
 from flowlog.base.logs import shortened
 from flowlog.base.processes import message_pipe
+from flowlog.client.access.people import UNRESTRICTED, Person
 from flowlog.client.cluster import Cluster
-from flowlog.client.people import UNRESTRICTED, Person
 from flowlog.errors import FlowlogError
 
 from .loading import load_libraries

@@ -14,8 +14,8 @@ from typing import Any, Final, TypeVar
 
 import duckdb
 
+from flowlog.client.access.people import UNRESTRICTED, Actor
 from flowlog.client.cluster import Cluster
-from flowlog.client.people import UNRESTRICTED, Actor
 from flowlog.errors import FlowlogError
 from flowlog.frames.known import KnownTopics
 from flowlog.frames.source import ColumnsChangedError, Source, Watch

@@ -18,8 +18,8 @@ from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
 from flowlog.acls import Operation, Resource
+from flowlog.client.access.people import UNRESTRICTED, Actor, DeniedError, NeededRight
 from flowlog.client.errors import AUTH_FAILED, NOT_ALLOWED, ClientError
-from flowlog.client.people import UNRESTRICTED, Actor, DeniedError, NeededRight
 from flowlog.errors import FlowlogError
 from flowlog.security.audit import Audit
 

@@ -27,9 +27,9 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from flowlog.base.clock import SystemClock
 from flowlog.base.logs import RARELY
 from flowlog.base.ports import is_loopback
+from flowlog.client.access.logins import ClusterLogins, PersonalSecret, TooManyTriesError
+from flowlog.client.access.people import UNRESTRICTED, Actor, Person
 from flowlog.client.errors import AUTH_FAILED, CANNOT_CONNECT, NOT_ALLOWED, ClientError
-from flowlog.client.logins import ClusterLogins, PersonalSecret, TooManyTriesError
-from flowlog.client.people import UNRESTRICTED, Actor, Person
 from flowlog.config.sections import HttpSettings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.security import audit

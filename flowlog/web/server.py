@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from starlette.types import ASGIApp
 
-    from flowlog.client.logins import ClusterLogins
+    from flowlog.client.access.logins import ClusterLogins
 
 log: Final = logging.getLogger("flowlog.web")
 

@@ -129,7 +129,7 @@ OWN_FIELDS: Final[Mapping[str, tuple[FieldSchema, ...]]] = {
 }
 """flowlog's own tagged fields, by struct, with its API if the name is common. Kafka's tags start at 0.
 
-See `unread`, `set_aside`, `stalled`, `tiers`, `backup`, `client.broker_versions` and `broker.raft.founding`.
+See `unread`, `set_aside`, `stalled`, `tiers`, `backup`, `client.admin.broker_versions` and `broker.raft.founding`.
 """
 
 

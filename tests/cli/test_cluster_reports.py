@@ -11,8 +11,8 @@ import pytest
 
 from flowlog.base.clock import SystemClock
 from flowlog.cli.cluster import cluster
-from flowlog.client import cluster_admin
-from flowlog.client.cluster_admin import (
+from flowlog.client.admin import cluster_admin
+from flowlog.client.admin.cluster_admin import (
     Broker,
     ClusterState,
     Move,

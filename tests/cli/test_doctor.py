@@ -27,8 +27,8 @@ from flowlog.cli.diagnose.doctor.app import (
     check_waits,
     check_workers,
 )
-from flowlog.client.broker_versions import broker_versions
-from flowlog.client.cluster_admin import (
+from flowlog.client.admin.broker_versions import broker_versions
+from flowlog.client.admin.cluster_admin import (
     Broker,
     ClusterState,
     PartitionState,

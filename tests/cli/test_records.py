@@ -23,12 +23,12 @@ from flowlog.cli.common.exits import ExitCode
 from flowlog.cli.common.record_text import RecordPrinter
 from flowlog.cli.data import consume
 from flowlog.cli.data import consume_loops as tail
-from flowlog.client import time_order
 from flowlog.client.bounded import NO_END, BoundedReader
 from flowlog.client.cluster import Cluster
-from flowlog.client.consuming import GroupConsumer
 from flowlog.client.groups import alter_offsets, committed_offsets
 from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.reading import time_order
+from flowlog.client.reading.consuming import GroupConsumer
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import (
     NewTopic,

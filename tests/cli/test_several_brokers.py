@@ -18,7 +18,7 @@ from flowlog.cli.processes.several_brokers import (
     run_several,
     warn_if_started_alone,
 )
-from flowlog.client.cluster_admin import ClusterAdmin, ClusterState
+from flowlog.client.admin.cluster_admin import ClusterAdmin, ClusterState
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.testing.broker_process import BrokerProcess

@@ -12,7 +12,7 @@ from uuid import UUID
 import pytest
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.cluster_admin import (
+from flowlog.client.admin.cluster_admin import (
     ClusterAdmin,
     ClusterState,
     Move,

@@ -11,10 +11,10 @@ from unittest.mock import Mock
 import pytest
 from confluent_kafka import KafkaError
 
-from flowlog.client import consuming
-from flowlog.client.consuming import GroupConsumer
 from flowlog.client.errors import ClientError
 from flowlog.client.fallback.partition_reader import KafkaPartitionReader
+from flowlog.client.reading import consuming
+from flowlog.client.reading.consuming import GroupConsumer
 from flowlog.client.settings import ClientSettings
 
 

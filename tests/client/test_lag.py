@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from flowlog.client.lag.unread import first_unread
 from flowlog.client.offsets import OffsetRange
-from flowlog.client.unread import first_unread
 from flowlog.wire.unread import deleted_unread
 
 

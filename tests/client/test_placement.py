@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flowlog.client.placement import Replicas, TopicPartition, plan_placement
+from flowlog.client.admin.placement import Replicas, TopicPartition, plan_placement
 from flowlog.errors import FlowlogError
 
 NODES = range(1, 7)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flowlog.client.offsets import OffsetRange
-from flowlog.client.positions import (
+from flowlog.client.reading.positions import (
     Anchor,
     Position,
     format_time,

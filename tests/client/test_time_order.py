@@ -3,8 +3,8 @@
 import heapq
 import random
 
-from flowlog.client import time_order
 from flowlog.client.bounded import BoundedReader, stable_ranges
+from flowlog.client.reading import time_order
 from flowlog.streams.transports.direct.transport import admin_of
 from tests.frames.logs import START_MS, cluster_of, producer_of, send
 

@@ -15,12 +15,12 @@ import httpx
 from flowlog.acls import Operation, Resource
 from flowlog.base.ports import free_ports
 from flowlog.client.acls import AclAdmin
+from flowlog.client.admin.users import UserAdmin
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.resolving import resolve_settings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.client.users import UserAdmin
 from flowlog.config.file import load_config
 from flowlog.streams.control.resources.app_acls import app_acls, table_acls
 from tests.broker.gate.users import GUARDED, allow

@@ -10,11 +10,11 @@ import pytest
 
 import flowlog as fl
 from flowlog.cli.main import main
+from flowlog.client.access.people import DeniedError, Person
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import settings_of
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
-from flowlog.client.people import DeniedError, Person
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.console.api.schemas import list_subjects, show_subject

@@ -5,8 +5,8 @@ import threading
 import pytest
 
 from flowlog.client.errors import ClientError
+from flowlog.client.lag.unread import Unread
 from flowlog.client.records import OutgoingRecord
-from flowlog.client.unread import Unread
 from flowlog.console import catalog, sample, sampler
 from flowlog.console.catalog import CatalogCache
 from flowlog.console.history import KEPT_MS, History

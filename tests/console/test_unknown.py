@@ -14,11 +14,11 @@ from flowlog.broker.embedded import Broker
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
 from flowlog.client.groups import GroupSummary, alter_offsets
+from flowlog.client.lag.unread import Unread
 from flowlog.client.offsets import Partition
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.client.unread import Unread
 from flowlog.console import activities, sample
 from flowlog.console.api import groups as group_routes
 from flowlog.console.api.apps import show_app

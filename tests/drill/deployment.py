@@ -7,7 +7,7 @@ from contextlib import closing
 
 import yaml
 
-from flowlog.client.cluster_admin import ClusterAdmin
+from flowlog.client.admin.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from tests.docs.blocks import commands
 from tests.drill.guide import GuideSection, for_node, says

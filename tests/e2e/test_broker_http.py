@@ -12,8 +12,8 @@ import pytest
 from confluent_kafka import Producer
 
 import flowlog as fl
-from flowlog.client.group_offsets import group_lag
 from flowlog.client.groups import alter_offsets
+from flowlog.client.lag.group_offsets import group_lag
 from flowlog.client.offsets import Partition
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.errors import FlowlogError

@@ -12,10 +12,10 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 import flowlog as fl
+from flowlog.client.admin.quotas import QuotaAdmin
 from flowlog.client.cluster import Cluster
 from flowlog.client.committed import committed_entries
 from flowlog.client.errors import ClientError
-from flowlog.client.quotas import QuotaAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.records.batch import iter_batches

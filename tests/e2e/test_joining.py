@@ -15,7 +15,7 @@ from kio.schema.errors import ErrorCode
 from flowlog.base.ports import free_ports
 from flowlog.broker.controller.metadata_log import TOPIC_ID
 from flowlog.broker.storage.directory_files import SHUTDOWN_EPOCH, START_ANEW, VOTERS
-from flowlog.client.cluster_admin import ClusterAdmin
+from flowlog.client.admin.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess

@@ -7,7 +7,7 @@ import pytest
 
 from flowlog.base.ports import free_ports
 from flowlog.cli.main import main
-from flowlog.client.cluster_admin import ClusterAdmin
+from flowlog.client.admin.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.testing.broker_process import BrokerProcess
 from tests.e2e.kafka_broker import KafkaNode, fetched_distribution

@@ -9,11 +9,11 @@ import pytest
 from confluent_kafka import Producer
 
 from flowlog.cli.main import main
-from flowlog.client.group_offsets import group_lag, lag_notes
 from flowlog.client.groups import alter_offsets
+from flowlog.client.lag.group_offsets import group_lag, lag_notes
+from flowlog.client.lag.unread import unread_records
 from flowlog.client.offsets import Partition, last_stable_offsets
 from flowlog.client.topics import NewTopic, create_topic, delete_records
-from flowlog.client.unread import unread_records
 from flowlog.testing.cluster_process import ClusterProcess
 from flowlog.wire import unread
 from tests.e2e.clients.sharing import ConfluentShareMember, Verdict

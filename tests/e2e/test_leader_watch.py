@@ -14,8 +14,8 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import flowlog as fl
+from flowlog.client.admin.cluster_admin import ClusterAdmin, PartitionState
 from flowlog.client.cluster import Cluster
-from flowlog.client.cluster_admin import ClusterAdmin, PartitionState
 from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.client.settings import ClientSettings

@@ -13,7 +13,7 @@ import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic, ResourceType
 
-from flowlog.client.cluster_admin import ClusterAdmin
+from flowlog.client.admin.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.testing.cluster_process import ClusterProcess
 from tests.e2e.exactly_once.reading import read_topic

@@ -10,8 +10,8 @@ from contextlib import closing
 import confluent_kafka as ck
 import pytest
 
+from flowlog.client.admin.cluster_admin import ClusterAdmin
 from flowlog.client.cluster import Cluster
-from flowlog.client.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
 from flowlog.testing.cluster_process import ClusterProcess

@@ -9,7 +9,7 @@ import pytest
 import flowlog as fl
 from flowlog.broker import server
 from flowlog.broker.rate_limits import RateLimits
-from flowlog.client.quotas import QuotaAdmin
+from flowlog.client.admin.quotas import QuotaAdmin
 from flowlog.client.settings import ClientSettings
 from tests.e2e.running_worker import RunningWorker, counting_committed, producing, read_committed
 

@@ -11,9 +11,9 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from flowlog.acls import Operation, Resource
 from flowlog.base.ports import free_ports
 from flowlog.client.acls import AclAdmin
+from flowlog.client.admin.users import UserAdmin
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
-from flowlog.client.users import UserAdmin
 from tests.broker.gate.users import allow
 from tests.broker.security.secured import Keys
 from tests.e2e.secured_nodes import PLAIN_LINE, SCRAM_LINE, common_settings, secured_node

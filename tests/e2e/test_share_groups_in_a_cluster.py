@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from flowlog.client.cluster_admin import ClusterAdmin, PartitionState
+from flowlog.client.admin.cluster_admin import ClusterAdmin, PartitionState
 from flowlog.client.settings import ClientSettings
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import ClusterProcess

@@ -12,7 +12,7 @@ from unittest.mock import patch
 import pytest
 from kio.schema.errors import ErrorCode
 
-from flowlog.client.cluster_admin import ClusterAdmin
+from flowlog.client.admin.cluster_admin import ClusterAdmin
 from flowlog.wire import messages
 from tests.conformance.connection import ClosedError, RawConnection
 from tests.e2e.kill.brokers import KillableCluster

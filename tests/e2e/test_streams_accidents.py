@@ -20,7 +20,7 @@ import flowlog as fl
 from flowlog.client.cluster import Cluster
 from flowlog.client.configs import ResourceKind, describe_settings
 from flowlog.client.offsets import Partition
-from flowlog.client.positions import Anchor, Position
+from flowlog.client.reading.positions import Anchor, Position
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic, delete_records, delete_topic
 from flowlog.streams.control.checks.topics import prepare_topics

@@ -18,7 +18,7 @@ from flowlog.base.ports import free_ports
 from flowlog.broker.storage.directory_files import START_ANEW
 from flowlog.broker.storage.directory_survey import RESTORE
 from flowlog.cli.main import main
-from flowlog.client.cluster_admin import ClusterAdmin
+from flowlog.client.admin.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess

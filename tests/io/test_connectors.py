@@ -17,7 +17,7 @@ from confluent_kafka import Producer
 import flowlog as fl
 from flowlog.cli.apps.topology import as_dot, as_mermaid, as_text
 from flowlog.client.cluster import Cluster
-from flowlog.client.group_offsets import group_lag
+from flowlog.client.lag.group_offsets import group_lag
 from flowlog.client.offsets import OffsetRange
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import delete_topic

@@ -14,14 +14,15 @@ import flowlog as fl
 from flowlog.acls import Operation, Resource
 from flowlog.base.ports import free_ports
 from flowlog.cli.common.options import Options
-from flowlog.client import logins, people, tokens
+from flowlog.client import tokens
+from flowlog.client.access import logins, people
+from flowlog.client.access.logins import ClusterLogins, PersonalSecret
 from flowlog.client.acls import AclAdmin
+from flowlog.client.admin.users import UserAdmin
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
-from flowlog.client.logins import ClusterLogins, PersonalSecret
 from flowlog.client.settings import ClientSettings
 from flowlog.client.topics import NewTopic, create_topic
-from flowlog.client.users import UserAdmin
 from flowlog.config.sections import HttpSettings
 from flowlog.console import contexts
 from flowlog.errors import ConfigError

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from flowlog.broker.metrics.catalogue import METRICS, OTHER, SERIES_MAX, Metric
 from flowlog.cli.diagnose.monitoring.alerts import ALERTS
-from flowlog.client.group_offsets import PartitionLag
+from flowlog.client.lag.group_offsets import PartitionLag
 from flowlog.client.offsets import Partition
 from flowlog.security import expiry_metrics
 from flowlog.streams.activity.connector_status import ConnectorStatus

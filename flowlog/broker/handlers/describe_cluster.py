@@ -1,7 +1,7 @@
 """DescribeCluster (API key 60): the cluster's id, its brokers and its controller.
 
 Versions 0-2. v1 adds the kind of endpoint (only brokers are served here), v2 fenced brokers.
-A tagged field of our own asks for this broker's version; see `client.broker_versions`.
+A tagged field of our own asks for this broker's version; see `client.admin.broker_versions`.
 Source: DescribeClusterRequest.json in apache/kafka; KIP-700, KIP-919.
 """
 

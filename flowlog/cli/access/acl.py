@@ -27,7 +27,7 @@ from flowlog.cli.common.exits import ExitCode
 from flowlog.cli.common.loading import is_code, load_app
 from flowlog.cli.common.output import Column, emit
 from flowlog.cli.common.text import plural
-from flowlog.client.acl_requests import (
+from flowlog.client.access.acl_requests import (
     Resources,
     access_notes,
     acl_row,

@@ -17,7 +17,7 @@ from flowlog.cli.common.output import Column, emit
 from flowlog.errors import ConfigError, FlowlogError
 
 if TYPE_CHECKING:
-    from flowlog.client.quotas import Entity, QuotaAdmin
+    from flowlog.client.admin.quotas import Entity, QuotaAdmin
 
 KINDS: Final = {"user": "user", "client-id": "client id", "ip": "IP address"}
 """Kafka's entity types, which are also the flags, and their words."""
@@ -160,7 +160,7 @@ def _describe(entity: Entity) -> str:
 
 @contextmanager
 def _admin() -> Iterator[QuotaAdmin]:
-    from flowlog.client.quotas import QuotaAdmin
+    from flowlog.client.admin.quotas import QuotaAdmin
 
     with closing(QuotaAdmin(options.current().settings())) as admin:
         yield admin

@@ -22,7 +22,7 @@ from flowlog.security.scram import (
 )
 
 if TYPE_CHECKING:
-    from flowlog.client.users import UserAdmin
+    from flowlog.client.admin.users import UserAdmin
 
 COLUMNS = (Column("user"), Column("mechanism"), Column("iterations", "number"))
 
@@ -121,7 +121,7 @@ def initial_command(user: str, password_file: str | None, mechanisms: tuple[str,
 
 @contextmanager
 def _admin() -> Iterator[UserAdmin]:
-    from flowlog.client.users import UserAdmin
+    from flowlog.client.admin.users import UserAdmin
 
     with closing(UserAdmin(options.current().settings())) as admin:
         yield admin

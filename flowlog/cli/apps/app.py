@@ -22,10 +22,10 @@ from flowlog.cli.common.loading import is_code, load_app
 from flowlog.cli.common.output import Column, emit, emit_document, table_section
 from flowlog.cli.common.text import plural
 from flowlog.client.errors import GROUP_NOT_FOUND, ClientError
-from flowlog.client.group_offsets import deleted_notes, group_lag, lag_notes, partition_lags
 from flowlog.client.groups import names_for_hints
+from flowlog.client.lag.group_offsets import deleted_notes, group_lag, lag_notes, partition_lags
 from flowlog.client.offsets import partitions_of
-from flowlog.client.positions import Anchor, parse_position
+from flowlog.client.reading.positions import Anchor, parse_position
 from flowlog.config.file import suggestion
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.activity.inactive_versions import read_inactive

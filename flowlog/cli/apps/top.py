@@ -18,7 +18,7 @@ from flowlog.cli.common.output import Column, Row, emit_document, table_section
 from flowlog.cli.common.text import cell, plural, short_count, short_time
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError, is_transient
-from flowlog.client.group_offsets import deleted_notes
+from flowlog.client.lag.group_offsets import deleted_notes
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.inactive_versions import inactive_among, read_inactive
 from flowlog.streams.activity.reading import find_apps, read_app

@@ -24,14 +24,14 @@ from . import nodes as cluster_nodes
 from . import recover as cluster_recover
 
 if TYPE_CHECKING:
-    from flowlog.client.cluster_admin import (
+    from flowlog.client.admin.cluster_admin import (
         ClusterAdmin,
         ClusterState,
         Move,
         PartitionState,
         Problem,
     )
-    from flowlog.client.placement import Replicas, TopicPartition
+    from flowlog.client.admin.placement import Replicas, TopicPartition
 
 METADATA_LAG_S = 15.0
 """A broker that has just got many replicas may be this far behind the controller."""
@@ -97,7 +97,7 @@ command.add_command(cluster_nodes.replace_authority_command)
 
 @contextmanager
 def _admin(chosen: Options) -> Iterator[ClusterAdmin]:
-    from flowlog.client.cluster_admin import ClusterAdmin
+    from flowlog.client.admin.cluster_admin import ClusterAdmin
     from flowlog.client.errors import TIMED_OUT, ClientError
 
     try:
@@ -228,7 +228,7 @@ def _health(chosen: Options) -> tuple[list[Problem], str]:
 
 def _watched_health(chosen: Options) -> tuple[list[Problem], str]:
     """The health for --watch, where an unreachable cluster is a problem and not an error."""
-    from flowlog.client.cluster_admin import Problem
+    from flowlog.client.admin.cluster_admin import Problem
     from flowlog.client.errors import ACCESS_ERRORS, ClientError
 
     try:
@@ -592,7 +592,7 @@ def _plan(
     Raises:
         FlowlogError: a reassignment is in progress, or there are not enough brokers.
     """
-    from flowlog.client.placement import plan_placement
+    from flowlog.client.admin.placement import plan_placement
 
     if state.moves:
         raise FlowlogError(

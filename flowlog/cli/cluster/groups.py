@@ -58,7 +58,7 @@ def list_command() -> None:
     Fails while a coordinator's partition is offline, as the list would be incomplete.
     """
     from flowlog.client.groups import list_groups
-    from flowlog.client.share_groups import list_share_groups
+    from flowlog.client.lag.share_groups import list_share_groups
 
     chosen = options.current()
     cluster = chosen.cluster()
@@ -162,7 +162,7 @@ def reset_command(
     The group of a stream app is refused without --force: see `flowlog app reset`.
     Share groups are refused.
     """
-    from flowlog.client.positions import parse_position
+    from flowlog.client.reading.positions import parse_position
     from flowlog.streams.control.commands import group_reset
     from flowlog.streams.transports.direct.transport import admin_of
 
@@ -246,7 +246,7 @@ def _warn_if_new(cluster: Cluster, group: str) -> None:
 
 
 def _share_group(cluster: Cluster, group: str) -> GroupDetail | None:
-    from flowlog.client.share_groups import describe_share_group
+    from flowlog.client.lag.share_groups import describe_share_group
 
     with suppress(ConfigError):  # Only librdkafka supports this login.
         return describe_share_group(cluster, group)
@@ -264,8 +264,8 @@ def _member_row(member: Any) -> dict[str, Any]:
 
 
 def _lag_rows(cluster: Cluster, group: GroupDetail) -> list[dict[str, Any]]:
-    from flowlog.client.group_offsets import group_lag, lag_row, lag_warnings
-    from flowlog.client.share_groups import share_lag_rows
+    from flowlog.client.lag.group_offsets import group_lag, lag_row, lag_warnings
+    from flowlog.client.lag.share_groups import share_lag_rows
 
     now_ms = SystemClock().now_ms()
     if group.type == "share":

@@ -125,7 +125,7 @@ def _partition_row(partition: Any) -> dict[str, Any]:
 def _tier_rows(cluster: Any, topic: str, partitions: Any) -> list[dict[str, Any]]:
     from msgspec.structs import asdict
 
-    from flowlog.client.log_dirs import topic_tiers
+    from flowlog.client.admin.log_dirs import topic_tiers
 
     leaders = {partition.number: partition.leader for partition in partitions if partition.range}
     return [asdict(tiers) for tiers in topic_tiers(cluster.wire, topic, leaders).values()]
@@ -154,7 +154,7 @@ def setting_row(setting: Any) -> dict[str, Any]:
 
 def _reader_rows(cluster: Any, topic: str) -> list[dict[str, Any]] | None:
     from flowlog.client.errors import NO_COORDINATOR, ClientError
-    from flowlog.client.group_offsets import topic_readers
+    from flowlog.client.lag.group_offsets import topic_readers
 
     try:
         readers = topic_readers(cluster, topic)
@@ -368,7 +368,7 @@ def trim_command(topic: str, position: str, numbers: tuple[int, ...], execute: b
     """Drop a topic's records before a position; shows the plan unless --execute is given."""
     from flowlog.base.clock import SystemClock
     from flowlog.client.offsets import offset_ranges, partitions_of
-    from flowlog.client.positions import parse_position, resolve
+    from flowlog.client.reading.positions import parse_position, resolve
     from flowlog.client.topics import delete_records
 
     chosen = options.current()

@@ -11,12 +11,12 @@ from .text import plural
 
 if TYPE_CHECKING:
     from flowlog.client.cluster import Cluster
-    from flowlog.client.positions import Position
+    from flowlog.client.reading.positions import Position
 
 
 def position_in_words(position: Position, *, now_ms: int, shift_from: str = "the end") -> str:
     """A position for people: `offset 5`, `the end`, or a time in UTC."""
-    from flowlog.client.positions import Anchor
+    from flowlog.client.reading.positions import Anchor
 
     match position.anchor:
         case Anchor.TIME:

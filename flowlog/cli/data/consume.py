@@ -24,7 +24,7 @@ from .record_formats import RecordDecoder, decoding_options
 
 if TYPE_CHECKING:
     from flowlog.client.offsets import OffsetRange, Partition
-    from flowlog.client.positions import Position
+    from flowlog.client.reading.positions import Position
     from flowlog.client.records import ReceivedRecord
     from flowlog.registry.display import Encoding
 
@@ -124,8 +124,8 @@ def command(
     Ctrl-C or SIGTERM stops it and prints the record count and rate.
     """
     from flowlog.client.cluster_logs import ClusterLogs
-    from flowlog.client.consuming import GroupConsumer
     from flowlog.client.offsets import partitions_of
+    from flowlog.client.reading.consuming import GroupConsumer
 
     from .consume_loops import Tail, TopicChecks
 
@@ -198,7 +198,7 @@ def ranges_to_read(
     """The offsets to read in each partition that has any. Without `stop`, a range has no end."""
     from flowlog.client.bounded import NO_END
     from flowlog.client.offsets import OffsetRange, last_stable_offsets
-    from flowlog.client.positions import Anchor, resolve
+    from flowlog.client.reading.positions import Anchor, resolve
 
     first = _position(start)
     if (start, stop, uncommitted) == ("end", None, False):  # Open transactions are still to come.
@@ -256,7 +256,7 @@ def warn_of_open_transactions(readable: dict[Partition, int], ends: dict[Partiti
 
 def _position(text: str) -> Position:
     from flowlog.base.clock import SystemClock
-    from flowlog.client.positions import parse_position
+    from flowlog.client.reading.positions import parse_position
 
     return parse_position(text, now_ms=SystemClock().now_ms())
 

@@ -14,11 +14,11 @@ from flowlog.cli.common.record_text import RecordPrinter
 from flowlog.cli.common.text import short_size
 from flowlog.client.bounded import NO_END, RECORDS_DELETED, BoundedReader, LogAccess
 from flowlog.client.cluster import Cluster
-from flowlog.client.consuming import GroupConsumer
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError, is_transient
 from flowlog.client.offsets import OffsetRange, Partition, end_offsets
+from flowlog.client.reading.consuming import GroupConsumer
+from flowlog.client.reading.time_order import TimeOrder
 from flowlog.client.records import ReceivedRecord
-from flowlog.client.time_order import TimeOrder
 from flowlog.client.topics import TopicIdentity, describe_topics
 from flowlog.errors import FlowlogError
 

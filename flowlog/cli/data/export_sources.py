@@ -11,7 +11,7 @@ from flowlog.cli.common import options
 from flowlog.cli.common.export_rows import RECORD_COLUMNS, RecordRows, Row, entry_rows, free_name
 from flowlog.cli.common.text import plural
 from flowlog.client.offsets import partitions_of
-from flowlog.client.time_order import read_by_time
+from flowlog.client.reading.time_order import read_by_time
 from flowlog.frames.caveats import unfilled_caveat
 from flowlog.frames.formats import Format, Formats
 from flowlog.frames.json_values import from_json

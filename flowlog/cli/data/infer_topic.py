@@ -10,7 +10,7 @@ from flowlog.cli.common import options
 from flowlog.cli.common.text import plural
 from flowlog.client.cluster import Cluster
 from flowlog.client.offsets import OffsetRange, partitions_of
-from flowlog.client.time_order import read_by_time
+from flowlog.client.reading.time_order import read_by_time
 from flowlog.errors import FlowlogError
 from flowlog.frames.formats import DELETED, Formats, Reading, is_outage
 from flowlog.frames.published import PublishedTypes

@@ -34,8 +34,8 @@ from flowlog.base.logs import configure_logging
 from flowlog.base.ports import is_loopback
 from flowlog.broker.durations import BOUNDS_S
 from flowlog.broker.metrics import catalogue, channel
+from flowlog.client.access.logins import ClusterLogins
 from flowlog.client.cluster import Cluster
-from flowlog.client.logins import ClusterLogins
 from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import FILE_NAME, PROFILE_VARIABLE

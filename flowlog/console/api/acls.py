@@ -20,7 +20,7 @@ from flowlog.acls import (
     title,
 )
 from flowlog.base.text_values import plural
-from flowlog.client.acl_requests import (
+from flowlog.client.access.acl_requests import (
     Resources,
     access_notes,
     acl_row,

@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Literal, TypeVar
 
-from flowlog.client.cluster_admin import Broker, QuorumState
+from flowlog.client.admin.cluster_admin import Broker, QuorumState
+from flowlog.client.admin.log_dirs import LogDir, describe_log_dirs
 from flowlog.client.configs import ResourceKind, describe_settings
-from flowlog.client.log_dirs import LogDir, describe_log_dirs
 from flowlog.errors import FlowlogError
 
 from ..context import Context

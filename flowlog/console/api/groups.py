@@ -9,10 +9,10 @@ from msgspec import Struct
 
 from flowlog.base.clock import SystemClock
 from flowlog.client.errors import GROUP_NOT_EMPTY, GROUP_NOT_FOUND, NOT_ALLOWED, ClientError
-from flowlog.client.group_offsets import OffsetMove
 from flowlog.client.groups import GroupDetail, GroupSummary, describe_group
+from flowlog.client.lag.group_offsets import OffsetMove
 from flowlog.client.offsets import Partition
-from flowlog.client.positions import parse_position
+from flowlog.client.reading.positions import parse_position
 from flowlog.streams.control.commands import group_reset
 from flowlog.streams.transports.direct.transport import admin_of
 

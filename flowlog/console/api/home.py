@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, Literal, NamedTuple
 
 from flowlog.base.text_values import plural
-from flowlog.client.cluster_admin import Problem
+from flowlog.client.admin.cluster_admin import Problem
 from flowlog.streams.activity.report import STUCK
 from flowlog.streams.activity.summary import AppActivity
 from flowlog.streams.losses import MEANINGS

@@ -10,8 +10,8 @@ from msgspec import Meta
 
 from flowlog.acls import Operation, Resource
 from flowlog.base.text_values import plural
+from flowlog.client.access.people import NeededRight
 from flowlog.client.offsets import Partition, offset_ranges
-from flowlog.client.people import NeededRight
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.report import Graph
 from flowlog.streams.activity.rights import grant_dlq_command

@@ -24,8 +24,8 @@ from flowlog.client.offsets import (
     last_stable_offsets,
     start_offsets,
 )
-from flowlog.client.positions import parse_position, resolve
 from flowlog.client.producing import Delivery, RecordWriter
+from flowlog.client.reading.positions import parse_position, resolve
 from flowlog.client.records import OutgoingRecord
 from flowlog.client.topics import describe_topic
 from flowlog.errors import ConfigError, FlowlogError

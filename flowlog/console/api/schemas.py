@@ -8,7 +8,7 @@ from typing import Annotated, Any
 from msgspec import Meta, structs
 
 from flowlog.acls import Operation
-from flowlog.client.people import DeniedError
+from flowlog.client.access.people import DeniedError
 from flowlog.errors import FlowlogError
 from flowlog.registry.browsing import LATEST, open_subjects
 from flowlog.registry.errors import Refusal, RefusedError

@@ -7,10 +7,10 @@ from contextlib import closing
 from typing import Any
 
 from flowlog.base.clock import SystemClock
-from flowlog.client import share_groups as admin
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import GROUP_NOT_EMPTY, GROUP_NOT_FOUND, ClientError
 from flowlog.client.groups import GroupDetail, GroupSummary, delete_group
+from flowlog.client.lag import share_groups as admin
 from flowlog.errors import FlowlogError
 
 from ..catalog import CatalogCache

@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 
 from msgspec import structs
 
-from flowlog.client.people import NeededRight
+from flowlog.client.access.people import NeededRight
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.rights import events_right, secrets_right, table_right
 from flowlog.streams.activity.summary import AppActivity

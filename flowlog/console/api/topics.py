@@ -12,10 +12,10 @@ from msgspec import Meta
 
 from flowlog.base.text_values import plural
 from flowlog.client import topics as admin
-from flowlog.client.cluster_admin import PartitionState
+from flowlog.client.admin.cluster_admin import PartitionState
+from flowlog.client.admin.log_dirs import describe_log_dirs, topic_tiers
 from flowlog.client.configs import ResourceKind, alter_settings, describe_settings
 from flowlog.client.direct.rows import grouped
-from flowlog.client.log_dirs import describe_log_dirs, topic_tiers
 from flowlog.client.offsets import Partition, last_stable_offsets, offset_ranges
 from flowlog.client.settings import parse_property
 from flowlog.errors import ConfigError, FlowlogError

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from flowlog.client.users import UserAdmin
+from flowlog.client.admin.users import UserAdmin
 
 from ..context import Context
 from ..endpoints import Change, Count, Limit, Name, paged

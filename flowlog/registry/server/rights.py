@@ -9,7 +9,7 @@ import re
 from collections.abc import Collection
 
 from flowlog.acls import Operation, Resource
-from flowlog.client.people import UNRESTRICTED, Actor, NeededRight
+from flowlog.client.access.people import UNRESTRICTED, Actor, NeededRight
 from flowlog.registry.schemas import Resolved
 
 from .state import State

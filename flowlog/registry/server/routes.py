@@ -20,7 +20,7 @@ from starlette.types import Receive, Scope, Send
 from flowlog.acls import Operation
 from flowlog.base.extras import MissingExtraError
 from flowlog.base.logs import RARELY
-from flowlog.client.people import DeniedError, NeededRight
+from flowlog.client.access.people import DeniedError, NeededRight
 from flowlog.errors import FlowlogError
 from flowlog.registry.client import MEDIA_TYPE
 from flowlog.registry.errors import InvalidSchemaError, Refusal, RefusedError

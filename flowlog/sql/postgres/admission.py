@@ -11,8 +11,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from flowlog.client.access.logins import (
+    SECRET_MAX,
+    ClusterLogins,
+    PersonalSecret,
+    TooManyTriesError,
+)
 from flowlog.client.errors import AUTH_FAILED, ClientError
-from flowlog.client.logins import SECRET_MAX, ClusterLogins, PersonalSecret, TooManyTriesError
 from flowlog.client.settings import ClientSettings
 from flowlog.errors import ConfigError
 from flowlog.security.failed_tries import FailedTries

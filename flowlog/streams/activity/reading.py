@@ -12,9 +12,9 @@ from typing import Final
 
 import msgspec
 
+from flowlog.client.access.people import UNRESTRICTED, Actor
 from flowlog.client.errors import ClientError
 from flowlog.client.groups import GroupMember
-from flowlog.client.people import UNRESTRICTED, Actor
 from flowlog.config.sections import HttpSettings
 from flowlog.streams.ports import Admin
 from flowlog.streams.stored.positions import TaskPosition

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from msgspec import structs
 
 from flowlog.acls import Operation, Resource
-from flowlog.client.people import Actor, NeededRight
+from flowlog.client.access.people import Actor, NeededRight
 from flowlog.client.permissions import ANY_USER
 from flowlog.streams.topology.graph.names import changelog_topic, dlq_topic, name_and_version
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from flowlog.base.logs import RARELY
 from flowlog.client.offsets import Partition
-from flowlog.client.picking import RecordPicker
+from flowlog.client.reading.picking import RecordPicker
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.control.logs.event_secrets import READ_WAIT_S, EventSecrets
 from flowlog.streams.errors import OutcomeUnknown, StateError

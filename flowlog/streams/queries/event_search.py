@@ -11,7 +11,7 @@ from typing import Any
 
 from flowlog.client.bounded import LogAccess
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.client.picking import RecordPicker
+from flowlog.client.reading.picking import RecordPicker
 from flowlog.streams.operators.event_sourcing.sealed_events import era_in
 
 from .event_index import EventPlaces, LastEvent, first_place

@@ -8,8 +8,8 @@ import pytest
 from flowlog.broker.cluster.image_follower import ImageFollower
 from flowlog.broker.controller.snapshot import Snapshot, SnapshotId, image_records
 from flowlog.broker.security.scram_users import credential_of_password
+from flowlog.client.admin.users import UserAdmin
 from flowlog.client.settings import ClientSettings
-from flowlog.client.users import UserAdmin
 from flowlog.security.scram import SCRAMS
 from flowlog.wire import messages
 from tests.broker.security.raw import connect, expect_closed, log_in, metadata

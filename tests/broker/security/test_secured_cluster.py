@@ -11,7 +11,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from flowlog.acls import Operation, Resource
 from flowlog.base.ports import free_ports
 from flowlog.client.acls import AclAdmin
-from flowlog.client.cluster_admin import ClusterAdmin
+from flowlog.client.admin.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.streams.control.resources.app_acls import app_acls
 from flowlog.testing.broker_process import BrokerProcess

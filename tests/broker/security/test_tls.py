@@ -25,8 +25,8 @@ from flowlog.acls import Operation, Pattern, Permission, Resource
 from flowlog.broker.controller.records import AccessControlEntryRecord
 from flowlog.broker.embedded import Broker
 from flowlog.broker.security.principal_rules import PrincipalRules
+from flowlog.client.admin.users import UserAdmin
 from flowlog.client.settings import ClientSettings
-from flowlog.client.users import UserAdmin
 from flowlog.errors import ConfigError
 from flowlog.security import expiry_metrics, tls
 from flowlog.security.authority import Authority

@@ -20,9 +20,9 @@ from flowlog.broker.embedded import Broker
 from flowlog.broker.security import bearer_tokens
 from flowlog.broker.security.bearer_tokens import TokenCheck
 from flowlog.broker.security.mechanisms import RefusedError
+from flowlog.client.admin.users import UserAdmin
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
-from flowlog.client.users import UserAdmin
 from flowlog.errors import ConfigError
 from flowlog.security.stores import Store
 from flowlog.security.tls import Tls, TlsSettings

@@ -18,9 +18,9 @@ from flowlog.broker.config.broker_config import BrokerConfig
 from flowlog.broker.config.security_keys import INITIAL_USERS
 from flowlog.broker.embedded import Broker
 from flowlog.broker.security.scram_users import read_initial_users
+from flowlog.client.admin.users import UserAdmin
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
-from flowlog.client.users import UserAdmin
 from flowlog.errors import ConfigError
 from tests.waiting import stretched
 

@@ -3,8 +3,8 @@
 from contextlib import closing
 
 import flowlog as fl
-from flowlog.client.cluster_admin import ClusterAdmin
-from flowlog.client.log_dirs import broker_tiers
+from flowlog.client.admin.cluster_admin import ClusterAdmin
+from flowlog.client.admin.log_dirs import broker_tiers
 from flowlog.client.settings import ClientSettings
 from flowlog.client.wire_client import WireClient
 from tests.backup.site import FEW_SHARDS

@@ -22,7 +22,7 @@ from typing import Final
 import confluent_kafka as ck
 
 from flowlog.broker.storage.directory_files import START_ANEW
-from flowlog.client.cluster_admin import ClusterAdmin
+from flowlog.client.admin.cluster_admin import ClusterAdmin
 from flowlog.errors import FlowlogError
 from flowlog.testing.broker_process import BrokerProcess
 from tests.conformance.connection import RawConnection

@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
-from flowlog.client.cluster_admin import ClusterAdmin, PartitionState
+from flowlog.client.admin.cluster_admin import ClusterAdmin, PartitionState
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings
 from flowlog.records.builder import build_batch

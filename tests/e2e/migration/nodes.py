@@ -16,7 +16,7 @@ from uuid import uuid4
 
 from flowlog.base.ports import free_ports
 from flowlog.broker.storage.files.text_formats import encode_topic_id
-from flowlog.client.cluster_admin import ClusterAdmin
+from flowlog.client.admin.cluster_admin import ClusterAdmin
 from flowlog.client.settings import ClientSettings
 from flowlog.testing.broker_process import BrokerProcess
 from flowlog.testing.cluster_process import REPLICATED, ClusterProcess

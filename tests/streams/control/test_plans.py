@@ -9,9 +9,9 @@ import pytest
 
 import flowlog as fl
 from flowlog.client.errors import ClientError
-from flowlog.client.group_offsets import OffsetMove
+from flowlog.client.lag.group_offsets import OffsetMove
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.client.positions import Anchor, Position
+from flowlog.client.reading.positions import Anchor, Position
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.connectors.protocols import SinkInfo
 from flowlog.streams.control.commands import group_reset, reset, reset_sinks

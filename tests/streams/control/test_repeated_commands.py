@@ -6,7 +6,7 @@ import pytest
 
 import flowlog as fl
 from flowlog.client.offsets import Partition
-from flowlog.client.positions import Anchor, Position
+from flowlog.client.reading.positions import Anchor, Position
 from flowlog.streams.control.commands import reset
 from flowlog.streams.control.resources import letters
 from flowlog.streams.errors import StateError

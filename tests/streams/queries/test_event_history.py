@@ -10,8 +10,8 @@ from uuid import uuid4
 import pytest
 
 from flowlog.cli.main import main
-from flowlog.client import picking
 from flowlog.client.offsets import Partition
+from flowlog.client.reading import picking
 from flowlog.client.resolving import resolve_settings
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.queries import event_history, event_index

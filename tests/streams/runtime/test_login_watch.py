@@ -10,9 +10,9 @@ from types import SimpleNamespace
 import pytest
 
 import flowlog as fl
+from flowlog.client.admin.users import UserAdmin
 from flowlog.client.errors import ClientError
 from flowlog.client.settings import ClientSettings, parse_bootstrap
-from flowlog.client.users import UserAdmin
 from flowlog.streams.runtime.worker import Worker
 from flowlog.streams.transports.kafka import login_watch
 from flowlog.testing.broker_process import BrokerProcess

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 import flowlog as fl
-from flowlog.client.positions import parse_position
+from flowlog.client.reading.positions import parse_position
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.commands.forget.forget import survey_forget
 from flowlog.streams.control.commands.forget.forget_plan import plan_forget

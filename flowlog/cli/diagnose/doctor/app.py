@@ -14,7 +14,7 @@ from flowlog.cli.apps.top import connector_rows
 from flowlog.cli.common.output import Row
 from flowlog.cli.common.text import plural, short_duration, short_time
 from flowlog.client.cluster import Cluster
-from flowlog.client.group_offsets import deleted_notes
+from flowlog.client.lag.group_offsets import deleted_notes
 from flowlog.streams.activity.inactive_versions import InactiveVersion, read_inactive
 from flowlog.streams.activity.reading import read_app
 from flowlog.streams.activity.report import STUCK

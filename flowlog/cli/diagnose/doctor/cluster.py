@@ -11,9 +11,9 @@ from typing import Final
 from flowlog.base.clock import SystemClock
 from flowlog.cli.cluster.txn import MAX_TIMEOUT_S
 from flowlog.cli.common.text import plural, short_duration
-from flowlog.client.broker_versions import NOT_REPORTED, broker_versions
+from flowlog.client.admin.broker_versions import NOT_REPORTED, broker_versions
+from flowlog.client.admin.cluster_admin import Broker, ClusterAdmin, Problem
 from flowlog.client.cluster import Cluster
-from flowlog.client.cluster_admin import Broker, ClusterAdmin, Problem
 from flowlog.client.configs import ResourceKind, describe_settings
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.settings import Address

@@ -22,7 +22,7 @@ from flowlog.broker.storage.inspect.findings import TopicFacts
 from flowlog.broker.storage.lenient_scan import ScannedBatch, scan, whole_batch
 from flowlog.cli.common.record_text import json_bytes
 from flowlog.cli.common.text import printable
-from flowlog.client.positions import format_time
+from flowlog.client.reading.positions import format_time
 from flowlog.errors import FlowlogError
 from flowlog.records.batch import RecordBatchView, add_to_sequence
 from flowlog.records.markers import KEY, VALUE, ControlType

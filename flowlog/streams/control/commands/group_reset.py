@@ -7,10 +7,10 @@ from collections.abc import Collection, Iterable, Sequence
 from flowlog.base.text_values import plural
 from flowlog.client.cluster import Cluster
 from flowlog.client.errors import ClientError
-from flowlog.client.group_offsets import OffsetMove, execute_reset, plan_reset
 from flowlog.client.groups import describe_group
+from flowlog.client.lag.group_offsets import OffsetMove, execute_reset, plan_reset
 from flowlog.client.offsets import Partition, start_offsets
-from flowlog.client.positions import Position
+from flowlog.client.reading.positions import Position
 from flowlog.client.topics import ids_differ
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.creating import ids_of

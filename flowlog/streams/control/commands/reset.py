@@ -15,7 +15,7 @@ from flowlog.base.text_values import plural
 from flowlog.client.errors import ClientError
 from flowlog.client.groups import GroupMember
 from flowlog.client.offsets import OffsetRange, Partition
-from flowlog.client.positions import Anchor, Position
+from flowlog.client.reading.positions import Anchor, Position
 from flowlog.errors import FlowlogError
 from flowlog.streams.control.checks.state_changes import event_problems
 from flowlog.streams.control.logs.app_logs import VersionLog, read_definitions

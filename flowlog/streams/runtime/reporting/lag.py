@@ -12,7 +12,7 @@ from typing import Final
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from flowlog.client.group_offsets import PartitionLag
+from flowlog.client.lag.group_offsets import PartitionLag
 from flowlog.errors import FlowlogError
 
 log: Final = logging.getLogger("flowlog.streams.http")

@@ -75,8 +75,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from flowlog.acls import Operation, Resource
+from flowlog.client.access.people import NeededRight
 from flowlog.client.errors import ClientError
-from flowlog.client.people import NeededRight
 from flowlog.streams.activity import report
 from flowlog.streams.queries.remote import PATH, RoutedTables
 from flowlog.streams.runtime.connectors.endpoint import Endpoint

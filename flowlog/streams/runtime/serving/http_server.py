@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol
 
-from flowlog.client.logins import ClusterLogins
+from flowlog.client.access.logins import ClusterLogins
 from flowlog.client.settings import Address, ClientSettings
 from flowlog.web.server import ANY_ADDRESS, WebServer
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.group_offsets import PartitionLag, group_lag
+from flowlog.client.lag.group_offsets import PartitionLag, group_lag
 from flowlog.config.sections import HttpSettings
 from flowlog.streams.activity.report import WorkerReport
 from flowlog.streams.ports import Admin

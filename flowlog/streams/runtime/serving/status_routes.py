@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from flowlog.client.people import NeededRight
+from flowlog.client.access.people import NeededRight
 from flowlog.streams.activity.rights import (
     app_right,
     report_for,

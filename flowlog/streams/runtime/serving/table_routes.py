@@ -12,8 +12,8 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
+from flowlog.client.access.people import NeededRight
 from flowlog.client.errors import ClientError
-from flowlog.client.people import NeededRight
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.rights import (
     events_right,

@@ -88,18 +88,20 @@ class KafkaAdmin(ClusterLogs, Admin):
         return offsets.offsets_for_time(self._cluster, parts, time_ms)
 
     def is_compacted(self, part: Partition, start_offset: int, end_offset: int) -> bool:
-        from flowlog.client.compaction import is_compacted  # The protocol takes long to import.
+        # The protocol takes long to import.
+        from flowlog.client.reading.compaction import is_compacted
 
         return is_compacted(self._cluster, part, start_offset, end_offset)
 
     def writers(self, topic: str) -> set[str]:
-        from flowlog.client.topic_writers import transactional_ids  # It takes long to import.
+        # The protocol takes long to import.
+        from flowlog.client.reading.topic_writers import transactional_ids
 
         ranges = self.offset_ranges(self.partitions([topic]))
         return set(map(owner_of, transactional_ids(self._cluster, ranges)))
 
     def waited_s(self, part: Partition, offset: int) -> float | None:
-        from flowlog.client.unread import unread_records  # The protocol takes long to import.
+        from flowlog.client.lag.unread import unread_records  # The protocol takes long to import.
 
         now_ms = self.clock.now_ms()
         unread = unread_records(self._cluster, [(part, offset)], now_ms=now_ms, read_timeout_s=1.0)

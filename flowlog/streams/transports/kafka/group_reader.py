@@ -16,9 +16,9 @@ from math import inf
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster, check_bootstrap
-from flowlog.client.consuming import ConsumerLog
 from flowlog.client.errors import NOT_ALLOWED, client_error, code_of, reading_error
 from flowlog.client.fallback.watched_consumer import WatchedConsumer
+from flowlog.client.reading.consuming import ConsumerLog
 from flowlog.client.settings import new_client
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import (

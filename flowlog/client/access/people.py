@@ -17,14 +17,13 @@ from typing import Any, Final
 from kio.schema.errors import ErrorCode
 
 from flowlog.acls import CLUSTER_NAME, Operation, Resource, title
+from flowlog.client.direct.brokers import ANY, GROUP, CoordinatorOf
+from flowlog.client.errors import AUTH_FAILED, CANNOT_CONNECT, NOT_ALLOWED, ClientError
+from flowlog.client.permissions import Permission, for_user
+from flowlog.client.pin import ClusterPin
+from flowlog.client.settings import ClientSettings
+from flowlog.client.wire_client import WireClient
 from flowlog.wire import messages
-
-from .direct.brokers import ANY, GROUP, CoordinatorOf
-from .errors import AUTH_FAILED, CANNOT_CONNECT, NOT_ALLOWED, ClientError
-from .permissions import Permission, for_user
-from .pin import ClusterPin
-from .settings import ClientSettings
-from .wire_client import WireClient
 
 RECHECK_S: Final = 5.0
 """How long a login and its rights are trusted."""

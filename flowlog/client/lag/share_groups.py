@@ -6,15 +6,15 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
+from flowlog.client.cluster import Cluster
+from flowlog.client.direct.rows import checking
+from flowlog.client.errors import UNSUPPORTED
+from flowlog.client.groups import GroupDetail, GroupSummary, ask_group, group_detail
+from flowlog.client.offsets import Partition
+from flowlog.client.wire_client import without_errors
 from flowlog.wire import messages
 
-from .cluster import Cluster
-from .direct.rows import checking
-from .errors import UNSUPPORTED
 from .group_offsets import PartitionLag, lag_row, lag_warnings, partition_lags
-from .groups import GroupDetail, GroupSummary, ask_group, group_detail
-from .offsets import Partition
-from .wire_client import without_errors
 
 SHARE: Final = "share"
 

@@ -18,14 +18,14 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from flowlog.base.ports import is_loopback
+from flowlog.client.errors import AUTH_FAILED, ClientError
+from flowlog.client.settings import ClientSettings
+from flowlog.client.tokens import FixedToken, claims_of
 from flowlog.errors import ConfigError
 from flowlog.security.failed_tries import FailedTries
 from flowlog.security.sasl import OAUTHBEARER, PLAIN
 
-from .errors import AUTH_FAILED, ClientError
 from .people import NAME_MAX, RECHECK_S, Person
-from .settings import ClientSettings
-from .tokens import FixedToken, claims_of
 
 PEOPLE_MAX: Final = 256
 IDLE_S: Final = 600.0

@@ -24,7 +24,7 @@ from flowlog.acls import (
 from flowlog.errors import ConfigError
 
 if TYPE_CHECKING:
-    from .acls import AuthorizerSettings
+    from flowlog.client.acls import AuthorizerSettings
 
 Resources = Sequence[tuple[Resource, str]]
 

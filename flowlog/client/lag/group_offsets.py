@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from flowlog.base.clock import SystemClock
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import ClientError
+from flowlog.client.groups import alter_offsets, committed_offsets, describe_group, list_groups
+from flowlog.client.offsets import Partition, offset_ranges, partitions_of
+from flowlog.client.reading.positions import Position, resolve
 
-from .cluster import Cluster
-from .errors import ClientError
-from .groups import alter_offsets, committed_offsets, describe_group, list_groups
-from .offsets import Partition, offset_ranges, partitions_of
-from .positions import Position, resolve
 from .unread import first_unread, unread_records
 
 

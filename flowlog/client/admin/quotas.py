@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from flowlog.client.permissions import Permission
 from flowlog.wire import messages
 
 from .cluster_admin import ClusterAdmin
-from .permissions import Permission
 
 VERSIONS: Final = (0, 1)
 

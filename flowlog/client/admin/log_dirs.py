@@ -8,16 +8,15 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from flowlog.client.errors import ClientError, refusal
+from flowlog.client.offsets import Partition
+from flowlog.client.permissions import Permission
+from flowlog.client.settings import Address
+from flowlog.client.wire_client import WireClient
 from flowlog.wire import messages
 from flowlog.wire.set_aside import decode_set_aside
 from flowlog.wire.stalled import StalledReplica
 from flowlog.wire.tiers import BrokerTiers, PartitionTiers
-
-from .errors import ClientError, refusal
-from .offsets import Partition
-from .permissions import Permission
-from .settings import Address
-from .wire_client import WireClient
 
 
 class LogDir(NamedTuple):

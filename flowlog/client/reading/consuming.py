@@ -9,12 +9,12 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from .cluster import Cluster
-from .errors import is_transient, reading_error
-from .fallback.partition_reader import EmptyBatches
-from .offsets import Partition
-from .records import ReceivedRecord
-from .settings import librdkafka_log, new_client
+from flowlog.client.cluster import Cluster
+from flowlog.client.errors import is_transient, reading_error
+from flowlog.client.fallback.partition_reader import EmptyBatches
+from flowlog.client.offsets import Partition
+from flowlog.client.records import ReceivedRecord
+from flowlog.client.settings import librdkafka_log, new_client
 
 _BATCH: Final = 500
 _COMMITTED_WAIT_S: Final = 1.0

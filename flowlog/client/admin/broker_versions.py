@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from flowlog.client.settings import Address
+from flowlog.client.wire_client import WireClient
 from flowlog.errors import FlowlogError
 from flowlog.wire import messages
-
-from .settings import Address
-from .wire_client import WireClient
 
 NOT_REPORTED: Final = "not reported"
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from .bounded import POLL_S, RECORDS_DELETED, BoundedReader, LogAccess
-from .errors import ClientError
-from .offsets import OffsetRange, Partition
+from flowlog.client.bounded import POLL_S, RECORDS_DELETED, BoundedReader, LogAccess
+from flowlog.client.errors import ClientError
+from flowlog.client.offsets import OffsetRange, Partition
 
 GAP_RECORDS: Final = 1_000
 """To read through so many records costs about as much as to seek."""

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from .cluster import Cluster
+from flowlog.client.cluster import Cluster
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.transactions import Filters, TransactionAdmin
+
 from .compaction import fetch_batches
-from .offsets import OffsetRange, Partition
-from .transactions import Filters, TransactionAdmin
 
 
 def transactional_ids(cluster: Cluster, ranges: Mapping[Partition, OffsetRange]) -> set[str]:

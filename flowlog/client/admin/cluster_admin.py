@@ -12,24 +12,18 @@ from uuid import UUID
 
 from kio.schema.errors import ErrorCode
 
+from flowlog.client.configs import Changes, ResourceKind, alter_request
+from flowlog.client.direct.brokers import ANY
+from flowlog.client.direct.rows import checking, grouped, topic_rows
+from flowlog.client.errors import TIMED_OUT, ClientError, UnreachableError, is_transient, refusal
+from flowlog.client.mismatch import probe
+from flowlog.client.permissions import Permission
+from flowlog.client.settings import Address, ClientSettings
+from flowlog.client.wire_client import WireClient
 from flowlog.wire import messages
 
-from .configs import Changes, ResourceKind, alter_request
-from .direct.brokers import ANY
-from .direct.rows import checking, grouped, topic_rows
-from .errors import (
-    TIMED_OUT,
-    ClientError,
-    UnreachableError,
-    is_transient,
-    refusal,
-)
 from .log_dirs import broker_tiers, describe_log_dirs, stalled_replicas
-from .mismatch import probe
-from .permissions import Permission
 from .placement import Replicas, TopicPartition
-from .settings import Address, ClientSettings
-from .wire_client import WireClient
 
 VOTE: Final = 52
 ALL_BROKERS: Final = (ResourceKind.BROKER, "")

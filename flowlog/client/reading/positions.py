@@ -14,10 +14,9 @@ from typing import Final
 from flowlog.base.text_values import format_time as format_time
 from flowlog.base.text_values import parse_duration as parse_duration
 from flowlog.base.text_values import parse_time as parse_time
+from flowlog.client.cluster import Cluster
+from flowlog.client.offsets import OffsetRange, Partition, offset_ranges, offsets_for_time
 from flowlog.errors import ConfigError
-
-from .cluster import Cluster
-from .offsets import OffsetRange, Partition, offset_ranges, offsets_for_time
 
 _FORMS: Final = (
     "start, end, an offset, -100, or @TIME as in @2026-11-22T12:00, @-1h, @1763812800000"

@@ -13,16 +13,15 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from flowlog.client.bounded import BoundedReader, skip_deleted
+from flowlog.client.cluster import Cluster
+from flowlog.client.cluster_logs import ClusterLogs
+from flowlog.client.configs import settings_of
+from flowlog.client.errors import ClientError
+from flowlog.client.offsets import OffsetRange, Partition, offset_ranges
+from flowlog.client.records import ReceivedRecord
 from flowlog.errors import ConfigError
 from flowlog.wire import unread
-
-from .bounded import BoundedReader, skip_deleted
-from .cluster import Cluster
-from .cluster_logs import ClusterLogs
-from .configs import settings_of
-from .errors import ClientError
-from .offsets import OffsetRange, Partition, offset_ranges
-from .records import ReceivedRecord
 
 Position = tuple[Partition, int]
 """A partition, and the first offset that was not read."""

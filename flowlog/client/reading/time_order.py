@@ -12,10 +12,10 @@ from contextlib import closing
 from itertools import accumulate
 from typing import Any, Final
 
-from .bounded import BoundedReader, LogAccess
-from .offsets import OffsetRange, Partition
-from .polling import Polled
-from .records import parts_of
+from flowlog.client.bounded import BoundedReader, LogAccess
+from flowlog.client.offsets import OffsetRange, Partition
+from flowlog.client.polling import Polled
+from flowlog.client.records import parts_of
 
 BUDGET_BYTES: Final = 64 << 20
 BATCH_BYTES: Final = 4 << 20

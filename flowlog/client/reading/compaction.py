@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from flowlog.client.cluster import Cluster
+from flowlog.client.direct.brokers import LeaderOf
+from flowlog.client.offsets import Partition
 from flowlog.records.batch import RecordBatchView, iter_batches
 from flowlog.wire import messages
-
-from .cluster import Cluster
-from .direct.brokers import LeaderOf
-from .offsets import Partition
 
 BY_NAME: Final = (4, 12)
 """The versions of Fetch that name their topics."""

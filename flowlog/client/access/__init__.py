@@ -1,0 +1,1 @@
+"""People's logins and rights, as the cluster decides them."""

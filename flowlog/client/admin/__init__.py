@@ -1,0 +1,1 @@
+"""Administers a cluster: its brokers, disks, replicas, users and quotas."""

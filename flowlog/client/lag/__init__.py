@@ -1,0 +1,1 @@
+"""Where consumer groups and share groups are, and how far they are behind."""
