@@ -44,7 +44,9 @@ def forget_command(
     require_code(app)
     if len(keys) > 1:  # Otherwise only the last one would be erased.
         raise ConfigError("--key is given more than once", hint="run the command for each key")
-    loaded, chosen, [key] = load_app_with_login(app), options.current(), keys
+    [key] = keys
+    loaded = load_app_with_login(app)
+    chosen = options.current()
     topology = loaded.topology()
     plan = plan_forget(topology, key, lambda node: key_from_text(node.state_key_serde, key), tables)
     admin = admin_of(chosen.cluster())
@@ -52,7 +54,7 @@ def forget_command(
         command = prepare_forget(admin, topology, plan, _leave_to_next_run, lambda text: None)
     else:
         command = prepare_forget(admin, topology, plan, time.sleep, chosen.note)
-    rows = [one._asdict() for one in command.plan.steps]
+    rows = [step._asdict() for step in command.plan.steps]
     emit(chosen, [Column(name) for name in ForgetStep._fields], rows)
     if not tables and len(plan.request.tables) > 1:
         chosen.note(f"if {key!r} means something else in one of these tables, choose with --table")
@@ -64,7 +66,7 @@ def forget_command(
 
 
 def _leave_to_next_run(duration_s: float) -> None:
-    """The `Pause` where no worker will come."""
+    """A `Pause` for a folder without a worker: say that the request is stored, and exit."""
     chosen = options.current()
     command = chosen.completed("flowlog run APP")
     chosen.note(f"the request is stored; the key stays until the next run erases it: {command}")

@@ -108,7 +108,8 @@ def command(
                 spool = ColumnSpool(stack.enter_context(_file_beside(path)), source.own_columns)
                 for rows in source.rows():
                     spool.add(rows)
-                spool.names |= dict.fromkeys([] if source.count else source.declared_columns())
+                if not source.count:
+                    spool.names |= dict.fromkeys(source.declared_columns())
             elif is_rewritable(path):
                 source.write_parquet(out)
             else:
@@ -136,7 +137,7 @@ def _format_of(file: str) -> str:
 
 
 def _file_beside(path: Path | None) -> IO[bytes]:
-    """The system's folder for temporary files may be in memory."""
+    """A temporary file beside `path` if possible, as the system's folder may be in memory."""
     return tempfile.TemporaryFile(
         dir=path.parent if path and os.access(path.parent, os.W_OK) else None
     )
