@@ -32,6 +32,7 @@ __all__ = [
     "Registry",
     "Reject",
     "Resource",
+    "RetryLaterError",
     "RunSummary",
     "Serde",
     "State",
@@ -131,6 +132,7 @@ if TYPE_CHECKING:
     from flowlog.streams.errors import OutcomeUnknown as OutcomeUnknown
     from flowlog.streams.errors import ProcessingError as ProcessingError
     from flowlog.streams.errors import Reject as Reject
+    from flowlog.streams.errors import RetryLaterError as RetryLaterError
     from flowlog.streams.errors import StateError as StateError
     from flowlog.streams.errors import TopologyError as TopologyError
     from flowlog.streams.errors import VersionConflict as VersionConflict
@@ -193,6 +195,7 @@ _HOMES = {
     "Record": "streams.connection.records",
     "Registry": "registry.client",
     "Reject": "streams.errors",
+    "RetryLaterError": "streams.errors",
     "Resource": "streams.functions.context",
     "RunSummary": "running.summary",
     "Serde": "streams.serdes.serde",

@@ -172,3 +172,15 @@ class OutcomeUnknown(FlowlogError, TimeoutError):  # It says what the caller kno
             code="OUTCOME_UNKNOWN",
             hint="is a worker running? Send it again with the same id=, which decides nothing twice",
         )
+
+
+class RetryLaterError(Exception):
+    """A service has asked for a pause, or is away. Raise it in an async step, or in a connector.
+
+    The step starts no call in this worker for `after_s` seconds, and then calls the record again,
+    without using up an attempt. A connector is opened again after that time. A pause lasts an hour at most.
+    """
+
+    def __init__(self, message: str, *, after_s: float) -> None:
+        super().__init__(message)
+        self.after_s = after_s

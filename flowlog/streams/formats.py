@@ -24,7 +24,9 @@ LAYOUT_FORMAT: Final = 5
 """Of commits, while the app's stores may have packs of a join, sessions by their start, or panes."""
 BLOCK_FORMAT: Final = 6
 """Of commits, once repartition topics may have blocks, sorters may store packs, and long commits may be compressed."""
-NEWEST_FORMAT: Final = BLOCK_FORMAT
+CALLS_FORMAT: Final = 7
+"""Of commits, once they may pass records whose calls are open: an earlier release would never make those."""
+NEWEST_FORMAT: Final = CALLS_FORMAT
 """The highest that this release reads in a commit."""
 UNNUMBERED: Final = 2
 """The format of data that has no number."""

@@ -162,6 +162,9 @@ class GroupInput(Protocol):
     assignor: str
     next_member_id: str = ""
     """The id that it will join with, if that is known and only some partitions will move."""
+    may_revoke: Callable[[Collection[TopicPart]], bool] | None = None
+    """Asked at each poll before only some partitions are revoked, until it is true. The member reads on
+    meanwhile. librdkafka cannot wait like that, and does not ask."""
 
     @property
     def last_error_s(self) -> float:

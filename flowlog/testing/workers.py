@@ -427,7 +427,11 @@ class WorkerSimulation:
         if len(parts) < sum(len(self.cluster.topics[name]) for name in topics):
             return "a partition has no task"
         tasks = (task for session in sessions for task in session.tasks.running.values())
-        busy = (task for task in tasks if task.is_dirty or not task.inputs.is_idle)
+        busy = (
+            task
+            for task in tasks
+            if task.is_dirty or task.calls.has_records or not task.inputs.is_idle
+        )
         return next((f"task {task.id} has work" for task in busy), "")
 
     # Faults

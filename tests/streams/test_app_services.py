@@ -149,7 +149,11 @@ def test_mistakes_are_reported_when_the_step_is_declared(app, numbers):
         return sum(rows)
 
     for function, options, message in [
-        (stateful, {"retry": fl.retry(2)}, "has state, so it cannot have retry="),
+        (
+            stateful,
+            {"retry": fl.retry(2), "ordered": "none"},
+            "has state, so its calls are ordered by key",
+        ),
         (batched, {}, "has no batch="),
         (listed, {"batch": 2}, "gets an fl.Batch"),
         (texts, {"batch": 2}, "gets int"),

@@ -280,10 +280,10 @@ def undo_of_records(w: World) -> None:
         return n - 1
 
 
-@mistake("greet is an async def and has no state", "plain function")
-def state_of_an_async_function(w: World) -> None:
+@mistake("greet run beside its task, so it cannot have an fl.StateMap", "plain function")
+def state_map_of_an_async_function(w: World) -> None:
     @w.app.stream(w.names)
-    async def greet(name: str, seen: fl.State[int]) -> str:
+    async def greet(name: str, seen: fl.StateMap[str, int]) -> str:
         return name
 
 

@@ -26,6 +26,7 @@ SIMULATIONS = {
     "commands": ("tests.simulation.commands", 4),
     "workers": ("tests.streams.simulation", 20),
     "columns": ("tests.streams.simulation --declared", 20),
+    "calls": ("tests.streams.simulation --calls", 20),
     "lagging": ("tests.streams.simulation --lagging", 20),
     "lives": ("tests.streams.life", 8),
     "views": ("tests.views.against_duckdb", 20),

@@ -49,6 +49,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
+        independent: bool = False,
         retry: Retry | None = None,
         timeout: Duration | None = None,
         rate: str | None = None,
@@ -64,6 +65,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
+        independent: bool = False,
         retry: Retry | None = None,
         timeout: Duration | None = None,
         rate: str | None = None,
@@ -80,6 +82,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
+        independent: bool = False,
         retry: Retry | None = None,
         timeout: Duration | None = None,
         rate: str | None = None,
@@ -96,6 +99,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
+        independent: bool = False,
         retry: Retry | None = None,
         timeout: Duration | None = None,
         rate: str | None = None,
@@ -110,6 +114,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         on_error: OnError | None = None,
         concurrency: int | None = None,
         ordered: Order | None = None,
+        independent: bool = False,
         retry: Retry | None = None,
         timeout: Duration | None = None,
         rate: str | None = None,
@@ -138,7 +143,10 @@ class DeclaredApp(TableMethods, JoinMethods):
                 given, for a plain function 1. A plain function runs in threads if it has this
                 option, `retry`, `timeout`, `rate` or `batch`.
             ordered: which of its calls run one after the other: those of one "key" (the default),
-                those of one "partition", or "none". Results keep the order of their records.
+                those of one "partition", or "none". With state, it is always "key".
+            independent: nothing has to wait for the call of another key. Results leave as their calls
+                end, and other readers of the input go on. A batch takes records of all the worker's
+                partitions, and one that fails is called again in parts, to find the bad record.
             retry: `fl.retry(5, backoff="200ms")` calls it again before `on_error` applies.
             timeout: an attempt that takes longer fails with a `TimeoutError`.
             rate: the most attempts that the whole app makes, as "120/s", "500/m" or "10/5s".
@@ -151,6 +159,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         options = checked_options(
             concurrency=concurrency,
             ordered=ordered,
+            independent=independent,
             retry=retry,
             timeout=timeout,
             rate=rate,

@@ -193,6 +193,7 @@ class StreamDecorator(Generic[K, V]):
                 value_serde=result_serde(read),
                 on_error=self._on_error,
                 function=read,
+                options=self._options,
                 state_key_serde=parent.key_serde or STR,
                 state_serde=BYTES if read.state_type is UNSET else serde_for(read.state_type),
                 maps={one: _state_map(name, read, one, parent) for one in read.map_types},
@@ -221,16 +222,16 @@ class StreamDecorator(Generic[K, V]):
             )
 
     def _check_async(self, read: Function) -> None:
-        """Check the options that need the pool of calls, which a step with state cannot use."""
+        """Check the options that need the pool of calls."""
         is_async, options = read.form is Form.COROUTINE, self._options
-        if read.has_state and options.needing_pool:
+        is_pooled = is_async or options.needing_pool or (options.concurrency and not read.has_state)
+        if is_pooled and read.has_state:
+            self._check_calls_with_state(read)
+        if options.independent and not is_pooled:
             raise ConfigError(
-                f"{read.name} has state, so it cannot have {' or '.join(options.needing_pool)}",
-                hint="call the service in a step without state, before or after it",
+                f"{read.name} makes its calls one after the other, so it has no independent=",
+                hint="make it an async def, or give it timeout= and concurrency=",
             )
-        is_pooled = is_async or (
-            not read.has_state and (options.concurrency or options.needing_pool)
-        )
         if not is_pooled and (options.concurrency or options.ordered):
             reason = (
                 "has state" if read.has_state else "is not an async def and has no concurrency="
@@ -240,16 +241,28 @@ class StreamDecorator(Generic[K, V]):
                 f"{read.name} {reason}, so its calls run one after the other",
                 depth=2,
             )
-        if is_async and read.has_state:
-            raise ConfigError(
-                f"{read.name} is an async def and has no state",
-                hint="keep the state in a plain function before or after it",
-            )
         if read.state_type is Any:
             raise TopologyError(
                 f"{read.name} does not declare the type of its state",
                 code="TYPE_UNKNOWN",
                 hint="fl.State[Account], with the class of the state",
+            )
+
+    def _check_calls_with_state(self, read: Function) -> None:
+        if self._options.batch is not None:
+            raise ConfigError(
+                f"{read.name} has state, so it cannot have batch=",
+                hint="call the service in a step without state, before or after it",
+            )
+        if read.map_types:
+            raise ConfigError(
+                f"the calls of {read.name} run beside its task, so it cannot have an fl.StateMap",
+                hint="keep a dict in an fl.State, or the map in a plain function before or after it",
+            )
+        if self._options.ordered not in (None, "key"):
+            raise ConfigError(
+                f"{read.name} has state, so its calls are ordered by key",
+                hint="leave ordered= out; concurrency=1 makes one call at a time",
             )
 
 

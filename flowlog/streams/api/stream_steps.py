@@ -119,8 +119,11 @@ def add_timer(step: Node, name: str, handler: Function, *, wall_clock: bool) -> 
             f"{step.name} has no state, so it cannot have timers",
             hint="use a function under @app.stream with a parameter like state: fl.State[int]",
         )
-    if handler.form is Form.COROUTINE:
-        raise ConfigError(f"{handler.name} handles a timer and cannot be async", hint="use def")
+    if handler.form is Form.COROUTINE and not step.uses_pool:
+        raise ConfigError(
+            f"{handler.name} handles a timer of a plain function, and cannot be async",
+            hint=f"use def, or make {step.function.name} an async def too",
+        )
     if checked_name(name, "timer") in step.timers | step.wall_timers:
         raise ConfigError(f'{step.name} has two functions for timer "{name}"', hint="rename one")
     check_arguments(handler, [], injectable=STEP_INJECTABLE)

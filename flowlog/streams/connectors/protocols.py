@@ -22,6 +22,7 @@ from typing import (
 )
 
 from flowlog.errors import FlowlogError
+from flowlog.streams.errors import RetryLaterError as RetryLaterError
 from flowlog.streams.records import Headers, Rec
 from flowlog.streams.serdes.serde import BYTES, Serde
 
@@ -58,14 +59,6 @@ class BadRowError(Exception):
 
     The worker finds the row by writing smaller batches, and applies `on_error` to it.
     """
-
-
-class RetryLaterError(Exception):
-    """The other side has asked for a pause. The worker opens the connector again after `after_s`."""
-
-    def __init__(self, message: str, *, after_s: float) -> None:
-        super().__init__(message)
-        self.after_s = after_s
 
 
 # Sources

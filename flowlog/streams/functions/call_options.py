@@ -92,6 +92,7 @@ class CallOptions:
     rate_per_s: float | None = None
     batch: int | None = None
     within_ms: int = 0
+    independent: bool = False
 
     @property
     def needing_pool(self) -> list[str]:
@@ -110,6 +111,7 @@ def checked_options(
     rate: str | None,
     batch: int | None,
     within: Duration | None,
+    independent: bool = False,
 ) -> CallOptions:
     """Raises ConfigError for an option that cannot be used."""
     if concurrency is not None and not concurrency >= 1:
@@ -129,7 +131,9 @@ def checked_options(
         raise ConfigError("within= says how long a batch waits for records", hint="add batch=200")
     rate_per_s = None if rate is None else _per_second(rate)
     within_ms = 0 if within is None else to_ms(within)
-    return CallOptions(concurrency, ordered, retry, timeout_ms, rate_per_s, batch, within_ms)
+    return CallOptions(
+        concurrency, ordered, retry, timeout_ms, rate_per_s, batch, within_ms, bool(independent)
+    )
 
 
 def _check_count(name: str, count: object, most: float = inf) -> None:

@@ -63,6 +63,7 @@ class Ctx:
     """The current record. The object is reused for every record: do not keep it."""
 
     __slots__ = (
+        "_id",
         "_ids",
         "_key",
         "_key_serde",
@@ -78,8 +79,14 @@ class Ctx:
     """The record's time in ms since 1970."""
 
     def __init__(
-        self, key_serde: Serde[Any], send: Send, ids: Ids | None = None, number: int = 0
+        self,
+        key_serde: Serde[Any],
+        send: Send,
+        ids: Ids | None = None,
+        number: int = 0,
+        id: str = "",
     ) -> None:
+        self._id = id
         self._ids = ids
         self._number = number
         self._key_serde = key_serde
@@ -116,7 +123,7 @@ class Ctx:
         """
         if self._ids is None:
             raise RuntimeError("this function's fl.Ctx has no id")
-        return self._ids.id_of(self._message, self._key, self._number)
+        return self._id or self._ids.id_of(self._message, self._key, self._number)
 
     @property
     def key(self) -> Any:

@@ -87,6 +87,15 @@ class Schedule(Operator):
 
     def pop_due(self, stream_time_ms: int) -> tuple[bytes, int, bytes] | None:
         """Remove the first note that is due, by time and then by key: key, time in ms, note."""
+        if (due := self.next_due(stream_time_ms)) is None:
+            return None
+        key, due_ms = due
+        _, note = self._read(key)
+        self.remove(key)
+        return key, due_ms, note
+
+    def next_due(self, stream_time_ms: int) -> tuple[bytes, int] | None:
+        """Like `pop_due`, but the note stays until the caller removes it. Until then it may come again."""
         while True:
             first = self._spilled.first
             if first and first[0] <= stream_time_ms and not (self._heap and self._heap[0] < first):
@@ -96,9 +105,7 @@ class Schedule(Operator):
                 return None
             due_ms, key = heappop(self._heap)
             if self._due_ms.get(key) == due_ms:
-                _, note = self._read(key)
-                self.remove(key)
-                return key, due_ms, note
+                return key, due_ms
 
     def pop_due_of(self, keys: Iterable[bytes], time_ms: int) -> tuple[bytes, int, bytes] | None:
         """Like `pop_due`, but only for these keys."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from .input_progress import AllInputs
 from .joint_marks import JointMarks, Report
@@ -38,6 +38,18 @@ class SentTime:
         self.grace_ms = grace_ms
 
 
+class CallHold(NamedTuple):
+    """The oldest record that waits for a call, on its way to a repartition topic.
+
+    time_ms: the stream time that it holds.
+    since_s: when it came, by the monotonic clock.
+    """
+
+    time_ms: int
+    timestamp_ms: int
+    since_s: float
+
+
 class MarkWriter:
     """What one task reports downstream. That depends on what its upstream tasks report to it."""
 
@@ -57,6 +69,8 @@ class MarkWriter:
         """The topics that get earlier records, however far the task is in its input."""
         self.owes_results = False
         """Whether a step has yet to emit results that the task's time has made due."""
+        self.call_holds: dict[str, CallHold] = {}
+        """By topic, as of the last flush."""
         self.progress_topics = tuple(one.name for one in plan.writes if one.reports_progress)
         """The topics whose marks also say how far the task has read its input."""
         self.retimed: dict[str, int] = {}
@@ -158,35 +172,48 @@ class MarkWriter:
             return -1, BUSY, -1  # Readers keep the time that they have.
         if topic in self.backfilled:
             return sent.time_ms, BUSY, sent.time_ms
+        if hold := self.call_holds.get(topic):
+            stream_time_ms = min(stream_time_ms, hold.time_ms)
         if loop:
             time_ms = loop.now_ms - written.delay_ms * written.has_own_clock
         elif self._is_direct(written):
-            time_ms = self._sent_ms(sent.time_ms) - written.delay_ms
+            time_ms = self._sent_ms(sent.time_ms, hold) - written.delay_ms
         else:
             time_ms = stream_time_ms - written.delay_ms
         time_ms = processed_ms = max(-1, time_ms)
         state = self._state(written, stream_time_ms)
+        if hold and not (state == FILTERING and self._was_quiet(topic, hold.since_s)):
+            state = BUSY  # A slow call is no silence.
         if state == IDLE and written.is_awaited and self._holds_results(written, is_holding):
             state = HOLDING
         if state == FILTERING:
             processed_ms = stream_time_ms - written.delay_ms
         elif written.reports_progress and state == BUSY:
             processed_ms = self._processed_to_ms(topic, stream_time_ms) - written.delay_ms
+            if hold:
+                processed_ms = min(processed_ms, hold.timestamp_ms - written.delay_ms)
         return time_ms, state, processed_ms
+
+    def _was_quiet(self, topic: str, at_s: float) -> bool:
+        """Whether no record has gone to the topic since a whole `wait` before this moment."""
+        return (
+            self._outbox.quiet_s(topic, self.now_s) - (self.now_s - at_s) > self._plan.timing.wait_s
+        )
 
     def _is_direct(self, written: WrittenTopic) -> bool:
         """Whether its records go from the app's input to the topic at once."""
         return not (self._plan.reads or written.holders)
 
-    def _sent_ms(self, sent_ms: int) -> int:
+    def _sent_ms(self, sent_ms: int, hold: CallHold | None) -> int:
         """Of several streams, one may have yet to reach the latest time that the task has sent."""
         if (time := self._time) is None:
             return sent_ms
-        return min(sent_ms, time.now_ms + max(0, sent_ms - time.latest_ms))
+        now_ms = time.now_ms if hold is None else min(time.now_ms, hold.time_ms)
+        return min(sent_ms, now_ms + max(0, sent_ms - time.latest_ms))
 
     def _state(self, written: WrittenTopic, stream_time_ms: int) -> int:
         """Input that has led to no record for the whole `wait` holds time back less, or not at all."""
-        is_quiet = self._outbox.quiet_s(written.name, self.now_s) > self._plan.timing.wait_s
+        is_quiet = self._was_quiet(written.name, self.now_s)
         if self._is_idle_before(written):
             return IDLE
         if is_quiet and self._is_silent({*self._plan.tables, *written.loop_inputs}):

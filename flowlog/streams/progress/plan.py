@@ -132,6 +132,8 @@ class Plan:
 class Saved(Protocol):
     """What a commit keeps of a task's progress; see `TaskPosition`."""
 
+    def settled_offset(self, topic: str, committed_offset: int) -> int: ...
+
     @property
     def stream_time_ms(self) -> int: ...
 

@@ -296,6 +296,8 @@ class TaskProgress:
         """The time of the next record that its next commit may write to a topic, if that is plain."""
         if topic not in self._plan.plain_writes or topic in self.marks.retimed:
             return None
+        if topic in self.marks.call_holds:
+            return None
         [only] = self._buffers.topics
         if self._first_taken is not None:
             return only.believed_ms(self._first_taken)
@@ -330,13 +332,16 @@ class TaskProgress:
             return True, ()
         return False, tuple([topic for topic, one in self._external.items() if one.is_silent])
 
-    def check(self, now_s: float, *, may_idle: bool, is_draining: bool) -> Due:
+    def check(
+        self, now_s: float, *, may_idle: bool, is_draining: bool, has_open_calls: bool = False
+    ) -> Due:
         """Called every `check_s`.
 
         Args:
             may_idle: whether to look at wall-clock timers and `idle_close`; not while a rebuild limits
                 the task's input.
             is_draining: a rebuild asks the task to finish.
+            has_open_calls: records wait for calls, and may still open windows.
         """
         self.needs_commit |= bool(self.marks.understated)
         self.alerts += self.hindrances.check(now_s)
@@ -346,7 +351,7 @@ class TaskProgress:
         return Due(
             now_s - processed_s if self._steps.has_wall_timers and not is_draining else None,
             ()
-            if self.inputs.awaits_producers
+            if self.inputs.awaits_producers or has_open_calls
             else self.idleness.due_tables(processed_s, self.alerts),
         )
 
@@ -565,4 +570,4 @@ class TaskProgress:
         self._reported = saved.is_idle, tuple(saved.silent)
         self._set_join_time(saved)
         for topic, one in self.inputs.items():
-            one.ends.forget_below(self._next_offsets.get(topic, 0))
+            one.ends.forget_below(saved.settled_offset(topic, self._next_offsets.get(topic, 0)))

@@ -98,7 +98,16 @@ class Committer:
         for task in leaving:
             if task.calls.is_waiting:
                 raise BatchEndedError(task.id, "it has to leave, and its async calls take too long")
+            task.calls.cancel()
         return True
+
+    def may_release(self, task_ids: Collection[TaskId]) -> bool:
+        """Let these tasks finish their calls while the others go on; return whether that has ended."""
+        running = self._tasks.running.values()
+        leaving = [task for task in running if task.id in task_ids and task.calls.stages]
+        if self._links.clock.monotonic_s() >= self._steps.let_leave(leaving):
+            return True
+        return not any(task.calls.is_running or task.calls.has_news for task in leaving)
 
     def _may_end_flush(self, task: Task, released: Collection[TaskId]) -> bool:
         return task.pipeline.is_flushing and (task.calls.may_go_on or task.id in released)
@@ -212,6 +221,8 @@ class Committer:
         task.pipeline.set_releases_updates(releases)
         while True:
             with self._steps.calling(task):
+                if is_released:
+                    task.calls.poll()
                 task.calls.owes_commit = not task.flush(joint)
             if not (task.calls.owes_commit and is_released and self._steps.wait(end_s)):
                 return not task.calls.owes_commit

@@ -37,6 +37,7 @@ class Membership:
         self._committer = committer
         self._restart_reason: FlowlogError | None = None
         tasks.is_taken_over = self._has_commit
+        links.input.may_revoke = lambda parts: committer.may_release(self._task_ids(parts))
 
     def raise_restart(self) -> None:
         """Call it after a poll. Raises one of `REDONE` if that poll's messages must be read again."""

@@ -52,7 +52,10 @@ class StepRunner:
     def process(self, task: Task) -> int:
         """Start async calls ahead, and process a task's next batch; return its size."""
         calls = task.calls
-        if calls.look_aheads and not task.inputs.is_loading:
+        if calls.leave_by_s < inf:
+            if not calls.is_ahead:
+                return 0
+        elif calls.look_aheads and not task.inputs.is_loading:
             with self.calling(task):
                 calls.look_ahead(task.inputs)
         return 0 if calls.owes_commit or calls.is_waiting else self._process(task)
@@ -76,14 +79,18 @@ class StepRunner:
     # Async calls
 
     def resume(self, tasks: Sequence[Task]) -> None:
-        """Go on with the batches whose calls have ended."""
+        """Go on with the records whose calls have ended."""
         self._pool.check()
         for task in tasks:
             calls = task.calls
-            if not (calls.stages and calls.is_waiting):
+            if not (calls.stages and task.pipeline.may_run):
                 continue
-            if task.pipeline.is_flushing or not calls.may_go_on:
+            calls.poll()
+            task.progress.needs_commit |= calls.has_results_to_keep
+            has_work = calls.may_go_on if calls.is_waiting else calls.has_news
+            if task.pipeline.is_flushing or not has_work:
                 continue
+            task.progress.needs_commit = True
             with self.calling(task):
                 task.pipeline.process_stages()
             if not calls.is_waiting and task.id in self._waits:
@@ -96,26 +103,28 @@ class StepRunner:
         least_s, most_s = CALL_CHECK_S
         return min(most_s, max(least_s, (self._clock.monotonic_s() - self._pool.changed_s) / 8))
 
+    def let_leave(self, tasks: Sequence[Task]) -> float:
+        """Tell these tasks that they are to leave; return the time until which they wait for calls."""
+        end_s = self._clock.monotonic_s() + min(FINISH_S, self._input.poll_interval_s / 3)
+        for task in tasks:
+            task.calls.leave(end_s)
+        return min((task.calls.leave_by_s for task in tasks), default=end_s)
+
     def finish(self, tasks: Sequence[Task]) -> float:
-        """These tasks leave: take the results of their running calls, and cancel what takes too long.
+        """These tasks leave now: take the results of their running calls, unless those take too long.
 
         Returns the time until which their last flush may wait.
         """
-        end_s = self._clock.monotonic_s() + min(FINISH_S, self._input.poll_interval_s / 3)
-        for task in tasks:
-            task.calls.drop_unstarted()
+        end_s = self.let_leave(tasks)
         while True:
-            is_running = any(task.calls.is_running for task in tasks)
+            was_running = any(task.calls.is_running for task in tasks)
             self.resume(tasks)
             for task in tasks:
                 while task.calls.is_ahead and not task.calls.is_waiting and self._process(task):
                     pass
-            is_running |= any(t.calls.is_waiting and not t.pipeline.is_flushing for t in tasks)
+            is_running = was_running or any(map(_has_calls_to_finish, tasks))
             if not is_running or not self.wait(end_s):
-                break
-        for task in tasks:
-            task.calls.stop_looking_ahead()
-        return end_s
+                return end_s
 
     def wait(self, end_s: float) -> bool:
         """Let async calls run for a moment; False if that time has come."""
@@ -165,3 +174,7 @@ class StepRunner:
             for partition in range(self._partition_counts[topic]):
                 for error, _ in self._output.send(topic, [row], partition):
                     raise error
+
+
+def _has_calls_to_finish(task: Task) -> bool:
+    return task.calls.is_running or (task.calls.is_waiting and not task.pipeline.is_flushing)

@@ -54,7 +54,12 @@ class Timekeeper:
     def _check(self, task: Task, now_s: float) -> None:
         guard = self._links.guard
         may_idle = task.progress.follows_wall_clock and guard.may_idle(task)
-        due = task.progress.check(now_s, may_idle=may_idle, is_draining=bool(guard.drain_request))
+        due = task.progress.check(
+            now_s,
+            may_idle=may_idle,
+            is_draining=bool(guard.drain_request),
+            has_open_calls=task.calls.has_records,
+        )
         log_alerts(task)
         if task.wall_timers:
             role = guard.role

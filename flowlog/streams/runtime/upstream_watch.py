@@ -126,7 +126,8 @@ class UpstreamWatch:
         complete_s = passable_s = inf
         for name in writer.inputs:
             if read := progress.inputs.get(name):
-                received_s = read.ends.complete_s(offsets.get(name, 0))
+                offset = task.committed_position.settled_offset(name, offsets.get(name, 0))
+                received_s = read.ends.complete_s(offset)
                 complete_s = min(complete_s, self._complete_s(name, received_s))
                 if name not in writer.circular:
                     passable_s = min(
@@ -220,6 +221,8 @@ class UpstreamWatch:
 def _note_commit(remote: _RemoteInput, entry: Committed, answer: _Answer) -> None:
     before, position = remote.position, decode_position(entry.metadata)
     offset = max(0, entry.offset)
+    if position is not None:
+        offset = position.settled_offset(entry.topic, offset)
     if before is None or offset != remote.offset or before.due or before.backfills:
         remote.committed_s = answer.seen_s
     remote.offset, remote.position, remote.asked_s = offset, position, answer.asked_s

@@ -101,11 +101,11 @@ class Workload:
 
     @property
     def awaits_calls(self) -> bool:
-        return any(task.calls.is_waiting or task.calls.is_ahead for task in self._tasks)
+        return any(task.calls.has_records or task.calls.is_ahead for task in self._tasks)
 
     @property
     def has_open_calls(self) -> bool:
-        return any(task.calls.is_waiting or task.calls.is_running for task in self._tasks)
+        return any(task.calls.has_records or task.calls.is_running for task in self._tasks)
 
     @property
     def call_check_s(self) -> float:

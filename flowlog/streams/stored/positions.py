@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 import zlib
 from base64 import b85decode, b85encode
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from enum import IntEnum
 from typing import Final
 
@@ -103,6 +103,23 @@ class DueResults(msgspec.Struct, frozen=True, array_like=True):
     count: int
 
 
+class OpenCalls(msgspec.Struct, frozen=True, array_like=True):
+    """Where the rows are that an async step has stored; see `stored.open_calls`.
+
+    topic, commit_number: one of the task's inputs, and its commit before the first row. The keys have both.
+    start_offset: no row lies before it.
+    has_records: the rows are records that the task has passed, and not only results that it could get again.
+    time_ms: the stream time of the steps behind, if it has records.
+    """
+
+    topic: str
+    commit_number: int
+    start_offset: int
+    count: int
+    has_records: bool
+    time_ms: int
+
+
 class StepEnd(msgspec.Struct, frozen=True, array_like=True):
     """The time that a step has got at the end of the input, and how often it was moved; see `jobs.ending`."""
 
@@ -186,6 +203,8 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     reads_joint_marks: the task has repartition topics, and its worker understands a joint mark.
     walks: those that are not complete.
     due: the steps that owe results, and those that wait for them.
+    calls: by step.
+    settled: while records wait for calls, the offsets below which all results are written, by topic.
     unreported: its failed rows that wait for their report are of this commit or later; 0 if it has none.
     ends: by step; only in clusters that end with their test or their run.
     held, late_steps: only under `flowlog dev` and `flowlog run`; see `jobs.backlog`.
@@ -236,6 +255,8 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     resync: ResyncProgress = msgspec.field(default=NO_RESYNC, name="rs")
     walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")
     due: tuple[DueResults, ...] = msgspec.field(default=(), name="du")
+    calls: dict[str, OpenCalls] = msgspec.field(default_factory=dict, name="ca")
+    settled: dict[str, int] = msgspec.field(default_factory=dict, name="so")
     unreported: int = msgspec.field(default=0, name="uf")
     ends: dict[str, StepEnd] = msgspec.field(default_factory=dict, name="en")
     held: HeldTime | None = msgspec.field(default=None, name="hd")
@@ -250,6 +271,14 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     def newest_readable(self) -> int:
         """The highest format that its worker is known to read."""
         return self.reads or (LAYOUT_FORMAT if self.layouts else FORMAT)
+
+    def calls_of(self, topics: Collection[str]) -> dict[str, OpenCalls]:
+        """The `calls` that belong to the task which reads these topics now."""
+        return {step: calls for step, calls in self.calls.items() if calls.topic in topics}
+
+    def settled_offset(self, topic: str, committed_offset: int) -> int:
+        """The offset below which no record of a topic waits for a call."""
+        return min(committed_offset, self.settled.get(topic, committed_offset))
 
     def has_filled(self, target: str) -> bool:
         """Whether the task has this table or writes this repartition topic, and owes it no backfill."""

@@ -54,6 +54,12 @@ def start_position(
         jumps=(),
         walks=_walks(oldest_first),
         due=tuple({due.step: due for one in oldest_first for due in one.due}.values()),
+        calls={
+            step: calls
+            for topic, position in positions.items()
+            for step, calls in position.calls_of([topic]).items()
+        },
+        settled={t: own.settled[t] for t, own in positions.items() if t in own.settled},
         resync=min((one.resync for one in oldest_first if one.resync.number), default=NO_RESYNC),
     )
 

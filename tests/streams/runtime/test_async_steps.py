@@ -3,10 +3,13 @@
 import asyncio
 from collections import deque
 from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
 
 import flowlog as fl
+from flowlog.client.errors import NOT_ALLOWED, ClientError
+from flowlog.streams.control.checks import open_calls
 from flowlog.streams.errors import ProcessingError
 from flowlog.streams.runtime.memory.calls import SteppedCalls
 from flowlog.streams.runtime.step_runner import FINISH_S
@@ -18,9 +21,16 @@ IN, OTHER = ("in", 0), ("in", 1)
 
 
 class Bench(SteppedWorker):
-    """`build` adds steps to the topic `in`, with the async function that it is given."""
+    """`build` adds steps to the topic `in`, with the async function that it is given.
 
-    def __init__(self, patch, build, parts=(IN, OTHER), **options):
+    Without `may_store`, the worker may not create the topic for open calls, so its tasks wait for them.
+    """
+
+    def __init__(self, patch, build, parts=(IN, OTHER), *, may_store=True, **options):
+        if not may_store:
+            patch.setattr(
+                open_calls, "create", Mock(side_effect=ClientError("no", code=NOT_ALLOWED))
+            )
         self.called, self._durations = [], deque()
         app = fl.App("app")
         self.out = app.topic("out", key=str, value=int)
@@ -45,6 +55,15 @@ class Bench(SteppedWorker):
     def run(self, seconds):
         for _ in range(round(seconds * 4)):
             self.step(after_s=0.25)
+
+    def revoke(self, *parts):
+        """The worker goes on while the tasks that leave finish their calls."""
+        super().revoke(*parts)
+        for _ in range(1_000):
+            if set(parts).isdisjoint(self.session.tasks.running_parts()):
+                return
+            self.step(after_s=0.05)
+        raise TimeoutError(f"{parts} are not revoked")
 
     def results(self, topic="out"):
         messages = [one for p in (0, 1) for one in self.cluster.log(topic, p).read()[0]]
@@ -111,7 +130,7 @@ def test_a_table_beside_the_step_never_gets_ahead_of_the_commit(monkeypatch):
 
 @pytest.mark.parametrize("shape", SHAPES)
 def test_other_partitions_go_on_beside_a_slow_call(monkeypatch, shape):
-    bench = Bench(monkeypatch, shape)
+    bench = Bench(monkeypatch, shape, may_store=False)
     bench.send(20)
     bench.run(1)
     bench.send(1, part=OTHER)
@@ -164,8 +183,11 @@ def test_a_task_that_leaves_waits_for_its_calls(monkeypatch, shape, is_increment
 
 @pytest.mark.parametrize("is_incremental", [True, False])
 @pytest.mark.parametrize("shape", SHAPES)
-def test_calls_that_take_too_long_are_left_to_the_next_owner(monkeypatch, shape, is_incremental):
-    bench = Bench(monkeypatch, shape, is_incremental=is_incremental)
+@pytest.mark.parametrize("may_store", [True, False])
+def test_calls_that_take_too_long_are_left_to_the_next_owner(
+    monkeypatch, shape, is_incremental, may_store
+):
+    bench = Bench(monkeypatch, shape, may_store=may_store, is_incremental=is_incremental)
     bench.send(1)
     bench.run(2)
     bench.send(25)
@@ -173,7 +195,8 @@ def test_calls_that_take_too_long_are_left_to_the_next_owner(monkeypatch, shape,
     before_s = bench.now_s
     bench.revoke(IN)
     assert bench.now_s - before_s == pytest.approx(FINISH_S, abs=0.1)
-    assert (bench.results(), bench.committed[IN]) == ([1], 1)
+    is_stored = may_store and shape is not direct
+    assert (bench.results(), bench.committed[IN]) == ([1], 2 if is_stored else 1)
     bench.run(0.5)
     bench.assign(IN)
     bench.run(28)
@@ -201,7 +224,7 @@ def test_a_waiting_task_has_no_rows_in_the_commits_of_the_others(monkeypatch):
         def copies(seconds: int) -> Iterator[int]:
             yield from [seconds] * 2_000
 
-    bench = Bench(monkeypatch, build)
+    bench = Bench(monkeypatch, build, may_store=False)
     bench.send(20)
     bench.send(0, part=OTHER)
     bench.run(2)

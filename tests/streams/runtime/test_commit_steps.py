@@ -291,7 +291,7 @@ def test_the_commit_after_a_rollback_notices_that_the_cluster_has_lost_commits(s
 
 def waiting(monkeypatch, shape, seconds):
     """The first task waits for a call: in a batch behind state, or in a flush behind a table."""
-    bench = Bench(monkeypatch, shape)
+    bench = Bench(monkeypatch, shape, may_store=False)
     bench.send(seconds)
     bench.run(0.5)
     assert bench.task.calls.is_waiting

@@ -20,7 +20,7 @@ from multiprocessing import Pool
 from flowlog.streams.operators import blocks
 from flowlog.streams.runtime.steps import batch_ways
 from tests.streams.accepted_apps import accepted_app
-from tests.streams.simulation import lagging
+from tests.streams.simulation import calls, lagging
 from tests.streams.simulation.aggregating import AggregatingApp
 from tests.streams.simulation.planted import BUGS
 from tests.streams.simulation.runs import problem, run
@@ -56,10 +56,12 @@ if __name__ == "__main__":
     parser.add_argument("--refresh", choices=BUGS, metavar="BUG", help="a seed for planted.py")
     parser.add_argument("--declared", action="store_true", help="apps that run on columns")
     parser.add_argument("--lagging", action="store_true", help="producers that are out of step")
+    parser.add_argument("--calls", action="store_true", help="slow calls at random places")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     options = parser.parse_args()
     chosen = partial(run, make_app=AggregatingApp if options.declared else accepted_app)
     chosen = lagging.run if options.lagging else chosen
+    chosen = calls.run if options.calls else chosen
     if options.refresh:
         print(best_seed(options.refresh, options.seeds))
         sys.exit()

@@ -171,17 +171,24 @@ class Member:
         with self._lock:
             return bool(self._changes) and isinstance(self._changes[0], Lost)
 
-    def apply_changes(self, apply: Callable[[Change], None]) -> None:
+    def apply_changes(
+        self,
+        apply: Callable[[Change], None],
+        is_ready: Callable[[Change], bool] = lambda change: True,
+    ) -> bool:
         """Call `apply` with each change, in order. That time does not count for the poll interval.
+
+        Returns False if it has stopped at a change that is not ready.
 
         Raises:
             ClientError: the group refuses this member for good.
         """
-        while self._changes:
+        while (pending := list(self._changes)) and is_ready(pending[0]):
             with self._applying() as change:
                 apply(change)
         if self._error is not None:
             raise self._error
+        return not pending
 
     def rejoin(self) -> None:
         """Have new partitions assigned, if the coordinator does not do that by itself."""

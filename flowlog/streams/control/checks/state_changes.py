@@ -24,6 +24,8 @@ from flowlog.streams.topology.upkeep.row_paths import (
     stores_behind,
 )
 
+from .open_calls import stranded_records
+
 
 def migrated_tables(topology: Topology, before: Definition, now: Definition) -> set[str]:
     """The stores that are migrated, and those that follow them."""
@@ -70,6 +72,8 @@ def row_problems(
     """The errors for migrations, and for backfills from tables, that would not be right."""
     before, topics = inventory.definition, topology.source_topics()
     due = due_migrations(before, now)
+    for step_name, error in stranded_records(topology, inventory.positions, due):
+        yield ChangeFinding.of(error, step_name)
     for last in (one for part, one in inventory.positions.items() if part[0] in topics):
         is_overtaken = bool(due) and last.migrations != migrations_id(topology)
         for walk in last.walks:

@@ -272,8 +272,7 @@ def calling_steps(topology: Topology, off: Collection[object]) -> tuple[str, ...
     return tuple(
         node.name
         for node in all_steps(topology)
-        if node not in off
-        and ((node.buffers and node.record_function) or any(x.resources for x in node.functions))
+        if node not in off and (node.concurrency or any(x.resources for x in node.functions))
     )
 
 

@@ -25,6 +25,7 @@ from flowlog.streams.stored.positions import (
     last_definition,
 )
 from flowlog.streams.topology.graph.names import (
+    CALLS_SUFFIX,
     CRON_SUFFIX,
     DEFINITION_SUFFIX,
     FAILURES_SUFFIX,
@@ -43,7 +44,7 @@ from .left_connectors import find_left_connectors
 from .regrouped_rows import unaffected_groups
 
 _KINDS: Final = ("changelog", "repartition")
-_OF_EVERY_APP: Final = DEFINITION_SUFFIX, FAILURES_SUFFIX, RESYNC_SUFFIX
+_OF_EVERY_APP: Final = CALLS_SUFFIX, DEFINITION_SUFFIX, FAILURES_SUFFIX, RESYNC_SUFFIX
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,7 @@ from flowlog.streams.control.checks.history_checks import (
     unpassed_histories,
 )
 from flowlog.streams.control.checks.input_checks import input_problems, undeclared_histories
+from flowlog.streams.control.checks.open_calls import prepare_calls_topic
 from flowlog.streams.control.checks.returned_sinks import refilled_sinks
 from flowlog.streams.control.checks.start_checks import check_partition_counts, next_definition
 from flowlog.streams.control.checks.state_changes import is_migrating
@@ -31,7 +32,7 @@ from flowlog.streams.control.startup.starting import check_start
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin, Committed
 from flowlog.streams.refusals import replaced
-from flowlog.streams.topology.graph.names import failure_topic, name_and_version
+from flowlog.streams.topology.graph.names import calls_topic, failure_topic, name_and_version
 from flowlog.streams.topology.identity.definition import Definition
 from flowlog.streams.topology.topology import Topology
 from flowlog.streams.topology.upkeep.row_paths import migrations_id
@@ -86,6 +87,8 @@ class AppTopics:
         names = {*topology.source_topics(), *(topic.name for topic in topology.internal_topics)}
         if prepare_failure_topic(admin, topology, is_live=is_live):
             names.add(failure_topic(topology.app))
+        if prepare_calls_topic(admin, topology):
+            names.add(calls_topic(topology.app))
         matched = {match.topic: match.topic_id for match in topology.matches if match is not None}
         names -= matched.keys()  # `MatchWatch` watches these.
         self.ids: Mapping[str, str] = wait_for_ids(admin, names) | matched

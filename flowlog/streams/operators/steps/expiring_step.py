@@ -162,3 +162,11 @@ class ExpiringStep(ExpiringStates, StatefulStep):
 
     def _encoded(self, state: Any) -> bytes | None:
         return None if state is UNSET or state is None else self._serde.encode(state)
+
+    def state_for(self, record: Record) -> bytes | None:
+        [record] = self._after_expiry([record])
+        self._is_timer = False  # The caller leaves out a timer that has changed nothing.
+        return super().state_for(record)
+
+    def expire_until(self, time_ms: int) -> None:
+        self.now_ms = time_ms

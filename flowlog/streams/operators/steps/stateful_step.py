@@ -158,3 +158,32 @@ class StatefulStep(KeyedStates):
         if not entry.is_dirty:
             entry.is_dirty = True
             self._dirty.append(entry)
+
+    # For a step whose calls run beside its task; see `StateCalls`
+
+    @property
+    def clocks(self) -> tuple[StreamTimers | None, WallClockTimers | None]:
+        return self._timers, self._wall_timers
+
+    def state_for(self, record: Record) -> bytes | None:
+        """The encoded state that a call for this record finds."""
+        key = record[0] or b""
+        entry = self._young.get(key) or self._load(key)
+        return None if entry.value is UNSET else self._serde.encode(entry.value)
+
+    def set_state(self, key: bytes, state: bytes | None, timestamp_ms: int) -> None:
+        """Keep the encoded state that a call has left."""
+        entry = self._young.get(key) or self._load(key)
+        before = None if entry.value is UNSET else entry.value
+        after = None if state is None else self._serde.decode(state)
+        self._remember(entry, before, after, timestamp_ms)
+
+    def expire_until(self, time_ms: int) -> None:
+        """With a `ttl`, let states expire by this time."""
+
+    def take_parked(self) -> list[Record]:
+        """The records that earlier code, which made its calls in the task, has left among its timers."""
+        records = [*self._among_timers, *self._waiting]
+        self._among_timers.clear()
+        self._waiting.clear()
+        return records

@@ -59,7 +59,7 @@ def source_message(message: Any) -> Any:
     return None if type(message) is TimerCause else message
 
 
-class _Clock:
+class TimerClock:
     """The timers of one partition that use the same clock."""
 
     def __init__(self, step: str, schedule: Schedule, names: Collection[str]) -> None:
@@ -72,6 +72,13 @@ class _Clock:
     def now_ms(self, timestamp_ms: int) -> int:
         """The time that `after=` counts from, for a record with this timestamp."""
         return timestamp_ms
+
+    def set(self, key: bytes, name: str, at_ms: int | None, every_ms: int) -> None:
+        """Set a timer, or cancel it where `at_ms` is None."""
+        if at_ms is None:
+            self.schedule.remove(timer_key(name, key))
+        else:
+            self.schedule.put(timer_key(name, key), at_ms, b"%d" % every_ms)
 
     def _due(self, pop_due: PopDue, now_ms: int) -> Iterator[tuple[bytes, Fired, int]]:
         while found := pop_due(now_ms):
@@ -87,7 +94,7 @@ class _Clock:
                 self.firing_ms = -1
 
 
-class StreamTimers(_Clock):
+class StreamTimers(TimerClock):
     """Timers that fire between records, as stream time passes them."""
 
     def __init__(
@@ -109,7 +116,7 @@ class StreamTimers(_Clock):
             self._now_ms = max(self._now_ms, now_ms)
             if timestamp_ms > now_ms and key is not None:
                 # Stream time lags after rekeying: the record must not replace a timer that is due.
-                own = [_stored_key(name, key) for name in self.names]
+                own = [timer_key(name, key) for name in self.names]
                 yield from self._fire(partial(self.schedule.pop_due_of, own), timestamp_ms)
             if key in self._fired_ms and timestamp_ms < (fired_ms := self._fired_ms[key]):
                 self.on_late([(key, None, timestamp_ms, None, fired_ms)])
@@ -128,7 +135,7 @@ class StreamTimers(_Clock):
             yield key, fired, at_ms, cause, max(at_ms, self._now_ms), None
 
 
-class WallClockTimers(_Clock):
+class WallClockTimers(TimerClock):
     """Timers that fire without any record. Their results do not move event time."""
 
     def __init__(
@@ -152,7 +159,7 @@ class Timers:
 
     def __init__(self, clocks: Iterable[StreamTimers | WallClockTimers]) -> None:
         self._clocks = {name: clock for clock in clocks for name in clock.names}
-        self._requests: list[tuple[Schedule, bytes, int | None, int]] = []
+        self._requests: list[tuple[bytes, str, int | None, int]] = []
 
     def now_ms(self, name: str, timestamp_ms: int) -> int:
         """The time on a timer's clock, for a record with this timestamp. Raises as `set`."""
@@ -164,10 +171,8 @@ class Timers:
         Raises:
             ValueError: nothing handles the timer, or it would fire for ever.
         """
-        clock = self._clock_of(name)
-        if at_ms is not None and at_ms <= clock.firing_ms:
-            raise ValueError(f'timer "{name}" must be later than the timer that sets it')
-        self._requests.append((clock.schedule, _stored_key(name, key), at_ms, every_ms))
+        check_timer(self._clocks, name, at_ms, self._clock_of(name).firing_ms)
+        self._requests.append((key, name, at_ms, every_ms))
 
     def dispatcher(self, on_record: Call, on_timer: Mapping[str, Call]) -> Call:
         """Build the step's function, which handles both record values and timers."""
@@ -180,28 +185,39 @@ class Timers:
                 results = on_timer[value.name]()
             else:  # An earlier version of the app set it.
                 raise _unhandled(value.name)
-            for schedule, key, at_ms, every_ms in self._requests:
-                if at_ms is None:
-                    schedule.remove(key)
-                else:
-                    schedule.put(key, at_ms, b"%d" % every_ms)
+            for key, name, at_ms, every_ms in self._requests:
+                self._clocks[name].set(key, name, at_ms, every_ms)
             return results
 
         return call
 
-    def _clock_of(self, name: str) -> _Clock:
+    def _clock_of(self, name: str) -> TimerClock:
         if name not in self._clocks:
             raise _unhandled(name)
         return self._clocks[name]
 
 
-def _stored_key(name: str, key: bytes) -> bytes:
+def timer_key(name: str, key: bytes) -> bytes:
+    """A timer's key in its schedule."""
     return name.encode() + b"\0" + key
 
 
 def key_of_timer(stored_key: bytes) -> bytes:
     """The record key in a timer's key."""
     return stored_key.partition(b"\0")[2]
+
+
+def check_timer(
+    names: Collection[str], name: str, at_ms: int | None = None, firing_ms: int = -1
+) -> None:
+    """Raises ValueError if nothing handles a timer, or if it would fire for ever.
+
+    `firing_ms`: when the timer of the same clock that sets it was due.
+    """
+    if name not in names:
+        raise _unhandled(name)
+    if at_ms is not None and at_ms <= firing_ms:
+        raise ValueError(f'timer "{name}" must be later than the timer that sets it')
 
 
 def _unhandled(name: str) -> ValueError:

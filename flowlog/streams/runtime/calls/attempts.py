@@ -13,22 +13,30 @@ from typing import Any, Final
 
 from flowlog.base.logs import RARELY
 from flowlog.streams.durations import to_text
-from flowlog.streams.errors import TableMovingError
+from flowlog.streams.errors import RetryLaterError, TableMovingError
+from flowlog.streams.functions.call_options import Retry
 from flowlog.streams.functions.context import Batch, Ctx
 from flowlog.streams.functions.signatures import Form
 from flowlog.streams.records import Headers
+from flowlog.streams.runtime.results.outputs import PreparedSend
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.serdes.copying import copy_value
+from flowlog.streams.serdes.round_trip import NotStorableError
 from flowlog.streams.serdes.serde import STR
-from flowlog.streams.topology.graph.nodes import MapNode
+from flowlog.streams.topology.graph.nodes import CallingNode
 
 from .call_pool import CallPool, as_result
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
-PrepareSend = Callable[[Any, Any, Any, int, Headers | None, Any], Callable[[], object]]
-"""Like `Send`, but it only encodes the record. It returns the function that adds it to the outputs."""
+PrepareSend = Callable[[Any, Any, Any, int, Headers | None, Any], PreparedSend]
+"""Like `Send`, but it only encodes the record."""
 
+PAUSE_S: Final = 0.01, 3_600.0
+"""The bounds of a pause that `RetryLaterError` asks for."""
+TEST_PAUSES_MAX: Final = 1_000
+"""In a test, pauses take no time, so a service that never comes back would never let it end."""
+_PAUSED: Final = "%s pauses for %.2f s: %s"
 _JITTER: Final = random.Random()
 _RETRYING: Final = "%s: attempt %d of %d failed, and it tries again in %.2f s: %r"
 
@@ -42,66 +50,105 @@ class Item:
     timestamp_ms: int
     message: Any
     number: int
-    sends: list[Callable[[], object]] = field(default_factory=list)
+    ids: RecordIds
+    prepare_send: PrepareSend
+    sends: list[PreparedSend] = field(default_factory=list)
+    id: str = ""
+    """The id that it had before it was stored, if it needs one."""
     trace: Any = None
     """The record's trace context, if tracing is on."""
 
 
 class Attempts:
-    """One step in one task. The pool has waited for the rate limit before it calls `run`."""
+    """One step. The pool has waited for the step's turn before it calls one of the `run` methods."""
 
-    def __init__(
-        self, node: MapNode, pool: CallPool, ids: RecordIds, prepare_send: PrepareSend
-    ) -> None:
+    def __init__(self, node: CallingNode, pool: CallPool, *, may_pause: bool = True) -> None:
+        """Without `may_pause`, the calls are not made on the pool's loop."""
         self._node = node
         self._options = node.options
         self._function = pool.resources.bind(node.function)
         self._pool = pool
-        self._ids = ids
-        self._prepare_send = prepare_send
+        self._may_pause = may_pause
         timeout_ms = node.options.timeout_ms
         self._timeout_s = None if timeout_ms is None else timeout_ms / 1000
 
-    async def run(self, *items: Item) -> Any:
+    async def run(self, *items: Item, may_retry: bool = True) -> Any:
         """The function's result; a list for a generator or a batch. Raises as the last attempt."""
-        retry = self._options.retry
-        for number in range(1, retry.attempts) if retry else ():
-            assert retry is not None
+        retry = self._options.retry if may_retry else None
+        failed_count = pause_count = 0
+        while True:
+            values = [_copies(item.values) if self._may_pause else item.values for item in items]
             try:
-                return self._checked(await self._attempt(items, copies=True), items)
+                return self._checked(await self._attempt(items, values), items)
             except Exception as error:
-                if not self._may_retry(error):
+                if self._begin_pause(error, pause_count):
+                    pause_count += 1
+                else:
+                    failed_count += 1
+                    if (
+                        retry is None
+                        or failed_count >= retry.attempts
+                        or not _is_retried(retry, error)
+                    ):
+                        raise
+                    pause_s = retry.pause_s(failed_count, _JITTER.random())
+                    details = self._node.name, failed_count, retry.attempts, pause_s, error
+                    log.warning(_RETRYING, *details, extra=RARELY)
+                    await self._pool.sleep(pause_s)
+            await self._pool.wait_for_turn(self._node)
+
+    async def run_bare(self, *values: Any) -> Any:
+        """Like `run`, and faster, for an `async def` that has no options and takes only values."""
+        pause_count = 0
+        while True:
+            try:
+                return await self._function(*_copies(values))
+            except Exception as error:
+                if not self._begin_pause(error, pause_count):
                     raise
-                pause_s = retry.pause_s(number, _JITTER.random())
-                details = self._node.name, number, retry.attempts, pause_s, error
-                log.warning(_RETRYING, *details, extra=RARELY)
-            await self._pool.sleep(pause_s)
-            await self._pool.wait_for_rate(self._node)
-        return self._checked(await self._attempt(items, copies=False), items)
+            pause_count += 1
+            await self._pool.wait_for_turn(self._node)
 
-    def _may_retry(self, error: Exception) -> bool:
-        task, retry = asyncio.current_task(), self._options.retry
-        assert task is not None
-        assert retry is not None
-        if task.cancelling() or isinstance(as_result(error), TableMovingError | BatchResultsError):
+    async def run_batch(self, *items: Item, may_retry: bool = True) -> list[Any]:
+        """A result for each record. With `independent=True`, a batch that fails is called in halves,
+        and the result of a record that fails alone is its exception."""
+        try:
+            return list(await self.run(*items, may_retry=may_retry))
+        except Exception as error:
+            if not self._options.independent or _is_final(error):
+                raise
+            if len(items) == 1:
+                return [error]
+        results = []
+        for half in items[: len(items) // 2], items[len(items) // 2 :]:
+            await self._pool.wait_for_turn(self._node)
+            results += await self.run_batch(*half, may_retry=len(half) == 1)
+        return results
+
+    def _begin_pause(self, error: Exception, earlier_count: int) -> bool:
+        """Pause the step if the error asks for that, also from within a task group."""
+        while isinstance(error, ExceptionGroup) and (asking := error.subgroup(RetryLaterError)):
+            error = asking.exceptions[0]
+        if not (isinstance(error, RetryLaterError) and self._may_pause) or _is_final(error):
             return False
-        return isinstance(error, CallTimeoutError) or retry.applies_to(error)
+        if self._pool.is_test and earlier_count >= TEST_PAUSES_MAX:
+            return False
+        least_s, most_s = PAUSE_S
+        pause_s = min(most_s, max(least_s, float(error.after_s)))
+        log.warning(_PAUSED, self._node.name, pause_s, error, extra=RARELY)
+        self._pool.pause(self._node, pause_s, str(error))
+        return True
 
-    async def _attempt(self, items: Sequence[Item], *, copies: bool) -> Any:
-        """`copies`: another attempt may follow, which must not see what this one changes."""
-        values = [tuple(map(copy_value, one.values)) if copies else one.values for one in items]
-        is_batch = self._options.batch is not None
-        has_contexts = is_batch or self._node.function.takes_context
+    async def _attempt(self, items: Sequence[Item], values: Sequence[Sequence[Any]]) -> Any:
+        """`values`: the function's arguments for each item."""
+        is_batch, function = self._options.batch is not None, self._node.function
+        has_contexts = is_batch or function.takes_context
         contexts = list(map(self._new_context, items)) if has_contexts else []
         arguments = (
             (Batch([v[0] for v in values], contexts),) if is_batch else (*values[0], *contexts)
         )
         try:
-            if self._node.function.form is not Form.COROUTINE:
-                return await self._call_in_thread(arguments, is_traced=items[0].trace is not None)
-            if self._timeout_s is None:
-                return await self._function(*arguments)
-            return await self._call_with_timeout(arguments)
+            return await self._call(self._function, function.form, arguments, items[0])
         finally:
             # What outlives the attempt must not send: its record may have failed, or be committed.
             for context in contexts:
@@ -111,38 +158,43 @@ class Attempts:
         sends = item.sends = []
 
         def send(*record: Any) -> Callable[[], None]:
-            sends.append(self._prepare_send(*record))
+            sends.append(item.prepare_send(*record))
             return sends.clear
 
-        context = Ctx(self._node.input_key_serde or STR, send, self._ids, item.number)
+        context = Ctx(self._node.given_key_serde or STR, send, item.ids, item.number, item.id)
         context.bind(item.message, item.key, item.timestamp_ms)
         return context
 
-    async def _call_with_timeout(self, arguments: Sequence[Any]) -> Any:
+    def _call(
+        self, function: Callable[..., Any], form: Form, arguments: Sequence[Any], first: Item
+    ) -> Any:
+        """The awaitable for one attempt, with the step's timeout."""
+        if form is not Form.COROUTINE:
+            call = partial(_call_plain, function, form, arguments)
+            return self._call_in_thread(call, is_traced=first.trace is not None)
+        if self._timeout_s is None:
+            return function(*arguments)
+        return self._call_with_timeout(function, arguments)
+
+    async def _call_with_timeout(
+        self, function: Callable[..., Any], arguments: Sequence[Any]
+    ) -> Any:
         limit = asyncio.timeout(self._timeout_s)
         try:
             async with limit:
-                return await self._function(*arguments)
+                return await function(*arguments)
         except Exception as error:
             if limit.expired():
                 raise self._timeout_error() from error
             raise
 
-    async def _call_in_thread(self, arguments: Sequence[Any], *, is_traced: bool) -> Any:
-        threads = self._pool.threads_of(self._node)
-        call: Callable[[], Any] = partial(self._call_plain, arguments)
+    async def _call_in_thread(self, call: Callable[[], Any], *, is_traced: bool) -> Any:
         if is_traced:  # The current span is a context variable.
             call = partial(copy_context().run, call)
-        outcome = await threads.run(call, self._timeout_s)
+        outcome = await self._pool.threads_of(self._node).run(call, self._timeout_s)
         result, error = outcome or (None, self._timeout_error())
         if error is not None:
             raise error
-        return result
-
-    def _call_plain(self, arguments: Sequence[Any]) -> Any:
-        result = self._function(*arguments)
-        if self._node.function.form is Form.GENERATOR:  # It may change what it has yielded.
-            return list(map(copy_value, result))
         return result
 
     def _timeout_error(self) -> CallTimeoutError:
@@ -165,6 +217,33 @@ class Attempts:
                 " each record, in order, and None for those that have none"
             )
         return results
+
+
+def _copies(values: Sequence[Any]) -> Sequence[Any]:
+    """Another attempt may follow, or a commit may store the values, and neither must see a change."""
+    try:
+        return [*map(copy_value, values)]
+    except Exception:  # Such as an open file, which an earlier step has returned.
+        return values
+
+
+def _call_plain(function: Callable[..., Any], form: Form, arguments: Sequence[Any]) -> Any:
+    result = function(*arguments)
+    if form is Form.GENERATOR:  # It may change what it has yielded.
+        return list(map(copy_value, result))
+    return result
+
+
+def _is_final(error: Exception) -> bool:
+    """Whether no further attempt must follow, whatever the step's options are."""
+    task = asyncio.current_task()
+    assert task is not None
+    is_ours = isinstance(as_result(error), TableMovingError | BatchResultsError | NotStorableError)
+    return is_ours or bool(task.cancelling())
+
+
+def _is_retried(retry: Retry, error: Exception) -> bool:
+    return not _is_final(error) and (isinstance(error, CallTimeoutError) or retry.applies_to(error))
 
 
 class CallTimeoutError(TimeoutError):

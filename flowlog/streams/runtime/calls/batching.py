@@ -1,4 +1,4 @@
-"""Gathers the records of a batch step, in one task, into calls."""
+"""Gathers the records of a batch step into calls."""
 
 from __future__ import annotations
 
@@ -8,10 +8,18 @@ from .call_pool import Call, Caller, CallPool
 class Batcher:
     """Each record has a `Call` that never runs itself: it is a member of one that does."""
 
-    def __init__(self, caller: Caller, pool: CallPool, size: int) -> None:
+    @classmethod
+    def of(cls, caller: Caller, pool: CallPool) -> Batcher:
+        """A task's own. With `independent=True`, all tasks of the worker share one."""
+        batcher = cls(caller, pool)
+        if caller.step.options.independent:
+            batcher = pool.shared_batchers.setdefault(caller.step, batcher)
+        return batcher
+
+    def __init__(self, caller: Caller, pool: CallPool) -> None:
         self._caller = caller
         self._pool = pool
-        self._size = size
+        self._size = caller.step.options.batch or 1
         self._within_s = 0 if pool.is_test else caller.step.options.within_ms / 1000
         self._lane = None if caller.step.ordered == "none" else caller.task
         self._waiting: list[Call] = []

@@ -12,12 +12,13 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Hashable, Sequence
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flowlog.streams.errors import TableMovingError
 from flowlog.streams.queries.in_step import STEP_THREAD
@@ -28,7 +29,7 @@ from .step_threads import StepThreads
 
 if TYPE_CHECKING:
     from flowlog.streams.ports import Clock
-    from flowlog.streams.topology.graph.nodes import MapNode
+    from flowlog.streams.topology.graph.nodes import CallingNode
     from flowlog.streams.topology.topology import TaskId, Topology
 
 AsyncFunction = Callable[..., Coroutine[Any, Any, Any]]
@@ -36,18 +37,22 @@ AsyncFunction = Callable[..., Coroutine[Any, Any, Any]]
 STOP_WAIT_S: Final = 5.0
 """How long cancelled calls may take to end when the pool closes; resources get as long again."""
 _OPEN_CHECK_S: Final = 0.05
+_MOMENT_S: Final = 0.0001
 
 
 @dataclass(eq=False, slots=True)
 class Caller:
     """One step in one task."""
 
-    step: MapNode
+    step: CallingNode
     task: TaskId
     function: AsyncFunction
     has_rate: bool = False
     started_count: int = 0
-    """Written by the pool's thread."""
+    ended_count: int = 0
+    """Both are written by the pool's thread."""
+    ended: deque[Call] = field(default_factory=deque)
+    """Its calls with `reports_end` that have ended. The task thread takes them out."""
 
 
 @dataclass(eq=False, slots=True)
@@ -67,6 +72,7 @@ class Call:
     duration_s: float = 0.0
     is_done: bool = False
     is_cancelled: bool = False
+    reports_end: bool = False
 
     def end(self) -> None:
         """Let the task thread see the result."""
@@ -74,8 +80,19 @@ class Call:
         is_shared = self.result is None or isinstance(self.result, BaseException)
         for at, member in enumerate(members):
             member.result = self.result if is_shared else self.result[at]
-            member.duration_s, member.is_done = self.duration_s, True
+            member.duration_s = self.duration_s
+            member.end()
         self.is_done = True
+        self.caller.ended_count += 1
+        if self.reports_end:
+            self.caller.ended.append(self)
+
+
+class Pause(NamedTuple):
+    """A step starts no attempt before `until_s`, because one has raised `RetryLaterError`."""
+
+    until_s: float
+    reason: str
 
 
 @dataclass(slots=True)
@@ -127,17 +144,21 @@ class CallPool:
         self._exit: BaseException | None = None
         """Why a resource failed, or what `sys.exit` raised in an asyncio task that a step started."""
         self._numbers = count()
-        self._places: dict[MapNode, _Places] = {}
+        self._places: dict[CallingNode, _Places] = {}
         self._workers: set[asyncio.Task[None]] = set()
         self._running: dict[Call, asyncio.Task[Any]] = {}
         """In the order in which they started."""
         self.resources = OpenResources()
         self.is_test = False
         """Whether records come one at a time from a test, so that a batch must not wait for more."""
-        self.share_of: Callable[[MapNode], float] = lambda step: 1.0
+        self.share_of: Callable[[CallingNode], float] = lambda step: 1.0
         """The part of a step's `rate=` that this worker may use."""
-        self._rates: dict[MapNode, RateLimit] = {}
-        self._threads: dict[MapNode, StepThreads] = {}
+        self.pauses: dict[CallingNode, Pause] = {}
+        """Only the pool's thread changes them."""
+        self.shared_batchers: dict[CallingNode, Any] = {}
+        """See `Batcher.of`."""
+        self._rates: dict[CallingNode, RateLimit] = {}
+        self._threads: dict[CallingNode, StepThreads] = {}
         self._holder: asyncio.Task[Any] | None = None
         """The asyncio task that keeps the resources open, until `_is_closing` is set."""
         self._is_closing = asyncio.Event()
@@ -183,13 +204,17 @@ class CallPool:
         if calls and self._loop is not None:
             self._loop.call_soon_threadsafe(self._cancel_running, calls)
 
+    def let_calls_run(self) -> None:
+        """Give the pool's thread a moment, in which quick calls end."""
+        time.sleep(_MOMENT_S)
+
     def check(self) -> None:
         """Called before the task thread looks at calls. Raises what would have ended the loop."""
         if self._exit is not None:
             error, self._exit = self._exit, None
             raise error
 
-    def has_free_place(self, step: MapNode) -> bool:
+    def has_free_place(self, step: CallingNode) -> bool:
         """Whether a call in a free lane would start at once."""
         places = self._places.get(step)
         return places is None or places.free_count > 0
@@ -198,7 +223,7 @@ class CallPool:
         """The call that has been running longest. Any thread may ask."""
         return next((call for call in list(self._running) if call.started_s is not None), None)
 
-    def places_in_use(self) -> list[tuple[MapNode, int]]:
+    def places_in_use(self) -> list[tuple[CallingNode, int]]:
         """How many calls of each step run, or wait for its `rate=`. Any thread may ask."""
         return [
             (step, step.concurrency - one.free_count) for step, one in self._places.copy().items()
@@ -236,8 +261,21 @@ class CallPool:
         """Pause for a backoff or a rate limit."""
         await asyncio.sleep(duration_s)
 
-    async def wait_for_rate(self, step: MapNode) -> None:
-        """Return when the step's `rate=` allows another attempt."""
+    def pause(self, step: CallingNode, duration_s: float, reason: str) -> None:
+        """Start no attempt of the step for so long."""
+        pause = Pause(self.now_s() + duration_s, reason)
+        self.pauses[step] = max(pause, self.pauses.get(step, pause))
+
+    async def wait_for_turn(self, step: CallingNode) -> None:
+        """Return when the step is not paused, and its `rate=` allows another attempt."""
+        await self._wait_for_rate(step)
+        while pause := self.pauses.get(step):
+            await self.sleep(pause.until_s - self.now_s())
+            if self.pauses.get(step) is pause:
+                del self.pauses[step]
+            await self._wait_for_rate(step)
+
+    async def _wait_for_rate(self, step: CallingNode) -> None:
         if (rate_per_s := step.options.rate_per_s) is None:
             return
         if step not in self._rates:
@@ -246,7 +284,7 @@ class CallPool:
             )
         await self._rates[step].wait()
 
-    def threads_of(self, step: MapNode) -> StepThreads:
+    def threads_of(self, step: CallingNode) -> StepThreads:
         """The threads of a plain function."""
         if step not in self._threads:
             self._threads[step] = StepThreads(STEP_THREAD, step.concurrency)
@@ -285,11 +323,12 @@ class CallPool:
         assert worker is not None
         while True:
             if not call.is_cancelled:
-                call.caller.started_count += len(call.members) or 1
+                for member in call.members or (call,):
+                    member.caller.started_count += 1
                 self._running[call] = worker
                 try:
-                    if call.caller.has_rate:
-                        await self.wait_for_rate(call.caller.step)
+                    if call.caller.has_rate or self.pauses:
+                        await self.wait_for_turn(call.caller.step)
                     call.started_s = self._clock.monotonic_s()
                     for member in call.members:
                         member.started_s = call.started_s

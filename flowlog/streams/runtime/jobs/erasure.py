@@ -76,6 +76,8 @@ class ErasureJob(Job[ErasureShare]):
         return [one for one in shares if one.holds_input or self._log.unfinished]
 
     def need(self, share: ErasureShare) -> Need | None:
+        if share.task.calls.has_records:  # Their results may still make rows.
+            return None
         return Need.COMMIT if share.goal.number and share.progress < share.goal else None
 
     def step(self, share: ErasureShare, is_over: IsOver) -> bool:

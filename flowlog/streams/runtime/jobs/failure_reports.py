@@ -157,4 +157,5 @@ class ReportJob(Job[ReportShare]):
             return False
         request = self._links.guard.drain_request
         has_stopped = request and position.stopped == request  # This version reads no further.
+        offset = position.settled_offset(part.topic, offset)
         return offset >= end or bool(has_stopped and part.topic not in self._repartitions)

@@ -15,26 +15,31 @@ from .history import HistoryJob
 from .index import IndexJob
 from .layouts import LayoutJob
 from .migration import MigrationJob
+from .open_calls import OpenCallsJob
 from .replay import ReplayJob
 from .resync import ResyncJob
 from .scheduler import JobTable
 
+_FIRST: Final = OpenCallsJob, LayoutJob, DueResultsJob
+
 JOBS: Final[JobTable] = {
-    LayoutJob: (),
-    DueResultsJob: (LayoutJob,),
-    MigrationJob: (LayoutJob, DueResultsJob),
-    ErasureJob: (LayoutJob, DueResultsJob, MigrationJob),
-    BackfillJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob),
-    HistoryJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
-    ReplayJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
-    ResyncJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob),
+    OpenCallsJob: (),
+    LayoutJob: (OpenCallsJob,),
+    DueResultsJob: (OpenCallsJob, LayoutJob),
+    MigrationJob: _FIRST,
+    ErasureJob: (*_FIRST, MigrationJob),
+    BackfillJob: (*_FIRST, MigrationJob, ErasureJob),
+    HistoryJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),
+    ReplayJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),
+    ResyncJob: (*_FIRST, MigrationJob, ErasureJob),
     IndexJob: (),
-    ClockJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
-    ReportJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
-    BacklogJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
-    EndJob: (LayoutJob, DueResultsJob, MigrationJob, ErasureJob, BackfillJob),
+    ClockJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),
+    ReportJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),
+    BacklogJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),
+    EndJob: (*_FIRST, MigrationJob, ErasureJob, BackfillJob),
 }
-"""A change of layouts, due results, a migration and an erasure go through stored rows once, so no other job may
+"""No step may run before it has its waiting records.
+A change of layouts, due results, a migration and an erasure go through stored rows once, so no other job may
 change or emit rows meanwhile.
 A backfill gives new tables the records in their order, so no letter may get between them, and no window
 may close before the backfill has ended."""

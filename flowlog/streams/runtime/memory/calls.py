@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from flowlog.streams.runtime.calls.call_pool import Call, CallPool
-from flowlog.streams.topology.graph.nodes import MapNode
+from flowlog.streams.topology.graph.nodes import CallingNode
 from flowlog.streams.transports.memory.machine import Machine
 
 CHECK_S: Final = 0.05
@@ -32,9 +32,14 @@ class SteppedCalls(CallPool):
         for _ in calls:
             while not self._ended.acquire(timeout=CHECK_S):
                 super().check()
+        lane_ends_s = {(call.caller.step, call.lane): end_s for end_s, call in self._hidden}
         for call in calls:
             call.duration_s = self._machine.call_s()
-            self._hidden.append((self._clock.monotonic_s() + call.duration_s, call))
+            end_s = self._clock.monotonic_s() + call.duration_s
+            if call.lane is not None:  # It must not end before the earlier calls of its lane.
+                lane = call.caller.step, call.lane
+                end_s = lane_ends_s[lane] = max(end_s, lane_ends_s.get(lane, end_s))
+            self._hidden.append((end_s, call))
         self.check()
 
     def check(self) -> None:
@@ -45,7 +50,10 @@ class SteppedCalls(CallPool):
                 call.end()
         self._hidden = [entry for entry in self._hidden if not entry[1].is_done]
 
-    def has_free_place(self, step: MapNode) -> bool:
+    def let_calls_run(self) -> None:
+        """They have ended already."""
+
+    def has_free_place(self, step: CallingNode) -> bool:
         return True
 
     async def sleep(self, duration_s: float) -> None:

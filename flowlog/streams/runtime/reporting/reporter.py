@@ -163,7 +163,9 @@ def _running(task: Task, counts: TaskCounts, now_s: float) -> TaskReport:
 
 def _wait_of(task: Task) -> tuple[str, str]:
     """The reason, and its text."""
-    if steps := [stage.node.name for stage in task.calls.stages if stage.is_waiting]:
+    if steps := [
+        stage.node.name for stage in task.calls.stages if stage.is_waiting or stage.is_full
+    ]:
         return "calls", f"the calls of {', '.join(steps)}"
     try:
         wait = task.progress.hindrances.waits_for()

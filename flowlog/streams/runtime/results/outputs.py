@@ -17,6 +17,14 @@ class SentBy(NamedTuple):
     message: Any
 
 
+class PreparedSend(NamedTuple):
+    """An encoded record of `ctx.send`. `partition` is None unless its topic has a partitioner."""
+
+    topic: str
+    partition: int | None
+    row: OutRow
+
+
 class Outputs:
     """Rows by topic, in the order in which they were made."""
 

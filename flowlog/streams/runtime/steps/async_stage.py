@@ -1,31 +1,40 @@
-"""The stage of a step whose calls go to the pool. Its results keep the order of their records."""
+"""The stage of a step without state whose calls go to the pool."""
 
 from __future__ import annotations
 
 import dis
-from collections import Counter
-from collections.abc import Callable, Hashable, Sequence
+import logging
+from collections.abc import Hashable, Iterable, Sequence
 from inspect import CO_COROUTINE
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from flowlog.streams.errors import TableMovingError
+from flowlog.base.logs import RARELY
 from flowlog.streams.functions.signatures import Form
-from flowlog.streams.operators.rows import OnFailure
-from flowlog.streams.runtime.calls.attempts import Attempts, Item, PrepareSend
+from flowlog.streams.operators.rows import Record
+from flowlog.streams.runtime.calls.attempts import Attempts, Item
 from flowlog.streams.runtime.calls.batching import Batcher
-from flowlog.streams.runtime.calls.call_pool import AsyncFunction, Call, Caller, CallPool, as_result
-from flowlog.streams.runtime.results.counters import Outcome
-from flowlog.streams.runtime.results.record_ids import RecordIds
+from flowlog.streams.runtime.calls.call_pool import AsyncFunction, Call, as_result
+from flowlog.streams.runtime.results.outputs import PreparedSend
+from flowlog.streams.stored.open_calls import decode_call
 from flowlog.streams.topology.graph.nodes import MapNode
-from flowlog.streams.topology.topology import TaskId
 
+from .call_log import OpenRecord
+from .call_queue import CallQueue, CallTools
 from .pulse import Pulse
 
-if TYPE_CHECKING:
-    from .traces import TaskTraces
+log: Final = logging.getLogger("flowlog.streams.tasks")
 
+_NOT_KEPT: Final = (
+    "%s: a restart would repeat a finished call, because its result cannot be stored: %s"
+)
 _SUSPENDING: Final = {"GET_AWAITABLE", "GET_AITER", "GET_ANEXT", "BEFORE_ASYNC_WITH", "SEND"}
-_NEED_A_LOOP: Final = {"create_task", "ensure_future", "get_event_loop", "get_running_loop"}
+_NEED_A_LOOP: Final = {
+    "create_task",
+    "ensure_future",
+    "get_event_loop",
+    "get_running_loop",
+    "RetryLaterError",
+}
 
 
 def may_suspend(function: AsyncFunction) -> bool:
@@ -40,90 +49,74 @@ def may_suspend(function: AsyncFunction) -> bool:
     return any(instruction.opname in _SUSPENDING for instruction in dis.get_instructions(code))
 
 
-class AsyncStage:
-    """Starts a call for each row, and emits the results once all have ended.
+class AsyncStage(CallQueue):
+    """Hands the pool a call for each row as it comes. The pool's lanes keep a key's calls in order.
 
-    A function that never suspends is called on the task thread, without the pool.
+    Two kinds of rows need no queue, because their calls have ended when the stage gets to them: those
+    that `LookAhead` has seen, and those of a function that never suspends, which the task thread calls.
     """
 
-    def __init__(
-        self,
-        node: MapNode,
-        task: TaskId,
-        pool: CallPool,
-        pulse: Pulse,
-        *,
-        ids: RecordIds,
-        prepare_send: PrepareSend,
-        fail: OnFailure,
-        then: Callable[[Sequence[Any]], None],
-        counts: Counter[Outcome],
-        traces: TaskTraces | None,
-    ) -> None:
-        self.inputs: Sequence[list[Any]] = ([],)
-        self.node = node
+    def __init__(self, node: MapNode, tools: CallTools, pulse: Pulse, *, has_stored: bool) -> None:
+        """`has_stored`: earlier code, whose function may have suspended, has left records."""
         function, options = node.function, node.options
-        needs_pool = bool(options.needing_pool or function.resources)
+        needs_pool = bool(options.needing_pool or function.resources or has_stored)
         self.may_suspend = needs_pool or may_suspend(function.call)
         self._is_bare = function.form is Form.COROUTINE and not (
-            needs_pool or function.takes_context or traces
+            needs_pool or function.takes_context or tools.traces
         )
-        """Whether a call is only the function's, with the values as its arguments."""
-        run = function.call if self._is_bare else Attempts(node, pool, ids, prepare_send).run
-        run = run if traces is None else traces.around_calls(node, run)
-        self.caller = Caller(node, task, run, has_rate=options.rate_per_s is not None)
-        self.batcher = None if options.batch is None else Batcher(self.caller, pool, options.batch)
+        """Whether a call's arguments are the function's, and not an `Item`."""
+        attempts = Attempts(node, tools.pool, may_pause=self.may_suspend)
+        run: AsyncFunction = attempts.run if options.batch is None else attempts.run_batch
+        if self._is_bare:
+            run = attempts.run_bare if self.may_suspend else function.call
+        super().__init__(node, tools, run)
+        self.inputs: Sequence[list[Any]] = ([],)
+        self.batcher = None if options.batch is None else Batcher.of(self.caller, tools.pool)
+        self.calls: list[Call] = []
+        """The ended calls for the first rows of `inputs`. `LookAhead` adds them."""
+        self._kept: dict[int, bytes] = {}
+        """By offset, the stored results of messages that the task has not taken."""
         self._gives_many = function.form is Form.GENERATOR and options.batch is None
         self._ordered = node.ordered
-        self.calls: list[Call] = []
-        """For the first rows of `inputs`. `LookAhead` adds those that it has started."""
-        self.is_waiting = False
-        self.longest_s = 0.0
-        """The duration of the slowest call that it last waited for."""
-        self._done_count = 0
-        self._pool = pool
         self._pulse = pulse
-        self._ids = ids
-        self._fail = fail
-        self._then = then
-        self._counts = counts
-        self._traces = traces
 
     def process(self, stream_time_ms: int) -> None:
         """If `is_waiting` afterwards, call it again before any later stage gets its turn."""
-        [rows] = self.inputs
-        if not rows:
+        if self._needs_start:
+            self._start_again()
+        if self.inputs[0]:
+            self._take_rows(stream_time_ms)
+        self._note_time(stream_time_ms)
+        if not self.records:
+            self.caller.ended.clear()
             return
-        ids = self._ids
-        new = [
-            self.new_call(
-                row[0], row[1], row[2], row[3], ids.next_number(row[3]) if ids.is_numbered else 0
-            )
-            for row in rows[len(self.calls) :]
-        ]
-        self.calls += new
-        if self.may_suspend:
-            self.start(new)
-            if new and self.batcher is not None:  # The task waits, so no more records will come.
-                self.batcher.flush()
-        else:
-            self._call_at_once(new)
-        self.is_waiting = not self.are_calls_done()
-        if not self.is_waiting:
-            self._emit(rows)
+        must_wait = self._must_wait
+        if must_wait and self.batcher is not None:  # No more records will come.
+            self.batcher.flush()
+        if not (must_wait and self.is_running):
+            self.is_waiting = False
+            self._take_ends()
+            self._emit()
+        self.is_waiting = must_wait and bool(self.records)
 
-    def start(self, calls: list[Call]) -> None:
-        """Hand calls to the pool, or to the next batches."""
-        if self.batcher is None:
-            self._pool.start(calls)
-        else:
-            self.batcher.add(calls)
+    def poll(self) -> None:
+        if self.batcher is not None and self.records:
+            is_leaving = self._pool.now_s() < self.leave_by_s
+            self.batcher.maybe_flush(may_grow=not (self.is_full or is_leaving))
 
-    def are_calls_done(self) -> bool:
-        """Whether `process` would emit."""
-        while self._done_count < len(self.calls) and self.calls[self._done_count].is_done:
-            self._done_count += 1
-        return self._done_count == len(self.calls)
+    def _take_rows(self, stream_time_ms: int) -> None:
+        rows, ended = self.inputs[0].copy(), self.calls
+        self.inputs[0].clear()
+        self.calls = []
+        self._tools.counts["records"] += len(rows)
+        if not self.may_suspend:
+            ended = [self._call_at_once(row) for row in rows]
+        if ended:
+            self._emit_at_once(zip(rows, ended, strict=False))
+        if len(rows) > len(ended):
+            self._start(self._add(rows[len(ended) :], stream_time_ms))
+
+    # Calls
 
     def new_call(
         self,
@@ -135,9 +128,10 @@ class AsyncStage:
     ) -> Call:
         """The call for a record; see `RecordIds` for its `number`. It is not started."""
         if not self._is_bare:
-            item = Item(key, values, timestamp_ms, message, number)
-            if self._traces is not None:
-                item.trace = self._traces.context_of(self.node, key, message)
+            tools = self._tools
+            item = Item(key, values, timestamp_ms, message, number, tools.ids, tools.prepare_send)
+            if tools.traces is not None:
+                item.trace = tools.traces.context_of(self.node, key, message)
             values = (item,)
         return Call(self.caller, self._lane(key), values)
 
@@ -146,39 +140,126 @@ class AsyncStage:
             return self.caller.task
         return None if key is None or self._ordered == "none" else (self.caller.task, key)
 
-    def _call_at_once(self, calls: Sequence[Call]) -> None:
-        for call in calls:
-            if self._pulse.is_due:
-                self._pulse.beat()
-            try:
-                self.caller.function(*call.arguments).send(None)
-            except StopIteration as stop:
-                call.result = stop.value
-            except BaseException as error:  # `_emit` applies `on_error=` to it, or raises it.
-                call.result = as_result(error)
-            else:
-                raise AssertionError(f"{self.node.name} suspended without an await")
-            call.is_done = True
+    def start(self, calls: list[Call]) -> None:
+        """Hand calls to the pool, or to the next batches."""
+        if self.batcher is None:
+            self._pool.start(calls)
+        else:
+            self.batcher.add(calls)
 
-    def _emit(self, rows: list[Any]) -> None:
-        ended, done = list(zip(rows, self.calls, strict=True)), []
-        self.longest_s = max(call.duration_s for call in self.calls)
-        self._counts["records"] += len(rows)
-        rows.clear()
-        self.calls, self._done_count = [], 0
-        for (key, values, timestamp_ms, message, row_time_ms, headers), call in ended:
-            result = call.result
-            if not isinstance(result, BaseException):
-                for add in () if self._is_bare else call.arguments[0].sends:
-                    add()
-                rest = timestamp_ms, message, row_time_ms, headers
-                if self._gives_many:
-                    done += [(key, one, *rest) for one in result or (None,)]
-                else:
-                    done.append((key, result, *rest))
-            elif isinstance(result, TableMovingError) or not isinstance(result, Exception):
-                raise result
+    def _start(self, records: Sequence[OpenRecord]) -> None:
+        calls = []
+        for record in records:
+            if record.is_called:
+                record.is_done = True
+            elif self._may_start:
+                call = self.new_call(*record.row[:4], record.id_number)
+                call.reports_end = True
+                if record.id and not self._is_bare:
+                    call.arguments[0].id = record.id
+                self._running[call] = record
+                calls.append(call)
+        self.start(calls)
+
+    def _take_end(self, call: Call, record: OpenRecord) -> None:
+        record.is_called = record.is_done = True
+        if isinstance(call.result, BaseException):
+            self._fail(call.result, record.row, record.id_number)
+        else:
+            key, rest = record.row[0], record.row[2:]
+            record.results = [(key, result, *rest) for result in self._results_of(call)]
+            record.sends = self._sends_of(call)
+
+    def _results_of(self, call: Call) -> Sequence[Any]:
+        return call.result if self._gives_many else (call.result,)
+
+    def _sends_of(self, call: Call) -> Sequence[PreparedSend]:
+        return () if self._is_bare else call.arguments[0].sends
+
+    # Rows that need no queue
+
+    def _call_at_once(self, row: Record) -> Call:
+        ids = self._tools.ids
+        call = self.new_call(*row[:4], ids.next_number(row[3]) if ids.is_numbered else 0)
+        if self._pulse.is_due:
+            self._pulse.beat()
+        try:
+            self.caller.function(*call.arguments).send(None)
+        except StopIteration as stop:
+            call.result = stop.value
+        except BaseException as error:  # `_fail` applies `on_error=` to it, or raises it.
+            call.result = as_result(error)
+        else:
+            raise AssertionError(f"{self.node.name} suspended without an await")
+        return call
+
+    def _emit_at_once(self, ended: Iterable[tuple[Record, Call]]) -> None:
+        results: list[Record] = []
+        for row, call in ended:
+            if isinstance(call.result, BaseException):
+                self._fail(call.result, row, 0 if self._is_bare else call.arguments[0].number)
+                continue
+            for send in self._sends_of(call):
+                self._tools.add_sent(send)
+            key, _, timestamp_ms, message, stream_time_ms, headers = row
+            if self._gives_many:
+                results += [(key, result, *row[2:]) for result in call.result]
             else:
-                self._ids.latest_number = 0 if self._is_bare else call.arguments[0].number
-                self._fail(result, (key, values[0], timestamp_ms, message, row_time_ms, headers))
-        self._then(done)
+                results.append((key, call.result, timestamp_ms, message, stream_time_ms, headers))
+        self._tools.then(results)
+
+    # Results ahead of the task
+
+    def keep_results(self, calls: Iterable[tuple[Any, Call]]) -> None:
+        """Have the next commit store the results for these messages, which the task has not taken.
+
+        A call that has failed is made again, and so must the later ones of its lane be.
+        """
+        repeated_lanes: set[Hashable] = set()
+        for message, call in calls:
+            if message.offset() in self._kept:
+                continue
+            is_kept = call.lane not in repeated_lanes and self._keep_result(message, call)
+            if not is_kept and call.lane is not None:
+                repeated_lanes.add(call.lane)
+
+    def _keep_result(self, message: Any, call: Call) -> bool:
+        if not call.is_done or call.is_cancelled or isinstance(call.result, BaseException):
+            return False
+        try:
+            self._kept[message.offset()] = self.log.put_results(
+                message, self._results_of(call), self._sends_of(call)
+            )
+        except Exception as error:  # A serde may raise anything.
+            log.warning(_NOT_KEPT, self.node.name, error, extra=RARELY)
+            return False
+        return True
+
+    def forget_results_below(self, offset: int) -> None:
+        for taken in [kept for kept in self._kept if kept < offset]:
+            del self._kept[taken]
+            self.log.delete(taken)
+
+    def _load_results(self, offset: int, row: bytes) -> None:
+        if self.is_ahead:
+            self._kept[offset] = row
+        else:
+            super()._load_results(offset, row)
+
+    def recall(self, message: Any, call: Call) -> None:
+        """End a new call with the result that was stored for its message, if there is one."""
+        if not self._kept or message.offset() not in self._kept:
+            return
+        kept = decode_call(self._kept[message.offset()])
+        if kept.timestamp_ms != message.timestamp()[1]:  # The topic has been replaced.
+            return
+        try:
+            results = self.log.results_of(kept)
+        except Exception:  # The step's type has changed, so the new code is called.
+            return
+        if (kept.sends and self._is_bare) or not (self._gives_many or len(results) == 1):
+            return  # Likewise.
+        if kept.sends:
+            call.arguments[0].sends = self.log.sends_of(kept, message)
+        call.result = results if self._gives_many else results[0]
+        call.is_done = True

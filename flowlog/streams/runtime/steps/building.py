@@ -16,10 +16,11 @@ from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.state.budget import USUAL_ROW_BYTES
-from flowlog.streams.topology.graph.nodes import Node, OperatorNode, StepContext
+from flowlog.streams.topology.graph.nodes import Node, OperatorNode, StatefulNode, StepContext
 
 from .late_records import DROPPED, PARTLY_LATE, LateRecords
 from .stages import Late, OperatorStage, delayed_ms
+from .state_calls import StateCallStage
 from .surroundings import Surroundings
 
 if TYPE_CHECKING:
@@ -70,8 +71,10 @@ class OperatorStages:
     def of(self, node: OperatorNode) -> OperatorStage:
         """The stage of a step, or of one of its side stores."""
         if node not in self._built:
-            self._built[node] = OperatorStage(
-                node,
+            make: Callable[..., OperatorStage] = partial(OperatorStage, node)
+            if isinstance(node, StatefulNode) and node.uses_pool and node not in self._off:
+                make = partial(StateCallStage, node, self._pipeline.call_tools(node))
+            self._built[node] = make(
                 self.context_of(node),
                 partial(self._follow, node),
                 delay_ms=self._delays_ms[node],

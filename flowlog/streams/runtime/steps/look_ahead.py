@@ -5,7 +5,9 @@ the first unfinished record, the task can commit at any moment, and the pool sta
 
 This works for a step that gets its records from a topic through filters, `by=` and plain functions
 without `fl.Ctx`. Those are called here, once; the generated code gets their recorded results. Other
-async steps start their calls when they get the rows, and their task waits; see `TaskCalls`.
+async steps start their calls when they get the rows; see `CallQueue`.
+
+A commit stores the results of the calls that have ended ahead of it, so that a restart does not repeat them.
 """
 
 from __future__ import annotations
@@ -72,6 +74,8 @@ class LookAhead:
         """The first messages of the input buffer."""
         self._size_bytes = self._ready_count = 0
         self._handed_counts = dict.fromkeys(self._stages, 0)
+        self._kept_count = 0
+        """How many calls had ended at the last `keep_results`."""
         self._current = _Seen(None, 0)
         """The message in the generated code."""
 
@@ -112,7 +116,8 @@ class LookAhead:
                     with self._traces.within(message):
                         self._read(seen, raw)
                 for node, call in seen.calls.items():
-                    calls[node].append(call)
+                    if not call.is_done:
+                        calls[node].append(call)
                 if self._pulse.is_due:
                     self._pulse.beat()
                     return
@@ -157,8 +162,11 @@ class LookAhead:
 
     def _visit(self, node: Node, seen: _Seen, key: Any, value: Any, time_ms: int) -> None:
         if node in self._stages:
-            seen.calls[node] = self._stages[node].new_call(key, (value,), time_ms, seen.message)
-            self._handed_counts[node] += 1
+            stage = self._stages[node]
+            call = seen.calls[node] = stage.new_call(key, (value,), time_ms, seen.message)
+            stage.recall(seen.message, call)
+            if not call.is_done:
+                self._handed_counts[node] += 1
             return
         if node not in self._functions:
             result, goes_on, key = node.preview(key, value)
@@ -224,6 +232,33 @@ class LookAhead:
         stage.inputs[0].append(row)
         stage.calls.append(self._current.calls[stage.node])
 
+    # Commits
+
+    @property
+    def has_new_results(self) -> bool:
+        """Whether calls may have ended for messages that the task has not taken."""
+        return bool(self._seen) and self._ended_count() != self._kept_count
+
+    def _ended_count(self) -> int:
+        return sum(stage.caller.ended_count for stage in self._stages.values())
+
+    def keep_results(self) -> None:
+        """See `AsyncStage.keep_results`."""
+        if not self.has_new_results:
+            return
+        self._kept_count = self._ended_count()
+        for node, stage in self._stages.items():
+            stage.keep_results(
+                (seen.message, seen.calls[node]) for seen in self._seen if node in seen.calls
+            )
+
+    def forget_results_below(self, offset: int) -> None:
+        """The task has taken these messages."""
+        for stage in self._stages.values():
+            stage.forget_results_below(offset)
+
+    # Leaving
+
     def drop_unstarted(self) -> None:
         """Forget the messages after the last one whose call has started."""
         dropped: list[Call] = []
@@ -253,6 +288,7 @@ class LookAhead:
                 continue
             if node in stages:
                 self._stages[node] = stages[node]
+                stages[node].is_ahead = True
             elif not self._find_ways(node, stages):
                 continue
             self._next.setdefault(parent, []).append(node)

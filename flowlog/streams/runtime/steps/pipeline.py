@@ -14,7 +14,6 @@ from flowlog.streams.operators.operator import Table
 from flowlog.streams.operators.steps.cron_clock import CronClock
 from flowlog.streams.operators.steps.frame_step import FrameStep
 from flowlog.streams.progress.waits import Lateness
-from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.results.counters import Tally, TaskCounts
 from flowlog.streams.runtime.results.drops import Drops
 from flowlog.streams.runtime.results.newer_rows import NewerRows
@@ -25,6 +24,7 @@ from flowlog.streams.state.entry import Flushed
 from flowlog.streams.state.store import Store
 from flowlog.streams.stored.changelog import INPUTS_KEY, encode_inputs
 from flowlog.streams.stored.commit_link import link_header
+from flowlog.streams.stored.positions import OpenCalls
 from flowlog.streams.topology.analysis.delays import outlasts_silence
 from flowlog.streams.topology.code.batch_plan import plan_batches
 from flowlog.streams.topology.graph.nodes import GlobalTableNode, MapNode, Node, OperatorNode
@@ -34,8 +34,10 @@ from flowlog.streams.topology.topology import SubTopology, TaskId
 from .async_stage import AsyncStage
 from .batch_ways import ColumnWay, FrameWay, writers_of
 from .building import OperatorStages
+from .call_queue import CallTools
 from .old_records import OldRecords
 from .stages import OperatorStage, TaskStage, delayed_ms
+from .state_calls import StateCallStage
 from .step_writer import StepWriter
 from .surroundings import Surroundings
 from .task_calls import TaskCalls
@@ -68,6 +70,7 @@ class Pipeline:
         held_times: Mapping[Node, int],
         end_times: Mapping[Node, int],
         expects_records: Callable[[], bool],
+        open_calls: Mapping[str, OpenCalls],
     ) -> None:
         """`expects_records`: whether records in flight may still need a table's current rows."""
         self._around, topology, runner = around, around.topology, around.pool
@@ -88,6 +91,7 @@ class Pipeline:
         )
         self.outputs = self.writer.outputs
         self.pool = runner
+        self.calls = TaskCalls(topology, sub_topology, runner, open_calls)
         self.old_records = OldRecords(around.erased, topology, sub_topology)
         self.outputs.before_send = self.old_records.before_send
         self.writer.failures.is_erased = self.old_records.is_old_failure
@@ -117,7 +121,7 @@ class Pipeline:
         """The segment downstream of each stage; bound once all stages exist."""
         self._operators = OperatorStages(self, around, self.follow, self._drops, expects_records)
         self._stages: dict[Node, TaskStage] = {
-            stage.node: self._async_stage(stage.node, runner)
+            stage.node: self._async_stage(stage.node)
             if isinstance(stage.node, MapNode)
             else self._operators.of(stage.node)
             for stage in sub_topology.stages
@@ -134,8 +138,12 @@ class Pipeline:
         """Whether it may write blocks to repartition topics; see `BLOCK_FORMAT`."""
         self.wall_clock = around.wall_clock
         self._in_order: list[TaskStage] = list(self._stages.values())
-        async_stages = [one for one in self._stages.values() if isinstance(one, AsyncStage)]
-        self.calls = TaskCalls(topology, sub_topology, async_stages, runner, around.pulse)
+        queues = [
+            stage if isinstance(stage, AsyncStage) else stage.calls
+            for stage in self._in_order
+            if isinstance(stage, AsyncStage | StateCallStage)
+        ]
+        self.calls.bind(queues, around.pulse)
         stages = zip(sub_topology.stages, self._in_order, strict=True)
         self._after_turn = [stage for one, stage in stages if one.node not in self.calls.held]
         self._flush_at: int | None = None
@@ -214,7 +222,7 @@ class Pipeline:
 
     def time_of(self, node: Node) -> int:
         """The stream time that a step sees."""
-        time_ms = max(self.stream_time_ms, self._end_times.get(node, -1))
+        time_ms = max(self.calls.time_of(node, self.stream_time_ms), self._end_times.get(node, -1))
         return min(time_ms, self._held_times.get(node, time_ms))
 
     def run(self, topic: str, messages: Sequence[Any]) -> None:
@@ -241,9 +249,17 @@ class Pipeline:
     def _process(self, stages: Sequence[TaskStage]) -> None:
         calls = self.calls if self.calls.stages else None
         for stage in stages:
-            stage.process(self.stream_time_ms)
-            if calls is not None and calls.stops_at(stage):
+            if calls is None:
+                stage.process(self.stream_time_ms)
+                continue
+            stage.process(calls.time_of(stage.node, self.stream_time_ms))
+            if calls.stops_at(stage.node):
                 return
+
+    @property
+    def may_run(self) -> bool:
+        """Whether its steps can read their stores, and have their waiting records."""
+        return not (self.is_migrating or self.is_converting or self.calls.unloaded)
 
     @property
     def is_flushing(self) -> bool:
@@ -307,7 +323,7 @@ class Pipeline:
 
         Returns False if it has to wait for async calls; call it again then.
         """
-        if self.is_migrating or self.is_converting:
+        if not self.may_run:
             while self.migrated:
                 name, flushed = self.migrated.popitem()
                 next(x for x in self.operator_stages if x.node.name == name).to_log_form(flushed)
@@ -315,14 +331,23 @@ class Pipeline:
             return True
         first, self._flush_at = self._flush_at or 0, None
         for at, stage in enumerate(self._in_order[first:], first):
-            stage.process(self.stream_time_ms)
-            if self.calls.stops_at(stage):
+            if not self._prepare_flush(stage):
                 self._flush_at = at
                 return False
             if isinstance(stage, OperatorStage):
-                flushed = stage.flush(self.stream_time_ms)
+                flushed = stage.flush()
                 self._add_flushed(stage.node.name, flushed, inputs, commit_number)
         return True
+
+    def _prepare_flush(self, stage: TaskStage) -> bool:
+        """Give a stage its last turn before a commit. Returns False if it waits for async calls."""
+        time_ms = self.calls.time_of(stage.node, self.stream_time_ms)
+        stage.process(time_ms)
+        if isinstance(stage, OperatorStage):
+            stage.catch_up(time_ms)
+        if queue := self.calls.queues.get(stage.node):
+            queue.prepare_commit()
+        return not self.calls.stops_at(stage.node)
 
     def _add_flushed(self, name: str, flushed: Flushed, inputs: InputsRead, number: int) -> None:
         self._flushed[name] = flushed
@@ -357,8 +382,12 @@ class Pipeline:
                     )
                 if changes or position != before:
                     store.write(changes, structs.replace(position, commit_number=commit_number))
-            if not (self.is_migrating or self.is_converting):
-                stage.written(self.stream_time_ms, self._around.memory, self._shrink)
+            if self.may_run:
+                stage.written(
+                    self.calls.time_of(stage.node, self.stream_time_ms),
+                    self._around.memory,
+                    self._shrink,
+                )
         self.is_expiring = any(one.needs_commit for one in self.operator_stages)
         self.old_records.deleting.clear()
         self._around.counters.commit(self.id, self.tally)
@@ -424,19 +453,23 @@ class Pipeline:
             self._ids[step] = RecordIds(self._around.topology.app, step)
         return self._ids[step]
 
-    def _async_stage(self, node: MapNode, runner: CallPool) -> TaskStage:
-        send = partial(self.writer.prepare_send, node)
-        return AsyncStage(
-            node,
-            self.id,
-            runner,
-            self._around.pulse,
+    def _async_stage(self, node: MapNode) -> TaskStage:
+        tools, pulse = self.call_tools(node), self._around.pulse
+        return AsyncStage(node, tools, pulse, has_stored=self.calls.has_stored(node))
+
+    def call_tools(self, node: Node) -> CallTools:
+        """What a step whose calls go to the pool needs from the task."""
+        return CallTools(
+            task=self.id,
+            pool=self.pool,
             ids=self._ids_of(node),
-            prepare_send=send,
+            prepare_send=partial(self.writer.prepare_send, node),
+            add_sent=self.writer.add_sent,
             fail=self.writer.on_failure(node),
             then=partial(self.follow, node),
             counts=self.tally.steps[node.name],
             traces=self.writer.traces,
+            time_ms=self.time_of(node),
         )
 
     def _bind(

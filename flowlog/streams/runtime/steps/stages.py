@@ -24,7 +24,7 @@ from flowlog.streams.state.entry import Flushed, pack_value, unpack_value
 from flowlog.streams.state.hidden_rows import WithoutRows
 from flowlog.streams.state.layout import StoreLayout
 from flowlog.streams.state.store import Store
-from flowlog.streams.topology.graph.nodes import OperatorNode, StepContext, UserStateNode
+from flowlog.streams.topology.graph.nodes import Node, OperatorNode, StepContext, UserStateNode
 from flowlog.streams.topology.graph.nodes.base import RecordNeeds
 
 from .late_records import LateRecords
@@ -41,6 +41,9 @@ class TaskStage(Protocol):
     """A step that buffers rows. Upstream segments fill `inputs`, one list per side."""
 
     inputs: Sequence[list[Any]]
+
+    @property
+    def node(self) -> Node: ...
 
     def process(self, stream_time_ms: int) -> None:
         """Process the buffered rows and emit any immediate results."""
@@ -131,13 +134,7 @@ class OperatorStage:
                     self._order.see(rows, len(rows))
                 if self.on_late is not None and self._has_missed(rows):
                     self.on_late()
-                given: Iterable[Row] = rows
-                for watch in operator.watchers.values():
-                    given = watch(given)
-                if results := operator.process(given, side):
-                    self._then(results)
-                if operator.late or operator.partly_late:
-                    self._put_late_aside(side)
+                self._feed(rows, side)
         if operator.due is None:
             self._advance()
         if operator.dropped_count:
@@ -149,6 +146,16 @@ class OperatorStage:
             operator.unmatched_count = 0
         for rows in self.inputs:
             rows.clear()
+
+    def _feed(self, rows: list[Any], side: int) -> None:
+        operator = self.operator
+        given: Iterable[Row] = rows
+        for watch in operator.watchers.values():
+            given = watch(given)
+        if results := operator.process(given, side):
+            self._then(results)
+        if operator.late or operator.partly_late:
+            self._put_late_aside(side)
 
     def _has_missed(self, rows: Sequence[Row]) -> bool:
         behind_ms = self.node.time.missed_after_ms
@@ -290,12 +297,8 @@ class OperatorStage:
             is_allowed, step_rows = self.operator.may_use_new_layout, self.operator.step_rows
             self._log_form.write(flushed, self.now_ms, is_allowed=is_allowed, step_rows=step_rows)
 
-    def flush(self, stream_time_ms: int) -> Flushed:
-        """After `process`: emit updates, and return the changes for the commit to write.
-
-        Raises:
-            NotStorableError: a function gave a state that does not fit its annotation.
-        """
+    def catch_up(self, stream_time_ms: int) -> None:
+        """After `process`, in a flush: the earlier steps have emitted, so a time that trails moves on."""
         if self.end_ms is not None:
             stream_time_ms = max(stream_time_ms, self.end_ms)
         if self.held_ms is not None:
@@ -303,6 +306,13 @@ class OperatorStage:
         if self.delay_ms is not None:
             self.now_ms = delayed_ms(stream_time_ms, self.delay_ms)
             self.process(stream_time_ms)
+
+    def flush(self) -> Flushed:
+        """After `catch_up`: emit updates, and return the changes for the commit to write.
+
+        Raises:
+            NotStorableError: a function gave a state that does not fit its annotation.
+        """
         had_due = self.operator.due is not None
         try:
             flushed = self.operator.flush()

@@ -17,7 +17,7 @@ from flowlog.streams.ports import OutRow, Refused
 from flowlog.streams.records import Headers, Tombstone
 from flowlog.streams.runtime.results.counters import Tally
 from flowlog.streams.runtime.results.failures import Failures
-from flowlog.streams.runtime.results.outputs import Outputs, SentBy
+from flowlog.streams.runtime.results.outputs import Outputs, PreparedSend, SentBy
 from flowlog.streams.runtime.results.small_letters import smaller_letter
 from flowlog.streams.runtime.results.step_inputs import HAS_EFFECTS, StepInputs
 from flowlog.streams.topology.graph.nodes import Node
@@ -58,7 +58,7 @@ class StepWriter:
 
     def send(self, step: Node, *record: Any) -> Callable[[], None]:
         """See `Send`."""
-        return self.prepare_send(step, *record)()
+        return self.add_sent(self.prepare_send(step, *record))
 
     def prepare_send(
         self,
@@ -69,7 +69,7 @@ class StepWriter:
         timestamp_ms: int,
         headers: Headers | None,
         message: Any,
-    ) -> Callable[[], Callable[[], None]]:
+    ) -> PreparedSend:
         """See `PrepareSend`. It changes nothing, so any thread may call it."""
         if isinstance(topic, str):
             if topic not in self._declared_topics:
@@ -88,9 +88,11 @@ class StepWriter:
         if topic.partitioner is not None:
             count = self._partition_counts[topic.name]
             partition = topic.choose_partition(key_bytes, encoded, count)
-        return partial(self._add_sent, topic.name, partition, row)
+        return PreparedSend(topic.name, partition, row)
 
-    def _add_sent(self, topic: str, partition: int | None, row: OutRow) -> Callable[[], None]:
+    def add_sent(self, send: PreparedSend) -> Callable[[], None]:
+        """Add a record to the outputs; return the function that removes it again."""
+        topic, partition, row = send
         if reader := self._topology.combined_topics.get(topic):
             self._warn_of_own_topic(topic, reader)
         if partition is None:

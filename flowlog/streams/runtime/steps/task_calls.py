@@ -1,81 +1,147 @@
 """The async calls of one task, and what the task may do while they run.
 
-Where it can, it starts calls before the task takes their messages (`LookAhead`). Any other step starts
-its calls in the middle of a batch or a flush. Then the task waits: it takes no input, keeps its time, and
-is left out of commits until that batch or flush has ended. The worker's other tasks go on.
+A step's records wait in its `CallQueue`, and the task goes on. A step without state that reads a topic
+leaves them in that topic instead (`LookAhead`), so that the topic's other readers get them afterwards.
+
+While a queue `is_waiting`, the task is in the middle of a batch or a flush: it takes no input, keeps
+its time, and is left out of commits. The worker's other tasks go on.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from math import inf
 from typing import TYPE_CHECKING
 
+from flowlog.streams.progress.mark_writer import CallHold
 from flowlog.streams.runtime.calls.call_pool import CallPool
+from flowlog.streams.runtime.results.record_ids import RecordIds
+from flowlog.streams.stored.positions import OpenCalls
+from flowlog.streams.topology.analysis.calls import may_go_past, needs_input_order, steps_behind
+from flowlog.streams.topology.analysis.delays import input_delay_ms
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
 
 from .async_stage import AsyncStage, may_suspend
+from .call_queue import CallQueue, QueueRules
 from .look_ahead import LookAhead
 from .pulse import Pulse
 
 if TYPE_CHECKING:
     from flowlog.streams.progress.inputs import Inputs
 
-    from .stages import TaskStage
-
 
 class TaskCalls:
-    """Used by the task thread only."""
+    """Used by the task thread only. Call `bind` once the task has its stages."""
 
     def __init__(
         self,
         topology: Topology,
         sub_topology: SubTopology,
-        stages: Sequence[AsyncStage],
         pool: CallPool,
-        pulse: Pulse,
+        unloaded: Mapping[str, OpenCalls],
     ) -> None:
-        self.stages = [one for one in stages if one.may_suspend and one.node not in topology.off]
+        self.unloaded = dict(unloaded)
+        """By step, what the last commit has stored, until `jobs.open_calls` has read it."""
+        self.stages: list[CallQueue] = []
         """The steps that use the pool."""
-        by_node: dict[Node, AsyncStage] = {stage.node: stage for stage in self.stages}
-        found = {
-            source.topic.name: LookAhead(source, by_node, pool, pulse)
-            for source in sub_topology.sources
-            if not (source.is_repartition and topology.is_merged_by_time(source.topic.name))
-        }
-        self.look_aheads = {topic: one for topic, one in found.items() if one}
-        self.held = _held_steps(sub_topology, self.stages)
+        self.queues: dict[Node, CallQueue] = {}
+        self.look_aheads: dict[str, LookAhead] = {}
+        self.held: set[Node] = set()
         """The steps that run after several turns of the inputs, not after each."""
         self.owes_commit = False
         """Whether a commit has left the task out. It takes no more input before the next."""
+        self.may_store: Callable[[], bool] = lambda: False
+        """Whether a commit may store records and results now; `jobs.open_calls` decides."""
+        self.leave_by_s = self._start_until_s = inf
+        self._topology, self._sub_topology, self._pool = topology, sub_topology, pool
         self._one_by_one = {s.topic.name for s in sub_topology.sources if s.is_one_by_one}
-        self._pool = pool
+        self._calls_before: dict[Node, list[Node]] = {}
+        for stage in sub_topology.stages:
+            if stage.node.concurrency:
+                for later in steps_behind(sub_topology, stage.node):
+                    self._calls_before.setdefault(later, []).append(stage.node)
+
+    def bind(self, queues: Sequence[CallQueue], pulse: Pulse) -> None:
+        topology, sub_topology = self._topology, self._sub_topology
+        self.stages = [q for q in queues if q.may_suspend and q.node not in topology.off]
+        self.queues = {queue.node: queue for queue in self.stages}
+        may_be_ahead: dict[Node, AsyncStage] = {}
+        for queue in self.stages:
+            goes_past = may_go_past(topology, sub_topology, queue.node)
+            queue.rules = self._rules_of(queue, goes_past=goes_past)
+            is_queued = goes_past and queue.node.options.independent
+            if isinstance(queue, AsyncStage) and not (is_queued or self.has_stored(queue.node)):
+                may_be_ahead[queue.node] = queue
+        for source in sub_topology.sources:
+            if source.is_repartition and topology.is_merged_by_time(source.topic.name):
+                continue
+            if look_ahead := LookAhead(source, may_be_ahead, self._pool, pulse):
+                self.look_aheads[source.topic.name] = look_ahead
+        self.held = _held_steps(sub_topology, self.stages)
+
+    def _rules_of(self, queue: CallQueue, *, goes_past: bool) -> QueueRules:
+        node, sub_topology = queue.node, self._sub_topology
+        writers = {written.node for written in sub_topology.writes}
+        later_ids = (RecordIds("", later) for later in steps_behind(sub_topology, node))
+        return QueueRules(
+            may_go_on=lambda: goes_past and not queue.is_ahead and self.may_store(),
+            keeps_order=needs_input_order(node) or not (node.has_store or node.options.independent),
+            keeps_groups=any(ids.is_numbered for ids in later_ids),
+            has_delayed_input=input_delay_ms(node, writers) is not None,
+        )
+
+    def has_stored(self, step: Node) -> bool:
+        """Whether the step has records that are not loaded yet."""
+        return step.name in self.unloaded and self.unloaded[step.name].has_records
+
+    # What the task may do
 
     @property
     def is_waiting(self) -> bool:
         """Whether the task is in the middle of a batch or a flush."""
         return any(stage.is_waiting for stage in self.stages) if self.stages else False
 
-    def stops_at(self, stage: TaskStage) -> bool:
-        """Whether this stage waits, so that the later ones must not get their turn."""
-        return any(one.is_waiting and one.inputs is stage.inputs for one in self.stages)
+    def stops_at(self, step: Node) -> bool:
+        """Whether this step waits, so that the later ones must not get their turn."""
+        return step in self.queues and self.queues[step].is_waiting
 
     @property
     def may_go_on(self) -> bool:
         """Whether all calls that the task waits for have ended."""
-        return all(stage.are_calls_done() for stage in self.stages)
+        return all(stage.may_go_on for stage in self.stages)
+
+    @property
+    def is_full(self) -> bool:
+        return any(stage.is_full for stage in self.stages)
+
+    @property
+    def has_records(self) -> bool:
+        """Whether the task has passed records whose results are still to come."""
+        return any(stage.records or self.has_stored(stage.node) for stage in self.stages)
+
+    @property
+    def has_news(self) -> bool:
+        return any(stage.has_news for stage in self.stages)
+
+    @property
+    def has_results_to_keep(self) -> bool:
+        """Whether calls ahead of the task have ended since the last commit."""
+        return (
+            any(ahead.has_new_results for ahead in self.look_aheads.values()) and self.may_store()
+        )
 
     @property
     def is_ahead(self) -> bool:
         """Whether it has looked at messages that the task has not taken."""
-        return any(one.seen_count for one in self.look_aheads.values())
+        return any(ahead.seen_count for ahead in self.look_aheads.values())
 
     @property
     def is_running(self) -> bool:
         """Whether any of its calls has not ended."""
-        ahead = self.look_aheads.values()
-        return not self.may_go_on or any(
-            one.ready_count(one.seen_count) < one.seen_count for one in ahead
+        return any(stage.is_running for stage in self.stages) or any(
+            ahead.ready_count(ahead.seen_count) < ahead.seen_count
+            for ahead in self.look_aheads.values()
         )
 
     @property
@@ -83,44 +149,106 @@ class TaskCalls:
         """The duration of the slowest recent call."""
         return max(stage.longest_s for stage in self.stages)
 
+    def poll(self) -> None:
+        """Called in each pass of the loop."""
+        for stage in self.stages:
+            if self._pool.now_s() >= self._start_until_s:
+                stage.stop_starting()
+            stage.poll()
+
     def look_ahead(self, inputs: Inputs) -> None:
         """Start the calls for more of the buffered messages."""
-        for topic, one in self.look_aheads.items():
-            if room := one.room():
-                one.see(inputs[topic].peek(one.seen_count, room))
-            one.maybe_flush(len(inputs[topic]))
+        for topic, ahead in self.look_aheads.items():
+            if room := ahead.room():
+                ahead.see(inputs[topic].peek(ahead.seen_count, room))
+            ahead.maybe_flush(len(inputs[topic]))
 
     def allowed_count(self, topic: str, limit: int) -> int:
         """How many of a topic's next messages the task may take, at most `limit`."""
         if topic in self._one_by_one:  # The task cannot wait between two messages of a batch.
             limit = 1
-        one = self.look_aheads.get(topic)
-        return limit if one is None else one.ready_count(limit)
+        ahead = self.look_aheads.get(topic)
+        return limit if ahead is None else ahead.ready_count(limit)
 
-    def drop_unstarted(self) -> None:
-        """The task is about to leave: keep only the messages that running calls need."""
-        for one in self.look_aheads.values():
-            one.drop_unstarted()
+    # What waiting records hold back
 
-    def stop_looking_ahead(self) -> None:
-        """Cancel the calls for messages that the task has not taken."""
-        for one in self.look_aheads.values():
-            one.clear()
+    def time_of(self, step: Node, stream_time_ms: int) -> int:
+        """The stream time that a step sees, if the task has this one."""
+        for earlier in self._calls_before.get(step, ()):
+            if (hold := self._hold_of(earlier)) is not None:
+                stream_time_ms = min(stream_time_ms, hold.time_ms)
+        return stream_time_ms
+
+    def mark_holds(self) -> dict[str, CallHold]:
+        """For the repartition topics that waiting records may still reach."""
+        by_topic = {}
+        for written in self._sub_topology.writes:
+            steps = written.node, *self._calls_before.get(written.node, ())
+            if holds := [hold for step in steps if (hold := self._hold_of(step))]:
+                by_topic[written.topic.name] = CallHold(*map(min, zip(*holds, strict=True)))
+        return by_topic
+
+    def _hold_of(self, step: Node) -> CallHold | None:
+        if step.concurrency and self.has_stored(step):
+            return CallHold(self.unloaded[step.name].time_ms, -1, -inf)
+        if step not in self.queues or not self.queues[step].records:
+            return None
+        oldest = next(iter(self.queues[step].records.values()))
+        return CallHold(oldest.hold_ms, oldest.row[2], oldest.since_s)
+
+    def settled_offsets(self, steps: Sequence[Node], offsets: Mapping[str, int]) -> dict[str, int]:
+        """The offsets below which no record waits in these steps, if the task has read up to `offsets`."""
+        settled = dict(offsets)
+        for step in steps:
+            if step in self.queues and self.queues[step].records:
+                oldest = next(iter(self.queues[step].records.values()))
+                settled = {
+                    topic: min(at, oldest.offsets.get(topic, 0)) for topic, at in settled.items()
+                }
+        return settled
+
+    def note_offsets(self, offsets: Mapping[str, int]) -> None:
+        """The task has committed these. A step's next records may still come from an earlier queue."""
+        for step, queue in self.queues.items():
+            queue.offsets = self.settled_offsets(self._calls_before.get(step, ()), offsets)
+
+    def keep_results(self) -> None:
+        """Have the next commit store the results of the calls ahead of the task."""
+        if self.may_store():
+            for ahead in self.look_aheads.values():
+                ahead.keep_results()
+
+    # Leaving
+
+    def leave(self, end_s: float) -> None:
+        """The task is to leave by this time, and takes only the input that running calls need.
+
+        Its queues start calls for the first half of that time, so that they are mostly empty in the end.
+        """
+        if self.leave_by_s < inf:
+            return
+        self.leave_by_s, self._start_until_s = end_s, (self._pool.now_s() + end_s) / 2
+        for stage in self.stages:
+            stage.leave_by_s = end_s
+        for ahead in self.look_aheads.values():
+            ahead.drop_unstarted()
 
     def cancel(self) -> None:
         """Cancel all calls. A task that was waiting cannot go on afterwards."""
-        self.stop_looking_ahead()
+        self.leave_by_s = self._start_until_s = inf
+        for ahead in self.look_aheads.values():
+            ahead.clear()
         for stage in self.stages:
-            self._pool.cancel(stage.calls)
+            stage.cancel()
 
 
 def may_query(sub_topology: SubTopology) -> bool:
     """Whether a step may query any table and wait for the result."""
-    functions = (stage.node.record_function for stage in sub_topology.stages)
-    return any(one is not None and may_suspend(one.call) for one in functions)
+    nodes = (stage.node for stage in sub_topology.stages if stage.node.concurrency)
+    return any(may_suspend(function.call) for node in nodes for function in node.functions)
 
 
-def _held_steps(sub_topology: SubTopology, stages: Sequence[AsyncStage]) -> set[Node]:
+def _held_steps(sub_topology: SubTopology, stages: Sequence[CallQueue]) -> set[Node]:
     """Inputs may alternate with every record, so a turn alone would run one call at a time."""
     sources = sub_topology.sources
     if not stages or len(sources) == 1 or any(source.is_one_by_one for source in sources):

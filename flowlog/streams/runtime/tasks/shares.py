@@ -53,6 +53,9 @@ class Share:
         """Fetched messages as the task's steps get them."""
         return messages
 
+    def flush(self) -> None:
+        """The task's steps are flushed: add the job's own rows to the outputs."""
+
     def position_fields(self) -> Mapping[str, Any]:
         """The fields of `TaskPosition` that the next commit gets from this job."""
         return {}
@@ -98,6 +101,10 @@ class Shares:
         for one in self.all:
             messages = one.receive(topic, messages)
         return messages
+
+    def flush(self) -> None:
+        for share in self.all:
+            share.flush()
 
     def position_fields(self) -> dict[str, Any]:
         fields: dict[str, Any] = {}

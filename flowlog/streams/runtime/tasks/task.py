@@ -84,6 +84,7 @@ class Task:
             held_times=self.shares.held_times,
             end_times=self.shares.end_times,
             expects_records=self.expects_records,
+            open_calls=position.calls_of(topics),
         )
         self.outputs, self.calls = self.pipeline.outputs, self.pipeline.calls
         self.next_offsets = dict(offsets)
@@ -183,7 +184,7 @@ class Task:
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
-        if self.shares.holds_input:
+        if self.shares.holds_input or (self.calls.stages and self.calls.is_full):
             return 0
         self.pipeline.writer.failures.end_replay()
         if fired := self.wall_timers.fire(limit):
@@ -255,7 +256,7 @@ class Task:
     def has_committed_all(self) -> bool:
         """Whether it `is_at_commit`, and neither a call nor a job owes it records."""
         is_owed = self.shares.holds_input or self.shares.is_filling or self.calls.is_running
-        return self.is_at_commit and not is_owed
+        return self.is_at_commit and not (is_owed or self.calls.has_records)
 
     def flush(self, joint_marks: JointMarks | None = None) -> bool:
         """Encode what changed: changelog rows, updates and marks of time go to the outputs.
@@ -269,6 +270,9 @@ class Task:
             self._first_rows.add()
         if not self.pipeline.flush(self._inputs_read(), self._stamp.number):
             return False
+        self.shares.flush()
+        if self.calls.stages:
+            self.progress.marks.call_holds = self.calls.mark_holds()
         self.progress.write_marks(joint_marks)
         return True
 

@@ -703,8 +703,10 @@ class Fuser(TimeWriter):
             self._line(f"{headers} = {cursor.headers}")
             grace = str(grace_ms) if self._has_marks else f"{sent.removeprefix('sent_')}.grace_ms"
             if self._shares_time and not self._has_marks:  # Another stream may have sent that time.
-                self._open(f"if {sent} - {cursor.time} > {grace} < stream_time - {cursor.time}:")
-                sent = f"min({sent}, stream_time)"
+                self._open(
+                    f"if {sent} - {cursor.time} > {grace} < {self._late_at} - {cursor.time}:"
+                )
+                sent = f"min({sent}, {self._late_at})"
             else:
                 self._open(f"if {sent} - {cursor.time} > {grace}:")
             self._line(f"{headers} = with_time({headers}, {sent})")

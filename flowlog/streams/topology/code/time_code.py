@@ -139,7 +139,7 @@ class TimeWriter(CodeWriter):
         if not _passes_ahead_on(node):
             self._unless_ahead(cursor, [node])
         elif cursor.is_ahead is not None:
-            mark = self._constant("ahead_mark", _AheadMark)
+            mark = self._constant("ahead_mark", AheadMark)
             return f"{mark}({late_at}) if {cursor.is_ahead} else {late_at}"
         return late_at
 
@@ -147,12 +147,12 @@ class TimeWriter(CodeWriter):
         """For the results of such a row."""
         if not _passes_ahead_on(node):
             return cursor
-        is_ahead, mark = self._name_for("is_ahead"), self._constant("ahead_mark", _AheadMark)
+        is_ahead, mark = self._name_for("is_ahead"), self._constant("ahead_mark", AheadMark)
         self._line(f"{is_ahead} = type(late_at) is {mark}")
         return replace(cursor, is_ahead=is_ahead)
 
 
-class _AheadMark(int):
+class AheadMark(int):
     """The stream time in the row of a record that is too far ahead: its results are so too."""
 
 

@@ -19,6 +19,7 @@ RESET_SUFFIX: Final = ".flowlog-reset"
 CONNECTORS_SUFFIX: Final = ".flowlog-connectors"
 DEFINITION_SUFFIX: Final = "-flowlog-definition-changelog"
 """Every release keeps a topic that ends in -changelog out of the app's patterns."""
+CALLS_SUFFIX: Final = "-flowlog-calls-changelog"
 FAILURES_SUFFIX: Final = "-flowlog-failures-changelog"
 RESYNC_SUFFIX: Final = "-flowlog-resync-changelog"
 TYPES_SUFFIX: Final = "-flowlog-types-changelog"
@@ -80,6 +81,11 @@ def cron_topic(app: str, clock: str) -> str:
 def definition_topic(app: str) -> str:
     """The log of the definitions that the app has run with."""
     return app + DEFINITION_SUFFIX
+
+
+def calls_topic(app: str) -> str:
+    """Where records and results wait in a version's async steps; see `stored.open_calls`."""
+    return app + CALLS_SUFFIX
 
 
 def failure_topic(app: str) -> str:

@@ -131,13 +131,13 @@ class DirectInput(ClusterInput):
             if obstacle := self._fetcher.brokers.pin.obstacle:  # Another client may find it.
                 raise ClientError(obstacle, code=UNSUPPORTED)
             try:
-                self._member.apply_changes(self._apply)
+                is_applied = self._member.apply_changes(self._apply, self._is_ready)
             except ClientError as error:
                 if self.is_incremental and error.code in ("UNSUPPORTED_ASSIGNOR", UNSUPPORTED):
                     raise protocol_lost(error) from None
                 raise
             polled = self._fetch(max(0.0, end_s - time.monotonic()), limit, fetch)
-            if polled.batches or polled.ends or not self._member.has_changes:
+            if polled.batches or polled.ends or not (is_applied and self._member.has_changes):
                 return polled
 
     def keep_alive(self) -> None:
@@ -265,6 +265,12 @@ class DirectInput(ClusterInput):
                 log.warning(text, *jump.part, jump.cause, jump.offset, jump.new_offset)
 
     # Rebalances
+
+    def _is_ready(self, change: Change) -> bool:
+        match change:
+            case Revoke(parts) if self.is_incremental and self.may_revoke:
+                return self.may_revoke(parts)
+        return True
 
     def _apply(self, change: Change) -> None:
         match change:

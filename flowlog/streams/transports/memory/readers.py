@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from math import inf
 from typing import Final
 
@@ -102,6 +102,8 @@ class MemoryInput:
         self.group = cluster.group(terms.group)
         self.is_incremental, self.assignor = self.group.is_incremental, self.group.assignor
         self.is_assigned = not terms.topics
+        self.may_revoke: Callable[[Collection[TopicPart]], bool] | None = None
+        self._revoking: list[TopicPart] | None = None
         self._error_s = -inf
         interval_ms = settings.properties.get("max.poll.interval.ms", POLL_INTERVAL_MS)
         self.poll_interval_s = int(interval_ms) / 1000
@@ -212,11 +214,16 @@ class MemoryInput:
     def _follow_group(self, listener: GroupListener) -> None:
         if self.member.id not in self.group.members:
             self.is_assigned = False
+            self._revoking = None
             listener.on_lost()
             self._reader.assign({})
             self.member = self._new_member()
             self.rejoin()
-        elif (revoked := self.group.to_revoke(self.member)) is not None:
+        elif (revoked := self._revoking or self.group.to_revoke(self.member)) is not None:
+            self._revoking = None
+            if self.is_incremental and self.may_revoke and not self.may_revoke(revoked):
+                self._revoking = revoked
+                return
             self.is_assigned = self.is_incremental
             listener.on_revoked(revoked)
             for part in revoked:

@@ -14,7 +14,12 @@ from flowlog.streams.ports import Admin
 from flowlog.streams.state.layout import Retention
 from flowlog.streams.stored.erasures import Erasure
 from flowlog.streams.topology.graph.connectors import DeclaredSink
-from flowlog.streams.topology.graph.names import erasure_topic, failure_topic, replay_topic
+from flowlog.streams.topology.graph.names import (
+    calls_topic,
+    erasure_topic,
+    failure_topic,
+    replay_topic,
+)
 from flowlog.streams.topology.identity.definition import output_topics
 from flowlog.streams.topology.identity.view_names import ViewNames
 from flowlog.streams.topology.topology import Topology
@@ -79,6 +84,7 @@ def _topics(
         for _, one in topology.stores()
         if any(x.name in request.tables for step in one.failing_steps for x in steps_before(step))
     )
+    changelogs.append(calls_topic(topology.app))
     outputs = [topic for node in affected for topic in output_topics(node)]
     deleted = {*changelogs, *outputs, *request.secrets.values()}
     letters = *topology.dead_letter_topics, replay_topic(topology.app), failure_topic(topology.app)

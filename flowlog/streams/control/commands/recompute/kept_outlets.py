@@ -162,7 +162,7 @@ def _busy_topics(
         topic
         for (topic, _), one in positions.items()
         if one.due or one.backfills or one.walks or one.loading or one.held or one.routed
-        or not all(one.histories.values())
+        or one.settled or not all(one.histories.values())
     }  # fmt: skip
     between = {x.name for x in topology.internal_topics if x.kind == "repartition"}
     between |= topology.own_inputs()

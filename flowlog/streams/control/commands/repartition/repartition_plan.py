@@ -187,7 +187,12 @@ def _refuse_unready(facts: RepartitionFacts) -> None:
 
 def _refuse_unfinished_work(facts: RepartitionFacts) -> None:
     app, read = facts.inventory.app, facts.topology.source_topics()
-    positions = (one for (topic, _), one in facts.inventory.positions.items() if topic in read)
+    positions = [one for (topic, _), one in facts.inventory.positions.items() if topic in read]
+    if any(position.settled for position in positions):
+        raise _refusal(
+            f"records of {app} wait for their calls",
+            "run its workers until they have caught up, and stop them with SIGTERM",
+        )
     if any(one.backfills or one.walks or one.due for one in positions):
         raise _refusal(
             f"a migration, a backfill or a burst of results of {app} is not complete",

@@ -104,6 +104,7 @@ class TaskSplit:
             position,
             writers={},
             clocks={},
+            calls={},
             done=dict.fromkeys(position.done, ""),
             is_idle=False,
             silent=(),

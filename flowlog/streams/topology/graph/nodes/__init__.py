@@ -12,6 +12,7 @@ from .base import (
     StoreNode,
     UserStateNode,
 )
+from .calling import CONCURRENCY, CallingNode
 from .decider import CommandIdsNode, DeciderNode
 from .folds import (
     ExpiringFoldNode,
@@ -36,12 +37,13 @@ from .joins import (
 )
 from .sources import GlobalTableNode, RouterNode, SourceNode, TableSourceNode, source_topics
 from .stateful import StatefulNode, StateMapNode
-from .stateless import CONCURRENCY, FilterNode, KeyNode, MapNode, MergeNode, SinkNode
+from .stateless import FilterNode, KeyNode, MapNode, MergeNode, SinkNode
 from .step_context import StepContext
 
 __all__ = [
     "CONCURRENCY",
     "AsOfJoinNode",
+    "CallingNode",
     "CommandIdsNode",
     "DeciderNode",
     "ExpiringFoldNode",

@@ -27,7 +27,8 @@ from flowlog.streams.state.entry import leading_key
 from flowlog.streams.state.layout import RowKind, StoreLayout, row_per_key
 from flowlog.streams.topology.graph import wiring
 
-from .base import SORT_FIRST, FunctionNode, Node, ScheduleNode, SideStoreNode, UserStateNode
+from .base import SORT_FIRST, Node, ScheduleNode, SideStoreNode, UserStateNode
+from .calling import CallingNode
 from .facts import TimeFacts
 from .sources import key_origins
 from .step_context import Pulse, StepContext
@@ -55,7 +56,7 @@ class StateMapNode(SideStoreNode, UserStateNode):
 
 
 @dataclass(eq=False, kw_only=True)
-class StatefulNode(FunctionNode, UserStateNode):
+class StatefulNode(CallingNode, UserStateNode):
     """Calls a function per record, which may read and change the state of the record's key.
 
     timers, wall_timers: by name, the functions that its timers call.

@@ -3,27 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final
 
 from flowlog.streams.column_functions import fields_read
-from flowlog.streams.functions.call_options import CallOptions
 from flowlog.streams.functions.signatures import Form, Function
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.topology.graph.topics import Topic
 
-from .base import FunctionNode, Node, StoreNode
+from .base import Node, StoreNode
+from .calling import CallingNode
 from .facts import CodeFacts, KeyingFacts, TimeFacts
 from .sources import GlobalTableNode
-
-CONCURRENCY: Final = 16
 
 _KINDS: Final = {Form.PLAIN: "map", Form.GENERATOR: "flat-map", Form.COROUTINE: "async map"}
 
 
 @dataclass(eq=False, kw_only=True)
-class MapNode(FunctionNode):
+class MapNode(CallingNode):
     """Calls a function per record.
 
     table: the function also gets the value that the record's key has there.
@@ -36,7 +34,6 @@ class MapNode(FunctionNode):
     """
 
     input_key_serde: Serde[Any] | None
-    options: CallOptions = field(default_factory=CallOptions)
     table: StoreNode | None = None
     history: StoreNode | None = None
     global_table: GlobalTableNode | None = None
@@ -64,20 +61,7 @@ class MapNode(FunctionNode):
 
     @property
     def buffers(self) -> bool:
-        """Whether its calls go to the pool; those of a plain function then run in threads."""
-        is_async, options = self.function.form is Form.COROUTINE, self.options
-        return is_async or options.concurrency is not None or bool(options.needing_pool)
-
-    @property
-    def concurrency(self) -> int:
-        """A plain function need not be safe in threads, unless it says `concurrency=`."""
-        is_async = self.function.form is Form.COROUTINE
-        return self.options.concurrency or (CONCURRENCY if is_async else 1)
-
-    @property
-    def ordered(self) -> str:
-        """Which of its calls must not overlap."""
-        return self.options.ordered or "key"
+        return self.uses_pool
 
     @property
     def reuses_results(self) -> bool:

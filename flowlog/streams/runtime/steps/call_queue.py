@@ -1,0 +1,367 @@
+"""The records that a step has taken, and whose calls or results are still open.
+
+The task goes on meanwhile. Each commit stores what has changed in the queue:
+
+    record   its call    the commit stores   after a crash
+    a        has ended   nothing             its result is in the output
+    b        runs        the record          it is called again, with the same `ctx.id`
+    c        has ended   its result          that is emitted after b's
+
+The steps behind stay at the stream time of b, and other tasks are told the offsets from before b. So
+nobody finds b's result late, or takes it for processed.
+
+Where the records cannot be stored, the queue `is_waiting`: its task stands still until it is empty.
+"""
+
+from __future__ import annotations
+
+import logging
+from abc import ABC, abstractmethod
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
+
+from flowlog.base.logs import RARELY
+from flowlog.streams.errors import TableMovingError
+from flowlog.streams.operators.rows import OnFailure, Record
+from flowlog.streams.operators.steps.timers import source_message
+from flowlog.streams.runtime.calls.attempts import PrepareSend
+from flowlog.streams.runtime.calls.call_pool import AsyncFunction, Call, Caller, CallPool
+from flowlog.streams.runtime.results.counters import Outcome
+from flowlog.streams.runtime.results.outputs import PreparedSend
+from flowlog.streams.runtime.results.record_ids import RecordIds
+from flowlog.streams.stored.dead_letters import LetterMessage
+from flowlog.streams.stored.open_calls import decode_call
+from flowlog.streams.topology.graph.nodes import CallingNode
+from flowlog.streams.topology.topology import TaskId
+
+from .call_log import CallLog, OpenRecord
+
+if TYPE_CHECKING:
+    from .traces import TaskTraces
+
+log: Final = logging.getLogger("flowlog.streams.tasks")
+
+RECORDS_MAX: Final = 10_000
+BYTES_MAX: Final = 16 << 20
+"""A task takes no more input while one of its queues has so many records, or records of this size."""
+QUICK_CALL_S: Final = 0.005
+QUICK_WAIT_S: Final = 0.1
+"""If the last call was quick, a commit waits so long for the open ones instead of storing them."""
+_NOT_STORED: Final = (
+    "%s: its task waits for its calls, because a record or result cannot be stored: %s"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CallTools:
+    """What a step's queue gets from its task.
+
+    then: runs the steps behind it over its results.
+    time_ms: the stream time that the step had at the last commit.
+    """
+
+    task: TaskId
+    pool: CallPool
+    ids: RecordIds
+    prepare_send: PrepareSend
+    add_sent: Callable[[PreparedSend], object]
+    fail: OnFailure
+    then: Callable[[Sequence[Any]], None]
+    counts: Counter[Outcome]
+    traces: TaskTraces | None
+    time_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueRules:
+    """What follows from the step's place in the app.
+
+    may_go_on: whether the task may go on, and commit, while the queue has records.
+    keeps_order: results leave in the order of their records, also across keys.
+    keeps_groups: the results of one batch leave together, because a later `ctx.id` counts them.
+    has_delayed_input: earlier steps hold its records back until a commit; see `Stage.delay_ms`.
+    """
+
+    may_go_on: Callable[[], bool] = lambda: False
+    keeps_order: bool = True
+    keeps_groups: bool = False
+    has_delayed_input: bool = False
+
+
+class CallQueue(ABC):
+    """One step in one task. A subclass decides when a record's call starts."""
+
+    may_suspend = True
+    """Whether it uses the pool at all."""
+    is_ahead = False
+    """Whether a `LookAhead` starts its calls."""
+
+    def __init__(self, node: CallingNode, tools: CallTools, run: AsyncFunction) -> None:
+        self.node = node
+        if tools.traces is not None:
+            run = tools.traces.around_calls(node, run)
+        self.caller = Caller(node, tools.task, run, has_rate=node.options.rate_per_s is not None)
+        self.rules = QueueRules()
+        self.log = CallLog(node)
+        self.records = OrderedDict[int, OpenRecord]()
+        self.offsets: Mapping[str, int] = {}
+        """For the next records; see `OpenRecord`."""
+        self.is_waiting = False
+        self.longest_s = 0.0
+        """The duration of the slowest of the calls that it last found ended."""
+        self.leave_by_s = -inf
+        """If its task is about to leave, a commit waits for its calls until then."""
+        self._tools, self._pool = tools, tools.pool
+        self._time_ms = self._input_ms = tools.time_ms
+        """The least `hold_ms` of a later record, and the latest time that the step was given."""
+        self._running: dict[Call, OpenRecord] = {}
+        self._changed: dict[int, OpenRecord] = {}
+        """The records that differ from their stored rows."""
+        self._answered: list[OpenRecord] = []
+        """The records that have got results, or are done, since the last emission."""
+        self._unreadable: list[tuple[OpenRecord, Exception]] = []
+        self._next_number = self._size_bytes = 0
+        self._may_start = True
+        self._needs_start = self._has_unstorable = False
+        self._commit_by_s = inf
+        """While a commit waits for calls by choice, when it ceases to."""
+
+    # What a subclass does
+
+    @abstractmethod
+    def _start(self, records: Sequence[OpenRecord]) -> None:
+        """Start the calls of these records, or of those whose turn it is."""
+
+    @abstractmethod
+    def _take_end(self, call: Call, record: OpenRecord) -> None:
+        """A call has ended: note its results."""
+
+    @abstractmethod
+    def poll(self) -> None:
+        """Called in each pass of the loop, to start what has become due."""
+
+    # What the task asks
+
+    @property
+    def hold_ms(self) -> int | None:
+        """The stream time that the steps behind must not pass; None if it holds nothing."""
+        return next(iter(self.records.values())).hold_ms if self.records else None
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.records) >= RECORDS_MAX or self._size_bytes >= BYTES_MAX
+
+    @property
+    def has_news(self) -> bool:
+        """Whether it has work that needs no further input."""
+        return bool(self.caller.ended or self._answered or self._needs_start)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether any of its calls has not ended."""
+        return len(self._running) > len(self.caller.ended)
+
+    @property
+    def may_go_on(self) -> bool:
+        """Whether a task that waits for it should try again."""
+        if not (self.is_waiting and self.is_running):
+            return True
+        if self._commit_by_s < inf:
+            return self._pool.now_s() >= self._commit_by_s
+        return not self._must_wait
+
+    @property
+    def _must_wait(self) -> bool:
+        return self._has_unstorable or not self.rules.may_go_on()
+
+    # Records
+
+    def _add(self, rows: Sequence[Record], time_ms: int) -> list[OpenRecord]:
+        """Queue a batch, at whose end the step has this stream time."""
+        holds_ms = [self._time_ms] * len(rows)
+        if not self.rules.has_delayed_input:
+            for at in reversed(range(len(rows))):  # A late record may name a later time.
+                time_ms = min(time_ms, rows[at][4])
+                holds_ms[at] = max(time_ms, self._time_ms)
+        group, now_s = self._next_number, self._pool.now_s()
+        return [
+            self._append(row, group, hold_ms, now_s)
+            for row, hold_ms in zip(rows, holds_ms, strict=True)
+        ]
+
+    def _append(self, row: Record, group: int, hold_ms: int, now_s: float) -> OpenRecord:
+        number, message, tools = self._next_number, source_message(row[3]), self._tools
+        self._next_number += 1
+        record = OpenRecord(row, number, group, hold_ms, self.offsets, now_s)
+        self.records[number] = self._changed[number] = record
+        if tools.ids.is_numbered:
+            record.id_number = tools.ids.next_number(row[3])
+        if tools.traces is not None:
+            record.trace = tools.traces.context_of(self.node, row[0], row[3])
+        if message is not None:
+            record.size_bytes = len(message.value() or b"")
+            self._size_bytes += record.size_bytes
+            if type(message) is LetterMessage:  # Its replay reports how it has ended.
+                self._has_unstorable = True
+        return record
+
+    def _note_time(self, time_ms: int) -> None:
+        self._input_ms = time_ms
+        if not self.rules.has_delayed_input:
+            self._time_ms = time_ms
+
+    def _take_ends(self) -> None:
+        """Go through the calls that have ended, in the order of their records."""
+        ended, running = self.caller.ended, self._running
+        calls = [ended.popleft() for _ in range(len(ended))]
+        calls = [call for call in calls if call in running]  # The others were cancelled.
+        if not calls:
+            return
+        self.longest_s = max([call.duration_s for call in calls])
+        calls.sort(key=lambda call: running[call].number, reverse=True)
+        try:
+            while calls:
+                call = calls.pop()
+                record = running.pop(call)
+                self._note_answer(record)
+                self._take_end(call, record)
+        finally:
+            ended.extend(calls)  # A test may go on behind a record that has failed.
+
+    def _note_answer(self, record: OpenRecord) -> None:
+        self._changed[record.number] = record
+        self._answered.append(record)
+
+    def _fail(self, error: BaseException, row: Record, id_number: int) -> None:
+        """Apply `on_error=`, unless the error is not the record's."""
+        if isinstance(error, TableMovingError) or not isinstance(error, Exception):
+            raise error
+        self._tools.ids.latest_number = id_number
+        self._tools.fail(error, (row[0], row[1][0], *row[2:]))
+
+    def _emit(self) -> None:
+        """Pass on the results whose turn it is."""
+        answered, self._answered = self._answered, []
+        if not answered:
+            return
+        if self.rules.keeps_order or self.rules.keeps_groups:
+            answered = self._done_at_front()
+        results: list[Record] = []
+        for record in answered:
+            results += record.results
+            for send in record.sends:
+                self._tools.add_sent(send)
+            record.results = record.sends = ()
+            if record.is_done and record.number in self.records:
+                del self.records[record.number]
+                self._size_bytes -= record.size_bytes
+                self._changed.pop(record.number, None)
+                self.log.delete(record.number)
+        if not self.records:
+            self._has_unstorable = False
+        if results:
+            self._tools.then(results)
+
+    def _done_at_front(self) -> list[OpenRecord]:
+        done: list[OpenRecord] = []
+        for record in self.records.values():
+            if not record.is_done:
+                while self.rules.keeps_groups and done and done[-1].group == record.group:
+                    done.pop()
+                break
+            done.append(record)
+        return done
+
+    # Commits
+
+    def prepare_commit(self) -> None:
+        """After its turn in a flush: store what has changed, or else begin to wait."""
+        if not self.is_waiting and self.records:
+            self.is_waiting = self._waits_by_choice() or not self._store_changes()
+        if not self.is_waiting:
+            self._time_ms = self._input_ms
+        if not self.is_waiting or self._must_wait:
+            self._commit_by_s = inf
+
+    def _waits_by_choice(self) -> bool:
+        now_s = self._pool.now_s()
+        if self._commit_by_s == inf:
+            is_quick = self._is_quick() and next(iter(self.records)) not in self.log
+            self._commit_by_s = now_s + QUICK_WAIT_S if is_quick else now_s
+        self._commit_by_s = max(self._commit_by_s, self.leave_by_s)
+        return bool(self._running) and now_s < self._commit_by_s
+
+    def _is_quick(self) -> bool:
+        return self.longest_s < QUICK_CALL_S and not self.node.options.within_ms
+
+    def _store_changes(self) -> bool:
+        ids = self._tools.ids
+        try:
+            for record in self._changed.values():
+                if ids.is_numbered and not record.id:
+                    record.id = ids.id_of(record.row[3], record.row[0], record.id_number)
+                size_bytes = len(self.log.put_record(record))
+                self._size_bytes += size_bytes - record.size_bytes
+                record.size_bytes = size_bytes
+        except Exception as error:  # A serde may raise anything.
+            log.warning(_NOT_STORED, self.node.name, error, extra=RARELY)
+            self._has_unstorable = True
+            return False
+        self._changed.clear()
+        return True
+
+    def load(self, rows: Mapping[int, bytes], offsets: Mapping[str, int]) -> None:
+        """Take what the last commit has stored. The calls start in the step's next turn."""
+        for number in sorted(rows):
+            call = decode_call(rows[number])
+            self._next_number = number + 1
+            if call.record is None:
+                self._load_results(number, rows[number])
+                continue
+            record = self.records[number] = self.log.record_of(number, call, offsets)
+            record.size_bytes = len(rows[number])
+            self._size_bytes += record.size_bytes
+            try:
+                self.log.decode(record, call)
+            except Exception as error:  # The type has changed since the record came.
+                self._unreadable.append((record, error))
+                record.is_called = True
+            self._answered.append(record)
+        self._needs_start = bool(self.records)
+
+    def _load_results(self, offset: int, row: bytes) -> None:
+        """Only a step that starts its calls ahead of its task has a use for them."""
+        self.log.delete(offset)
+
+    def _start_again(self) -> None:
+        """After a `load`, or after `cancel`."""
+        while self._unreadable:
+            record, error = self._unreadable.pop(0)
+            self._note_answer(record)
+            self._fail(error, record.row, record.id_number)
+        self._needs_start = False
+        self._start([record for record in self.records.values() if not record.is_done])
+
+    # Leaving
+
+    def stop_starting(self) -> None:
+        """Leave the calls that have not started to the task's next owner, if their records can be stored."""
+        if self._may_start and not self._must_wait and self._store_changes():
+            self._may_start = False
+            self._cancel(call for call in self._running if call.started_s is None)
+
+    def cancel(self) -> None:
+        """Cancel all calls. If the task runs again, they are made again."""
+        self._cancel(self._running)
+        self._may_start, self._needs_start = True, bool(self.records)
+        self.leave_by_s = -inf
+
+    def _cancel(self, calls: Iterable[Call]) -> None:
+        latest_first = list(calls)[::-1]  # No call must start in place of an earlier one.
+        for call in latest_first:
+            call.reports_end = False
+            del self._running[call]
+        self._pool.cancel(latest_first)

@@ -1,0 +1,132 @@
+"""What a commit keeps of the records that wait in a step which calls a service.
+
+They lie in one compacted topic for the whole app, and the commit's `OpenCalls` say where:
+
+    prefix of the step and task | "/" | number, as text  ->  a `StoredCall`, in MessagePack
+
+The number is the record's place in its step's queue. For the result of a message that the task has not
+taken yet, it is that message's offset. docs/decisions/0260-calls.md says why this is not a store.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from flowlog.streams.operators.steps.parked_records import ParkedMessage
+from flowlog.streams.operators.steps.timers import TimerCause
+from flowlog.streams.records import UNSET, Rec, Tombstone
+from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.stand_ins import whole_value
+
+CALL_MAX_BYTES: Final = 900_000
+"""By default, a topic takes no record that is much larger."""
+
+StoredHeaders = list[tuple[str, Any]] | None
+
+
+class StoredRec(msgspec.Struct, array_like=True):
+    """An `fl.rec`. `key` is False if it sets none."""
+
+    value: bytes | None
+    key: bytes | bool | None
+    timestamp_ms: int | None
+    headers: StoredHeaders
+
+
+StoredResult = bytes | StoredRec | bool | None
+"""What a function has returned. False stands for `fl.Tombstone`."""
+
+
+class StoredSend(msgspec.Struct, array_like=True):
+    """A record of `ctx.send`."""
+
+    topic: str
+    partition: int | None
+    key: bytes | None
+    value: bytes | None
+    timestamp_ms: int
+    headers: StoredHeaders
+
+
+class StoredTimerResult(msgspec.Struct, array_like=True):
+    """Where a result differs from its record, because a timer of the record's key has given it."""
+
+    cause: TimerCause
+    timestamp_ms: int
+    stream_time_ms: int
+
+
+class StoredRecord(msgspec.Struct, array_like=True):
+    """A record that its task has passed. See `OpenRecord` for the fields.
+
+    values: the function's arguments; None once it has been called.
+    """
+
+    key: bytes | None
+    values: list[bytes | None] | None
+    stream_time_ms: int
+    is_ahead: bool
+    headers: StoredHeaders
+    message: ParkedMessage | None
+    timer: TimerCause | None
+    group: int
+    hold_ms: int
+    id: str
+    is_done: bool
+    wall_ms: int
+
+
+class StoredCall(msgspec.Struct, array_like=True):
+    """One row of the topic. `record` is None if the task will read the message again."""
+
+    timestamp_ms: int
+    results: list[tuple[StoredResult, StoredTimerResult | None]]
+    sends: list[StoredSend]
+    record: StoredRecord | None = None
+
+
+decode_call: Final = msgspec.msgpack.Decoder(StoredCall).decode
+
+
+def encode_call(call: StoredCall) -> bytes:
+    """Raises ValueError, or an error of msgspec, if the row could not be written and read again."""
+    encoded = msgspec.msgpack.encode(call)
+    if len(encoded) > CALL_MAX_BYTES:
+        raise ValueError(f"it has {len(encoded):,} bytes")
+    decode_call(encoded)  # Users may give headers of any type.
+    return encoded
+
+
+def encode_result(result: Any, keys: Serde[Any], values: Serde[Any]) -> StoredResult:
+    """Raises whatever the serdes do."""
+    if result is None:
+        return None
+    if result is Tombstone:
+        return False
+    if type(result) is not Rec:
+        return values.encode(whole_value(result))
+    key: bytes | bool | None = False
+    if result.key is not UNSET:
+        key = None if result.key is None else keys.encode(result.key)
+    is_delete = result.value is None or result.value is Tombstone
+    value = None if is_delete else values.encode(whole_value(result.value))
+    headers: StoredHeaders = None if result.headers is None else list(result.headers)
+    return StoredRec(value, key, result.timestamp_ms, headers)
+
+
+def decode_result(stored: StoredResult, keys: Serde[Any], values: Serde[Any]) -> Any:
+    """Raises whatever the serdes do."""
+    if stored is None:
+        return None
+    if isinstance(stored, bool):
+        return Tombstone
+    if isinstance(stored, bytes):
+        return values.decode(stored)
+    key: Any = UNSET
+    if not isinstance(stored.key, bool):
+        key = None if stored.key is None else keys.decode(stored.key)
+    value = None if stored.value is None else values.decode(stored.value)
+    headers: Any = stored.headers
+    return Rec(value, key, stored.timestamp_ms, headers)

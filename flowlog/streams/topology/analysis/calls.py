@@ -1,0 +1,38 @@
+"""What the steps behind a call allow: whether its task may go on, and in which order results may leave."""
+
+from __future__ import annotations
+
+from flowlog.streams.topology.graph.nodes import Node
+from flowlog.streams.topology.graph.walks import steps_from, steps_in_task
+from flowlog.streams.topology.topology import SubTopology, Topology
+
+
+def steps_behind(sub_topology: SubTopology, step: Node) -> set[Node]:
+    """The steps of the same task that get a step's results."""
+    writers = {written.node for written in sub_topology.writes}
+    return steps_in_task(step, writers) - {step}
+
+
+def may_go_past(topology: Topology, sub_topology: SubTopology, step: Node) -> bool:
+    """Whether the task may take more input while the step's calls are open.
+
+    It may not if the results meet something that would be further along by then: a table, another
+    branch, the wall clock, or the records of a loop.
+    """
+    if not sub_topology.independent_from(step):
+        return False
+    if any(topology.is_in_loop(written.topic.name) for written in sub_topology.writes):
+        return False
+    for later in steps_behind(sub_topology, step):
+        only_writes = later.is_merge and all(child.written_topic for child in later.children)
+        if later.time.has_wall_timers or (len(later.parents) > 1 and not only_writes):
+            return False
+    return True
+
+
+def needs_input_order(step: Node) -> bool:
+    """Whether a later step, in any task, could tell if one key's results overtook another's."""
+    return any(
+        later.time.affects_results or later.needs_order or later.tables_read or later.history_read
+        for later in steps_from(*step.children)
+    )

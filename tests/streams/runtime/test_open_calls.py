@@ -1,0 +1,215 @@
+"""A task goes on past open calls, and stores them. A call takes as many seconds as its value says."""
+
+from functools import partial
+
+import pytest
+
+import flowlog as fl
+from flowlog.client.offsets import Partition
+from flowlog.streams.control.planning.change_plan import problems
+from flowlog.streams.control.resources.inventory import take_inventory
+from flowlog.streams.losses import noted_losses
+from flowlog.streams.runtime.steps import call_queue
+
+from .test_async_steps import IN, OTHER, SHAPES, Bench, after_state, after_table, direct
+
+CALLS = "app-flowlog-calls-changelog"
+
+
+def with_state(bench, app, source):
+    @app.stream(source, to=bench.out)
+    async def chat(seconds: int, total: fl.State[int]) -> int:
+        total.value = (total.value or 0) + await bench.call(seconds)
+        return total.value
+
+
+def independent(bench, app, source):
+    app.stream(source, to=bench.out, independent=True)(bench.call)
+
+
+def stored_rows(bench):
+    latest = {message.key(): message.value() for message in bench.cluster.read(CALLS)}
+    return [row for row in latest.values() if row]
+
+
+def crash(bench):
+    bench.lose()
+    bench.assign(IN)
+
+
+def rebalance(bench):
+    bench.revoke(IN)
+    bench.assign(IN)
+
+
+@pytest.mark.parametrize("shape", [after_state, after_table])
+def test_a_task_commits_past_a_slow_call_and_results_keep_their_order(monkeypatch, shape):
+    bench = Bench(monkeypatch, shape)
+    for seconds in 20, 1, 2:
+        bench.send(seconds)
+        bench.run(2)
+    assert (bench.called, bench.committed[IN], bench.results()) == ([20, 1, 2], 3, [])
+    assert bench.position(IN).settled == {"in": 0}
+    bench.run(16)
+    assert [int(value) for topic, value in bench.sent if topic == "out"] == [20, 1, 2]
+    assert (bench.position(IN).settled, stored_rows(bench)) == ({}, [])
+
+
+@pytest.mark.parametrize("shape", [with_state, independent])
+def test_results_of_other_keys_overtake_a_slow_call(monkeypatch, shape):
+    bench = Bench(monkeypatch, shape)
+    bench.send(20, 1, 2)
+    bench.run(3)
+    assert bench.results() == [1, 2]
+
+
+def test_a_key_with_state_has_one_call_at_a_time(monkeypatch):
+    bench = Bench(monkeypatch, with_state)
+    bench.send(3, 3, 1)
+    bench.run(2)
+    assert bench.called == [3, 1]
+    bench.run(6)
+    assert bench.results() == [1, 3, 6]
+
+
+@pytest.mark.parametrize("is_incremental", [True, False])
+@pytest.mark.parametrize("restart", [crash, rebalance])
+@pytest.mark.parametrize("shape", [*SHAPES, with_state])
+def test_only_the_unfinished_call_is_made_again(monkeypatch, shape, restart, is_incremental):
+    bench = Bench(monkeypatch, shape, is_incremental=is_incremental)
+    bench.send(30, 1, 2)
+    bench.run(4)
+    restart(bench)
+    bench.run(33)
+    assert (bench.called, bench.results()) == ([30, 1, 2, 30], [1, 2, 30])
+    assert stored_rows(bench) == []
+
+
+@pytest.mark.parametrize("shape", [*SHAPES, with_state])
+def test_a_quick_call_stores_nothing(monkeypatch, shape):
+    bench = Bench(monkeypatch, shape)
+    bench.send(0)
+    bench.run(1)
+    assert (bench.results(), bench.cluster.read(CALLS)) == ([0], [])
+
+
+def test_the_id_of_a_tables_update_outlasts_a_crash(monkeypatch):
+    ids = []
+
+    def build(bench, app, source):
+        @app.stream(source.count(name="counts"), to=bench.out)
+        async def report(count: int, ctx: fl.Ctx) -> int:
+            ids.append(ctx.id)
+            return await bench.call(5)
+
+    bench = Bench(monkeypatch, build)
+    bench.send(1)
+    bench.run(2)
+    crash(bench)
+    bench.run(8)
+    assert (len(ids), len(set(ids)), bench.results()) == (2, 1, [5])
+
+
+@pytest.mark.parametrize("shape", [direct, after_state])
+def test_partitions_that_stay_go_on_while_another_finishes_its_calls(monkeypatch, shape):
+    bench = Bench(monkeypatch, shape)
+    bench.send(8)
+    bench.run(1)
+    super(Bench, bench).revoke(IN)
+    bench.send(1, part=OTHER)
+    bench.run(2)
+    assert bench.results() == [1]
+    bench.run(6)
+    assert (bench.results(), list(bench.session.tasks.running_parts())) == ([1, 8], [OTHER])
+
+
+@pytest.mark.parametrize(("limit", "size"), [("RECORDS_MAX", 2), ("BYTES_MAX", 70)])
+def test_a_full_queue_pauses_the_input(monkeypatch, limit, size):
+    monkeypatch.setattr(call_queue, limit, size)
+    bench = Bench(monkeypatch, after_state)
+    for seconds in 9, 8, 1:
+        bench.send(seconds)
+        bench.run(1)
+    assert bench.called == [9, 8]
+    bench.run(10)
+    assert bench.results() == [1, 8, 9]
+
+
+def test_a_task_waits_for_a_record_that_cannot_be_stored(monkeypatch, caplog):
+    def build(bench, app, source):
+        @app.stream(source)
+        def prepared(seconds):
+            yield partial(bench.call, seconds)
+
+        @app.stream(prepared, to=bench.out)
+        async def call(request) -> int:
+            return await request()
+
+    bench = Bench(monkeypatch, build)
+    bench.send(3)
+    bench.run(2)
+    assert bench.committed.get(IN, 0) == 0
+    assert "cannot be stored" in caplog.text
+    bench.run(3)
+    assert (bench.results(), bench.committed[IN]) == ([3], 1)
+
+
+def test_a_wall_clock_timer_waits_only_for_the_call_of_its_key(monkeypatch):
+    def build(bench, app, source):
+        @app.stream(source, to=bench.out)
+        async def chat(seconds: int, state: fl.State[int], ctx: fl.Ctx) -> int | None:
+            state.value = await bench.call(seconds)
+            ctx.timer("idle", after="3s")
+            return None
+
+        @chat.on_timer("idle", wall_clock=True)
+        async def idle(state: fl.State[int]) -> int:
+            return await bench.call(0) - state.value
+
+    bench = Bench(monkeypatch, build)
+    bench.send(20, 1)
+    bench.run(6)
+    assert bench.results() == [-1]
+    bench.run(17)
+    assert bench.results() == [-20, -1]
+
+
+def test_code_without_the_step_is_refused_until_its_records_are_done(monkeypatch):
+    bench = Bench(monkeypatch, independent)
+    other = fl.App("app")
+    other.topic("in", key=str, value=int).to("out")
+    admin, topology = bench.session.links.admin, other.topology()
+    bench.send(5)
+    bench.run(1)
+    [refusal] = problems(topology, take_inventory(admin, "app", topology))
+    assert "records wait for the calls of call" in str(refusal)
+    bench.run(6)
+    assert problems(topology, take_inventory(admin, "app", topology)) == []
+
+
+def test_records_that_were_deleted_from_the_topic_count_as_a_loss(monkeypatch, caplog):
+    bench = Bench(monkeypatch, independent)
+    bench.send(5)
+    bench.run(1)
+    admin, before = bench.session.links.admin, noted_losses()["input"]
+    bench.cluster.trims = True
+    admin.delete_records(admin.end_offsets([Partition(CALLS, 0)]))
+    crash(bench)
+    bench.send(1)
+    bench.run(4)
+    assert "lacks 1 records that waited in call" in caplog.text
+    assert (noted_losses()["input"] - before, bench.results()) == (1, [1])
+
+
+@pytest.mark.parametrize(("is_independent", "sizes"), [(False, [2, 2]), (True, [4])])
+def test_an_independent_batch_takes_records_of_all_partitions(monkeypatch, is_independent, sizes):
+    def build(bench, app, source):
+        @app.stream(source, batch=4, within="1s", independent=is_independent)
+        async def score(values: fl.Batch[int]) -> None:
+            await bench.call(len(values))
+
+    bench = Bench(monkeypatch, build)
+    bench.send(1, 2)
+    bench.send(3, 4, part=OTHER)
+    bench.run(2)
+    assert bench.called == sizes

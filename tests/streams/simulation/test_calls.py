@@ -1,0 +1,101 @@
+"""Slow calls beside faults, and beside the commands that change an app."""
+
+import asyncio
+from contextlib import closing
+from functools import partial
+
+import pytest
+
+import flowlog as fl
+from flowlog.streams.errors import StateError
+from flowlog.testing import workers
+from flowlog.testing.workers import WorkerSimulation
+from tests.streams.simulation import calls
+from tests.streams.simulation.commands import forget, rebuild, repartition, reset
+
+pytestmark = pytest.mark.thorough
+
+USERS = b"ada", b"bob", b"cy"
+COUNT = 12
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_results_and_states_are_those_of_one_call_after_the_other(seed):
+    assert not calls.problem(seed)
+
+
+def chats(version=1):
+    app = fl.App("chats", partitions=1, version=version, wait="1s")
+
+    @app.stream(app.topic("messages", key=str, value=int), to="replies")
+    async def chat(message: int, count: fl.State[int]) -> int:
+        await asyncio.sleep(0)
+        count.value = (count.value or 0) + 1
+        return count.value
+
+    return app
+
+
+@pytest.fixture(params=range(2))
+def busy(request, monkeypatch):
+    """A simulation whose last commit has passed records that wait for their calls."""
+    monkeypatch.setattr(workers, "CALLS_S", (2.0,))
+    with closing(WorkerSimulation(chats(), request.param)) as simulation:
+        simulation.start_workers(1)
+        simulation.wait_for_group()
+        for user in USERS * COUNT:
+            simulation.write(
+                "messages", (user, b"1", simulation.cluster.clock.now_ms(), None, None)
+            )
+        simulation.run_for(1.5)
+        assert simulation.admin.positions("chats")["messages", 0].settled
+        yield simulation
+
+
+def counts(simulation, app="chats"):
+    latest = {row.key(): row.value() for row in simulation.cluster.read(f"{app}-chat-changelog")}
+    return {user: int(latest[user]) for user in USERS if latest.get(user)}
+
+
+def replies(simulation):
+    return sorted(int(reply.value()) for reply in simulation.cluster.read("replies"))
+
+
+def test_no_waiting_record_brings_an_erased_key_back(busy):
+    busy.finish(busy.command(forget(chats(), "ada")))
+    busy.settle()
+    assert counts(busy) == {b"bob": COUNT, b"cy": COUNT}
+
+
+def test_a_rebuild_hands_over_with_each_result_written_once(busy):
+    busy.finish(busy.command(rebuild(busy, chats(version=2))))
+    busy.settle()
+    assert counts(busy, "chats.v2") == dict.fromkeys(USERS, COUNT)
+    assert replies(busy) == sorted([*range(1, COUNT + 1)] * len(USERS))
+
+
+def kill_all(simulation):
+    for slot in simulation._slots:
+        simulation._kill(slot)
+    simulation.run_for(15)
+
+
+def test_a_repartitioning_is_refused_until_no_record_waits(busy):
+    command = partial(busy.command, repartition(chats(), 2))
+    kill_all(busy)
+    with pytest.raises(StateError, match="wait for their calls"):
+        busy.finish(command())
+    busy.start_workers(1)
+    busy.settle()
+    kill_all(busy)
+    busy.finish(command())
+    assert replies(busy) == sorted([*range(1, COUNT + 1)] * len(USERS))
+
+
+def test_a_reset_reads_the_waiting_records_again_and_only_once(busy):
+    kill_all(busy)
+    busy.finish(busy.command(reset(chats())))
+    assert "chats-flowlog-calls-changelog" not in busy.cluster.topics
+    busy.start_workers(1)
+    busy.settle()
+    assert counts(busy) == dict.fromkeys(USERS, COUNT)
