@@ -24,6 +24,11 @@ from flowlog.streams.control.resources.connector_runs import (
     stored_positions,
 )
 from flowlog.streams.control.resources.sink_starts import run_of, sink_id
+from flowlog.streams.control.resources.writer_records import (
+    WriterRecord,
+    WriterRecords,
+    blank_record,
+)
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
@@ -32,7 +37,6 @@ from flowlog.streams.topology.topology import Topology
 
 from .data_run import Consent
 from .whole_input import WHOLE_INPUT, whole_input_run
-from .writer_records import WriterRecord, WriterRecords, blank_record
 
 if TYPE_CHECKING:
     from flowlog.streams.runtime.connectors.runner import Connectors

@@ -51,6 +51,7 @@ class Following:
         """`keeps_state`: no recompute will follow, so the worker goes on as on a cluster."""
         app = name_and_version(topology.app)[0]
         self.record_file = RecordFile(record_dir, app)
+        self._data_folder = record_dir.parent
         self._data_argument = shlex.quote(shown_path(str(record_dir.parent)))
         self._withdrawals = Withdrawals(record_dir, app)
         self._withdrawn_at_start = self._withdrawals.read()
@@ -75,6 +76,7 @@ class Following:
             return
         for name in self._inputs.sources:
             orders = worker.connectors.orders[name]
+            orders.data_folder = self._data_folder
             orders.defers = partial(self._defers, worker, name)
             orders.report_missing = partial(self._note_missing, name)
 

@@ -58,9 +58,7 @@ def broker(data_dir=None):
 def test_a_worker_on_a_new_broker_is_refused_until_its_hint_is_followed(run, has_only_new_input):
     deliver("a.csv", (1, 1), (1, 5), (1, 9))
     run(AMOUNTS, "flowlog run shop_app.py")
-    deliver("b.csv", (1, 10))
-    if has_only_new_input:
-        Path("in/a.csv").unlink()
+    deliver("a.csv" if has_only_new_input else "b.csv", (1, 10))
     with broker() as bootstrap:
         with pytest.raises(FlowlogError, match="could write rows twice") as refusal:
             work(bootstrap)
@@ -71,6 +69,16 @@ def test_a_worker_on_a_new_broker_is_refused_until_its_hint_is_followed(run, has
             assert command(bootstrap, resync) == 0
         else:
             sql("delete from amounts")
+        work(bootstrap)
+    assert amounts() == [1, 5, 9, 10]
+
+
+def test_a_worker_on_a_new_broker_goes_on_with_new_files(run):
+    deliver("a.csv", (1, 1), (1, 5), (1, 9))
+    run(AMOUNTS, "flowlog run shop_app.py")
+    Path("in/a.csv").unlink()
+    deliver("b.csv", (1, 10))
+    with broker() as bootstrap:
         work(bootstrap)
     assert amounts() == [1, 5, 9, 10]
 

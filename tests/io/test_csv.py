@@ -334,7 +334,17 @@ def test_a_file_of_one_endless_row_is_refused_at_a_limit(separator, limit, end):
 def test_a_row_with_too_many_cells_is_a_bad_row(read):
     driver = read(PLAIN + "1," * 100_001 + "\n")
     assert driver.values == SALES
-    assert "limit of 100,000 cells" in str(driver.bad_rows[0].error)
+    assert "100002 cells, and the header has 3" in str(driver.bad_rows[0].error)
+
+
+def test_separators_at_the_end_of_a_row_have_no_limit(read):
+    assert read(PLAIN.rstrip() + "," * 100_001 + "\n").values == SALES
+
+
+def test_a_header_may_exceed_the_limit_if_its_rows_are_as_wide():
+    data = b"a," * 100_000 + b"z\n" + b"1," * 100_000 + b"1\n"
+    table = CsvTable(lambda: iter([data]), "genes.csv", CsvOptions(), ["z"])
+    assert len(table.names) == 100_001
 
 
 def test_the_limit_does_not_count_other_separators_within_a_cell(read):

@@ -9,10 +9,14 @@ import flowlog as fl
 from tests.io.driving import Driver
 
 
-def read(code_folder, positions):
-    """Read in/*.jsonl of the current folder, with a source that code in this folder declares."""
+def source_in(code_folder):
+    """A source of in/*.jsonl in the current folder, as code in this folder declares it."""
     declaration = 'fl.io.files("in/*.jsonl", value=int, settle="0s")'
-    driver = Driver(eval(declaration, {"fl": fl, "__file__": str(code_folder / "app.py")}))
+    return eval(declaration, {"fl": fl, "__file__": str(code_folder / "app.py")})
+
+
+def read(code_folder, positions):
+    driver = Driver(source_in(code_folder))
     driver.positions = positions
     values = driver.poll()
     driver.stop()
@@ -57,3 +61,22 @@ def test_a_file_that_was_archived_during_the_move_is_known_when_it_is_back(tmp_p
     _, positions = read(tmp_path / "new", positions)
     os.rename("a.jsonl", "in/a.jsonl")
     assert read(tmp_path / "new", positions)[0] == []
+
+
+def test_another_delivery_beside_newly_deployed_code_is_a_new_file(tmp_path, positions):
+    (tmp_path / "new/in/a.jsonl").write_text("7\n")
+    assert read(tmp_path / "new", positions)[0] == [7]
+
+
+@pytest.mark.parametrize(
+    ("data_folder", "kinds"),
+    [("new/data", {"corrected", "renamed"}), ("data", {"added", "gone"})],
+)
+def test_other_rows_are_a_correction_only_if_the_data_folder_has_moved_too(
+    tmp_path, positions, data_folder, kinds
+):
+    (tmp_path / "new/in/a.jsonl").write_text("7\n")
+    run = fl.io.SourceRun(
+        app="a", name="s", positions=positions, wait=print, data_folder=tmp_path / data_folder
+    )
+    assert {change.kind for change in source_in(tmp_path / "new").changes(run)} == kinds

@@ -161,7 +161,9 @@ class FolderReader:
         listed = self._reading.pattern.find(problems)
         self._found = {path_text(x): (x, Stamp.of(listed[x])) for x in in_reading_order(listed)}
         moves = self._stored(
-            positions_after_move(self._positions, self._found, self._reading.code_folder)
+            positions_after_move(
+                self._positions, self._found, self._reading.code_folder, self._run.data_folder
+            )
         )
         self._note_stamps({name: stamp for name, (_, stamp) in self._found.items()})
         if self._backlog is None:

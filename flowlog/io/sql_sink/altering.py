@@ -45,9 +45,13 @@ class TableAlteration:
         self._roles = roles
         self._found = {column.name: column for column in dialect.columns(connection)}
         self._own_names = set(roles)
+        created_names = () if roles else dialect.created_columns(connection)
+        self._knows_owners = bool(roles or created_names)
+        self._emptied_names: list[str] = []
+        """The columns of unknown owners that lose their values to another key."""
         if not roles:  # No sink could have added a row without writing the required columns.
             required = (name for name, column in self._found.items() if column.is_required)
-            self._own_names = {*needed_names, *required, *dialect.created_columns(connection)}
+            self._own_names = {*needed_names, *required, *created_names}
         self._retired = [
             column
             for name, column in self._found.items()
@@ -69,6 +73,13 @@ class TableAlteration:
             raise self._refusal(" ".join(str(cause).split())) from None
         self._retired = [column for column in self._retired if column.name not in change.dropped]
         log.info("altered table %s for the columns of the new code", self._target.quoted)
+        for name in self._emptied_names:
+            log.warning(
+                "table %s has another key, so its column %r is empty now. If that was a field of"
+                " earlier code, you can drop it",
+                self._target.quoted,
+                name,
+            )
 
     def empty_retired_columns(self) -> None:
         """Remove the earlier results from the columns that stay, although no sink writes them now."""
@@ -132,10 +143,17 @@ class TableAlteration:
         return not has_index or any(column.is_key for column in change.redefined)
 
     def _plan_key(self, change: TableChange, old_key: Sequence[str]) -> None:
-        """No stored row has a key of the new kind, so all rows go."""
+        """No stored row has a key of the new kind, so all rows go.
+
+        If no sink has noted its columns, a nullable one may be a removed field, and stops nothing.
+        The releases that noted none deleted all rows at every replacement.
+        """
         for name, found in self._found.items():
-            if name not in self._own_names and (name in old_key or self._has_values(found)):
+            if name in self._own_names or not (name in old_key or self._has_values(found)):
+                continue
+            if self._knows_owners or name in old_key:
                 raise self._refusal(f"another key would lose the values of its column {name!r}")
+            self._emptied_names.append(name)
         if referring := self._dialect.referring_tables(self._connection):
             raise self._refusal(f"foreign keys of {', '.join(referring)} refer to its rows")
         change.old_key = old_key

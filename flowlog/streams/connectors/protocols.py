@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -167,6 +168,7 @@ class SourceRun:
     defers, table: for `fl.io.files`. It leaves a change unread for which `defers` is true. `table` is
         None unless the app makes a table of the source.
     report_missing: for `fl.io.files`, which calls it with the files that it has read and no longer finds.
+    data_folder: for `fl.io.files`; that of `flowlog run` or `flowlog dev`, if they follow the files.
     """
 
     app: str
@@ -183,6 +185,7 @@ class SourceRun:
     defers: Callable[[SourceChange], bool] | None = None
     table: SourceTable | None = None
     report_missing: Callable[[list[str]], object] = lambda names: None
+    data_folder: Path | None = None
 
 
 @runtime_checkable

@@ -35,7 +35,7 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.control.checks.doubled_rows import (
     refuse_unfinished_recompute,
-    sinks_behind_sources,
+    sources_of_sinks,
 )
 from flowlog.streams.control.creating import SLOW_TOPIC_HINT
 from flowlog.streams.control.logs.matches import may_pass
@@ -140,8 +140,8 @@ class Worker(ServedWorker):
         tasks = [[node.name for node in one.stores] for one in app.topology().sub_topologies]
         open_store = open_store or StoreFolders(state_dir / self._name, memory, tasks).open_store
         self.connectors = Connectors(app.topology().connectors, FileInputs(app.topology()).tables)
-        for name in sinks_behind_sources(app.topology()):
-            self.connectors.orders[name].is_behind_source = True
+        for name, sources in sources_of_sinks(app.topology()).items():
+            self.connectors.orders[name].sources = sources
         self.has_all_rows = threading.Event()
         self.has_all_rows.set()
         self._options = SessionOptions(

@@ -194,6 +194,13 @@ def test_the_sinks_own_table_follows_the_code(db, is_noted, before, after, row):
     assert db.sql("SELECT value FROM t") == [(before[1],)]
 
 
+def test_a_table_of_0_4_0_gets_another_key_and_loses_an_optional_field_at_once(db):
+    with opened(db, **types_of("a", Wider(1, 2))) as writer:
+        write(writer, ("a", Wider(1, 2)))
+    run(db, (7, 3))
+    assert db.sql("SELECT key, value FROM t") == [(7, 3)]
+
+
 def test_a_table_becomes_a_stream_and_a_table_again(db):
     run(db, ("a", 1))
     run(db, ("a", 2), ("a", 3), is_table=False)

@@ -1,6 +1,7 @@
 """Which targets the guard against doubled rows stops at, on a cluster in memory."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -8,7 +9,7 @@ import flowlog as fl
 from flowlog.streams.control.checks.doubled_rows import (
     has_rows_of_other_data,
     refuse_or_warn,
-    sinks_behind_sources,
+    sources_of_sinks,
 )
 from flowlog.streams.control.creating import ids_of
 from flowlog.streams.control.logs.connector_log import ConnectorLog, ConnectorRemoved
@@ -63,7 +64,11 @@ def test_a_table_is_stopped_only_where_its_changes_are_appended(kind, tmp_path):
     assert is_stopped(target, "shop/out/elsewhere", is_table=True) == (kind == "parquet")
 
 
-def test_input_that_others_send_gets_a_warning_and_no_refusal(caplog):
+def multiply(amount: int, rate: int) -> int:
+    return amount * rate
+
+
+def test_input_that_may_be_new_gets_a_warning_and_no_refusal(caplog):
     app = fl.App("shop")
     files = app.source("files", fl.io.files("in/*.jsonl", value=int))
     files.to(fl.io.csv("a.csv"), name="direct")
@@ -72,6 +77,11 @@ def test_input_that_others_send_gets_a_warning_and_no_refusal(caplog):
     )
     app.source("hooks", fl.io.webhook("/hooks/in", value=int)).to(fl.io.csv("c.csv"))
     app.topic("sent", value=int).to(fl.io.csv("d.csv"))
-    assert sinks_behind_sources(app.topology()) == {"direct", "far"}
-    refuse_or_warn(app.topology().connectors[-1], is_behind_source=False)
+    rates = app.table(app.source("rates", fl.io.files("rates.jsonl", value=int, key=str)))
+    joined = app.join(app.topic("amounts", value=int), rates, name="joined")(multiply)
+    joined.to(fl.io.csv("e.csv"))
+    sources = sources_of_sinks(app.topology())
+    assert sources.keys() == {"direct", "far"}
+    writer = SimpleNamespace(appending_sinks=lambda: ["shop/direct/elsewhere"])
+    refuse_or_warn(app.topology().connectors[-1], writer, sources["direct"])
     assert "will be there twice" in caplog.text

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-CELLS_MAX: Final = 100_000
-TOO_MANY_CELLS: Final = f"the row has more than the limit of {CELLS_MAX:,} cells"
+LONE_ROW_CELLS_MAX: Final = 100_000
+"""A wider row is taken for a mistake, unless other rows are as wide."""
 
 
 class CsvRow(NamedTuple):
@@ -61,9 +61,7 @@ class RowParser:
                     skipinitialspace=self.skips_spaces,
                     strict=True,
                 ):
-                    if len(cells) > CELLS_MAX:
-                        yield CsvRow(self.line, [], "".join(taken), TOO_MANY_CELLS)
-                    elif "".join(cells).strip():
+                    if "".join(cells).strip():
                         yield CsvRow(self.line, cells, "".join(taken))
                     self.line += len(taken)
                     taken.clear()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from .cells import CsvRow, filled_count, parse, usual_width
+from .cells import LONE_ROW_CELLS_MAX, CsvRow, filled_count, parse, usual_width
 from .options import CsvError, CsvOptions
 
 _SEPARATORS: Final = ",;\t|"
@@ -28,6 +28,8 @@ def likely_separator(parsed: Parsed, file: str, options: CsvOptions) -> str:
     for separator, rows in parsed.items():
         width, count = usual_width(rows)
         scores[separator] = (count, width) if width > 1 else (0, int(separator == ","))
+        if count == 1 and width > LONE_ROW_CELLS_MAX:
+            scores[separator] = (0, width)  # It wins only if no other separator splits a row.
     best = [one for one, score in scores.items() if score == max(scores.values())]
     if len(best) > 1:
         raise _unclear(best, file, options)

@@ -14,7 +14,7 @@ from flowlog.base.text_files import has_mark, line_blocks
 from flowlog.schema.spellings import number_readings
 
 from . import header as csv_header
-from .cells import TOO_MANY_CELLS, CsvRow, RowParser, filled_count, lines_of, parse, usual_width
+from .cells import LONE_ROW_CELLS_MAX, CsvRow, RowParser, filled_count, lines_of, parse, usual_width
 from .options import CsvError, CsvOptions
 from .separator import Parsed, likely_separator, parse_each_way, refuse_other_reading
 from .text_columns import TextColumn
@@ -213,15 +213,15 @@ class CsvTable:
     def _fitted(self, row: CsvRow) -> CsvRow:
         """Separators at the end of the header or of a row make no column."""
         width, count = len(self.names), len(row.cells)
-        if any(self.names[count:]) or filled_count(row.cells[width:]):
+        if any(self.names[count:]) or any(map(str.strip, row.cells[width:])):
             return row._replace(problem=f"the row has {count} cells, and the header has {width}")
         return row._replace(cells=(row.cells + [""] * width)[:width])
 
     def _refuse_endless_row(self, parsed: Parsed) -> None:
         """Raises CsvError if each separator that splits the first row gives too many cells."""
         first_rows = [rows[0] for rows in parsed.values() if rows]
-        split = [row for row in first_rows if len(row.cells) > 1 or row.problem == TOO_MANY_CELLS]
-        problems = [row.problem or self._lack_of_line_breaks(row) for row in split]
+        split = [row for row in first_rows if len(row.cells) > 1]
+        problems = [self._lack_of_line_breaks(row) for row in split]
         if problems and all(problems):
             raise CsvError(
                 f"{self.name}, line {split[0].line}: {problems[0]}",
@@ -230,10 +230,17 @@ class CsvTable:
 
     def _lack_of_line_breaks(self, first_row: CsvRow) -> str:
         """The problem of a file that would be a very long header without rows; "" for other files."""
-        is_whole_file = not first_row.text.endswith(("\n", "\r"))
-        if is_whole_file and not self.lacks_header and len(first_row.cells) > _ONLY_LINE_CELLS_MAX:
+        if self.lacks_header or len(first_row.cells) <= _ONLY_LINE_CELLS_MAX:
+            return ""
+        if not first_row.text.endswith(("\n", "\r")):
             return f"a file without line breaks has a limit of {_ONLY_LINE_CELLS_MAX:,} cells"
-        return ""
+        if not any(map(str.strip, first_row.cells[LONE_ROW_CELLS_MAX:])):
+            return ""
+        every_line = (line for text, _ in self._texts() for line in lines_of(text))
+        lines_below = islice(every_line, first_row.line, first_row.line + _SAMPLE_LINES)
+        if any(len(line) >= LONE_ROW_CELLS_MAX for line in lines_below):
+            return ""
+        return f"a header that no row fits has a limit of {LONE_ROW_CELLS_MAX:,} cells"
 
     def _complete_headers_of_r(self, parsed: Parsed) -> list[CsvRow]:
         """Give a header above row names an empty first name, in place. Returns the changed rows."""

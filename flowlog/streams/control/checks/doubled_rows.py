@@ -12,9 +12,10 @@ from collections.abc import Collection
 from typing import Final
 
 from flowlog.streams.connectors.appending import AppendingWriter
-from flowlog.streams.connectors.protocols import SinkWriter
+from flowlog.streams.connectors.protocols import ListedSource, SinkWriter
 from flowlog.streams.control.logs.connector_log import ConnectorLog
 from flowlog.streams.control.resources.sink_starts import sink_id
+from flowlog.streams.control.resources.writer_records import files_read_for
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
@@ -24,23 +25,23 @@ from flowlog.streams.topology.upkeep.upstream import Upstream, topics_read_by
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
 
-def sinks_behind_sources(topology: Topology) -> set[str]:
-    """The sinks with results of a source that reads the same input again once its positions are gone."""
+def sources_of_sinks(topology: Topology) -> dict[str, list[ListedSource]]:
+    """By sink, the sources of files whose results it writes. A file that is only looked up doubles no row."""
     sources = {
-        connector.name
+        connector.name: connector.source
         for connector in topology.connectors
-        if isinstance(connector, DeclaredSource) and connector.info.guarantee == "exactly_once"
+        if isinstance(connector, DeclaredSource) and isinstance(connector.source, ListedSource)
     }
     sinks = [connector for connector in topology.connectors if isinstance(connector, DeclaredSink)]
     if not (sources and sinks):
-        return set()
+        return {}
     upstream = Upstream(topology)
-    names = set()
+    found: dict[str, list[ListedSource]] = {}
     for sink in sinks:
-        steps = upstream.of(upstream.writers[sink.topic.name])
-        if sources & {sink.topic.name, *topics_read_by(steps)}:
-            names.add(sink.name)
-    return names
+        steps = upstream.of_records(upstream.writers[sink.topic.name])
+        for name in sources.keys() & {sink.topic.name, *topics_read_by(steps)}:
+            found.setdefault(sink.name, []).append(sources[name])
+    return found
 
 
 def has_rows_of_other_data(
@@ -69,8 +70,12 @@ def has_rows_of_other_data(
     return False
 
 
-def refuse_or_warn(sink: DeclaredSink, *, is_behind_source: bool) -> None:
-    """For a sink that `has_rows_of_other_data`. What producers write to a new topic is usually new.
+def refuse_or_warn(
+    sink: DeclaredSink, writer: SinkWriter, sources: Collection[ListedSource]
+) -> None:
+    """Stop a sink that `has_rows_of_other_data` if they are known to come from files that are read again.
+
+    Only `flowlog run` and `flowlog dev` note their files. Any other input may be new, and gets a warning.
 
     Raises:
         StateError: TARGET_NOT_EMPTY.
@@ -79,11 +84,16 @@ def refuse_or_warn(sink: DeclaredSink, *, is_behind_source: bool) -> None:
         f"{sink.info.description} has rows that {sink.app} has written from another cluster, data"
         " folder or topic"
     )
-    if not is_behind_source:
-        log.warning("%s. Input that is sent again will be there twice", problem)
+    assert isinstance(writer, AppendingWriter), sink.name
+    own_ids = [other for other in writer.appending_sinks() if other.startswith(f"{sink.app}/")]
+    present_files = {name for source in sources for name in source.unread({})}
+    repeated_files = present_files & files_read_for(own_ids)
+    if not repeated_files:
+        log.warning("%s. Input that is sent or read again will be there twice", problem)
         return
     raise StateError(
-        f"sink {sink.name} could write rows twice: {problem}, and its source reads from the start",
+        f"sink {sink.name} could write rows twice: {problem}, and its source reads"
+        f" {min(repeated_files)} again",
         code="TARGET_NOT_EMPTY",
         hint="delete those rows, or write to a new target. If the source has only new input, keep"
         f" them: flowlog sink resync FILE.py {sink.name} --accept-gap",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
@@ -35,13 +36,14 @@ def own_positions(stored: Mapping[str, Any]) -> dict[str, Any]:
     return {name: one for name, one in stored.items() if not name.startswith(RUNTIME_POSITION)}
 
 
-def source_run(admin: Admin, source: DeclaredSource) -> SourceRun:
+def source_run(admin: Admin, source: DeclaredSource, data_folder: Path | None = None) -> SourceRun:
     return SourceRun(
         app=source.app,
         name=source.name,
         positions=own_positions(stored_positions(admin, source)),
         wait=admin.clock.sleep,
         serde=source.topic.value_serde,
+        data_folder=data_folder,
     )
 
 

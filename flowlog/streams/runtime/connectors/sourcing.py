@@ -157,6 +157,7 @@ class _SourceWriter:
             is_once=turn.orders.is_once,
             is_awaited=self._has_open_backlog,
             defers=turn.orders.defers,
+            data_folder=turn.orders.data_folder,
             table=self._table,
             report_missing=turn.orders.report_missing,
         )

@@ -5,9 +5,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from flowlog.streams.connectors.corrections import SourceChange
+from flowlog.streams.connectors.protocols import ListedSource
 from flowlog.streams.ports import Admin, Committed, GroupInput, TopicPart, Transport, Work
 
 POLL_S: Final = 0.1
@@ -42,9 +44,9 @@ class Orders:
     """What the worker, `flowlog dev` and `flowlog run` ask of one connector, and what it tells them.
 
     is_once: see `SourceRun`.
-    defers, report_missing: see `SourceRun`.
+    defers, report_missing, data_folder: see `SourceRun`.
     counts_rows: see `SinkRun`.
-    is_behind_source: see `sinks_behind_sources`.
+    sources: see `sources_of_sinks`.
     known_ids: those under which the sinks have written the present data, besides their own.
     is_done: a source has read its backlog; a sink has written all that its topic had.
     repeated_count: how many rows of a source's table had the key of an earlier one, in a single run.
@@ -53,8 +55,9 @@ class Orders:
     is_once: bool = False
     defers: Callable[[SourceChange], bool] | None = None
     report_missing: Callable[[list[str]], object] = lambda names: None
+    data_folder: Path | None = None
     counts_rows: bool = False
-    is_behind_source: bool = False
+    sources: Collection[ListedSource] = ()
     known_ids: Collection[str] = ()
     is_done: bool = False
     repeated_count: int = 0

@@ -41,6 +41,16 @@ class Upstream:
         """These steps, and all that give them records, rows or their time. `more` names further ones."""
         return reachable(steps, lambda node: [*self._before(node), *more(node)])
 
+    def of_records(self, steps: Iterable[Node]) -> set[Node]:
+        """These steps, and all whose records flow into them. Tables that they only look up are left out."""
+
+        def senders_to(node: Node) -> Iterator[Node]:
+            yield from node.parents
+            for topic in topics_read_by([node]):
+                yield from self.writers.get(topic, ())
+
+        return reachable(steps, lambda node: list(senders_to(node)))
+
     def topics_between(self, steps: set[Node]) -> set[str]:
         """The topics that these steps read, and the repartition topics that they write."""
         return topics_read_by(steps) | {

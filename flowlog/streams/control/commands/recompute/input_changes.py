@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from flowlog.base.text_values import listed
 from flowlog.streams.connectors.corrections import CorrectedSource, SourceChange, missing_names
@@ -100,6 +101,7 @@ def survey_changes(
     topology: Topology,
     code_files: Sequence[str],
     withdrawn: Mapping[str, Collection[str]],
+    data_folder: Path,
 ) -> InputChanges:
     """Ask the sources what has changed, without changing anything. Raises ConnectorError as they would.
 
@@ -108,7 +110,7 @@ def survey_changes(
     inputs, found, positions = FileInputs(topology), {}, admin.positions(topology.app)
     for name, source in inputs.sources.items():
         assert isinstance(source.source, CorrectedSource), name
-        if (run := source_run(admin, source)).positions or positions:
+        if (run := source_run(admin, source, data_folder)).positions or positions:
             with outside_errors(source):
                 found[name] = _with_withdrawals(
                     source.source.changes(run), set(withdrawn.get(name, ()))

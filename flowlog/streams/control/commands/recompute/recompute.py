@@ -130,7 +130,9 @@ class Recompute:
         )
         change, is_comparable = survey_change(admin, topology), record.digested_by == _VERSIONS
         edit = Edit(topology, digests.parts, record, change, {}, self._sink_ids)
-        inputs = survey_changes(admin, topology, code_files(bool(edit.differing)), self._withdrawn)
+        inputs = survey_changes(
+            admin, topology, code_files(bool(edit.differing)), self._withdrawn, record_dir.parent
+        )
         self.edit = replace(edit, inputs=inputs, is_comparable=is_comparable)
 
     def decide(

@@ -61,7 +61,7 @@ def prepare_withdrawal(
     """
     assert isinstance(source.source, CorrectedSource), source.name
     with outside_errors(source):
-        missing = missing_names(source.source.changes(source_run(admin, source)))
+        missing = missing_names(source.source.changes(source_run(admin, source, record_dir.parent)))
     if missing and ErasureLog(admin, source.app).read().requests:
         raise StateError(
             f"reading the files of {source.name} again would bring erased keys back",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import uuid
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -45,17 +46,12 @@ class WriterRecords:
     """Those of one app, started in the current folder."""
 
     def __init__(self, app: str) -> None:
-        state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
         name = sha256(os.fsencode(Path.cwd() / app)).hexdigest()[:16]
-        self._folder = Path(state, "flowlog/writers", name)
+        self._folder = _root_folder() / name
 
     def read(self) -> dict[str, WriterRecord]:
         """By the data's id."""
-        found = {}
-        for path in self._paths():
-            with suppress(OSError, msgspec.DecodeError):
-                found[path.stem] = msgspec.json.decode(path.read_bytes(), type=WriterRecord)
-        return found
+        return {record.data_id: record for record in _read_records(self._paths())}
 
     def write(self, record: WriterRecord) -> None:
         """Does nothing if the folder cannot be written."""
@@ -72,6 +68,27 @@ class WriterRecords:
         with suppress(OSError):
             return sorted(self._folder.glob("*.json"), key=os.path.getmtime)
         return []
+
+
+def files_read_for(sink_ids: Collection[str]) -> set[str]:
+    """The files that were read for the sinks with these ids, wherever their app was started."""
+    names: set[str] = set()
+    with suppress(OSError):
+        for record in _read_records(_root_folder().glob("*/*.json")):
+            if not set(sink_ids).isdisjoint(record.sink_ids):
+                names.update(*record.files.values())
+    return names
+
+
+def _root_folder() -> Path:
+    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+    return Path(state, "flowlog/writers")
+
+
+def _read_records(paths: Iterable[Path]) -> Iterator[WriterRecord]:
+    for path in paths:
+        with suppress(OSError, msgspec.DecodeError):
+            yield msgspec.json.decode(path.read_bytes(), type=WriterRecord)
 
 
 def blank_record(record_dir: Path) -> WriterRecord:
