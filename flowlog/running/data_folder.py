@@ -38,6 +38,8 @@ MEMBERS_WAIT_S: Final = 15.0
 POLL_S: Final = 0.05
 _TEMPORARY_BROKER: Final = {"log.retention.ms": "-1"}
 """Results have the times of their records, which may be years old."""
+_KEPT_BROKER: Final = {"durability": "fsync"}
+"""Otherwise a power cut could leave a commit in some topics and not in others, and nobody would know."""
 _RUN_CLIENTS: Final = {"session.timeout.ms": "60000", "socket.timeout.ms": "60000"}
 """No other worker or broker could take over, and the threads of many sinks may delay the broker's replies."""
 _COMMAND_BROKER: Final = {"log.retention.check.interval.ms": str(2**31 - 1)}
@@ -205,7 +207,9 @@ def open_for_run(data_dir: str | os.PathLike[str] | None) -> Iterator[OpenFolder
         folder.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         lock = stack.enter_context(closing(FolderLock(folder)))
         lock.take("run")
-        lock.announce(holder := Holder("run", os.getpid(), _start_broker(stack, folder, {})))
+        lock.announce(
+            holder := Holder("run", os.getpid(), _start_broker(stack, folder, _KEPT_BROKER))
+        )
         stack.enter_context(named_by_option(holder.bootstrap, folder.option))
         end_sessions_of_last_run(folder, holder.bootstrap)
         yield OpenFolder(folder, holder, _RUN_CLIENTS)

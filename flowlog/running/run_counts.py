@@ -58,7 +58,9 @@ class RunCounts:
         sinks = [one for one in statuses if one.kind == "sink"]
         of_sinks = Counter({one.name: one.skipped + one.dead_letters for one in sinks})
         late = +steps["late"]
-        losses = [MEANINGS[kind] for kind in steps["losses"] if not (late and kind == "late")]
+        # Offsets are usually moved on purpose, so that does not fail a run.
+        kinds = [kind for kind in steps["losses"] if kind != "offsets"]
+        losses = [MEANINGS[kind] for kind in kinds if not (late and kind == "late")]
         read = {name: count for name, count in steps["read"].items() if name not in self._own}
         return RunSummary(
             read=read | sources["read"],

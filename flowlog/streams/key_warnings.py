@@ -2,7 +2,7 @@
 
 Keys are compared as bytes, so a join or a query does not find such a key. `SpellingCheck` compares a
 topic's keys with their declared type, `JoinKeys` compares the two sides of a join. Both look only at
-the first keys, and warn at most once.
+the first keys, and warn at most once. `EqualKeys` looks for one decimal or instant in two spellings.
 """
 
 from __future__ import annotations
@@ -10,14 +10,18 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 from uuid import UUID
 
+from flowlog.schema.annotations import describe
+from flowlog.streams.losses import note_loss
 from flowlog.streams.operators.rows import LEFT, RIGHT
-from flowlog.streams.serdes.serde import BYTES, STR, Converted
+from flowlog.streams.serdes.key_fields import key_identity
+from flowlog.streams.serdes.serde import BYTES, STR, Converted, Serde
+from flowlog.streams.topology.graph.walks import leads_to_state
 from flowlog.streams.topology.topology import Topology
 
 from .operators.joins.foreign_key_join import NO_FOREIGN_KEY
@@ -99,6 +103,58 @@ class SpellingCheck:
         return None if own == key else f"which the app writes as {own!r:.80}"
 
 
+def equal_key_checks(topology: Topology) -> dict[str, EqualKeys]:
+    """The checks for the topics that lead to state and have a decimal or a datetime in their keys."""
+    checks = {}
+    for sub_topology in topology.sub_topologies:
+        for source in sub_topology.sources:
+            serde = source.node.key_serde or STR
+            if serde.format in ("json", "text") and leads_to_state(source.node):
+                kinds = {part.kind for part in describe(serde.type).walk()}
+                if kinds & {"decimal", "datetime"}:
+                    checks[source.topic.name] = EqualKeys(source.topic.name, serde)
+    return checks
+
+
+class EqualKeys:
+    """Finds equal keys with different bytes in a topic, such as 10.5 and 10.50.
+
+    It looks at all of the first records, and then at one of each batch.
+    """
+
+    def __init__(self, topic: str, serde: Serde[Any]) -> None:
+        self._topic = topic
+        self._decode = serde.decode
+        self._sampled_count = 0
+        self._spellings: dict[Hashable, bytes] = {}
+        self._has_reported = False
+
+    def sample(self, messages: Sequence[Any]) -> None:
+        """Report at most once."""
+        if len(self._spellings) > 10 * KEYS_MAX:
+            self._spellings.clear()
+        for message in messages[: max(1, KEYS_MAX - self._sampled_count)]:
+            self._sampled_count += 1
+            if not self._has_reported and (key := message.key()) is not None:
+                self._add(key)
+
+    def _add(self, key: bytes) -> None:
+        try:
+            first = self._spellings.setdefault(key_identity(self._decode(key), by_value=True), key)
+        except Exception:  # A serde may raise anything on invalid input.
+            return
+        if first != key:
+            self._has_reported = True
+            note_loss("keys")
+            log.error(
+                "%s has the keys %s and %s, which are equal, but get different rows and do not join."
+                " Normalize them, as with quantize() or astimezone(UTC), and rebuild their tables",
+                self._topic,
+                _shown(first),
+                _shown(key),
+            )
+
+
 class JoinKeys:
     """Compares the first keys of a join's two sides, until it has seen one on both."""
 
@@ -135,6 +191,8 @@ class JoinKeys:
         same = next((one for one in meanings if one in left and one in right), None)
         if same is not None:
             keys, reason = (left[same], right[same]), "they are spelled differently"
+            if _is_surely_one_key(*keys):
+                note_loss("keys")
         elif min(map(len, self._keys)) >= FEW and self._by_form[0].keys().isdisjoint(
             self._by_form[1]
         ):
@@ -181,6 +239,13 @@ def read_key(key: bytes) -> tuple[str, str]:
         return form, UUID(text).hex
     number = _NUMBER.fullmatch(text)
     return form, number[1] if number else text.casefold()
+
+
+def _is_surely_one_key(left: bytes, right: bytes) -> bool:
+    """Whether two keys of the same meaning differ by mistake. "a" and "A", or "7" and "007", may not."""
+    form, meaning = read_key(left)
+    is_uuid = re.fullmatch("[0-9a-f]{32}", meaning) is not None
+    return is_uuid or form != read_key(right)[0]
 
 
 def _content(value: Any) -> str:

@@ -11,11 +11,14 @@ from typing import Final, Literal
 
 Kind = Literal[
     "input",
+    "ahead",
     "clock",
+    "commits",
     "deletes",
     "joined_rows",
     "keys",
     "late",
+    "offsets",
     "results",
     "source",
     "sums",
@@ -24,11 +27,14 @@ Kind = Literal[
 
 MEANINGS: Final[Mapping[str, str]] = {
     "input": "input was deleted before the app read it",
+    "ahead": "records were dropped because their times are too far ahead",
     "clock": "a view may lack rows that it has dropped while a clock was ahead",
+    "commits": "the cluster has lost commits, so tables may lack records or count them twice",
     "deletes": "compaction may have removed deletes before a table read them",
     "joined_rows": "a join may have missed rows that were compacted or out of order",
-    "keys": "equal keys have different bytes, so they have different rows and do not join",
+    "keys": "equal keys have different bytes or partitions, so they have different rows and do not join",
     "late": "records came too late for their windows or joins, and were dropped",
+    "offsets": "another program has set the offsets, so records may be skipped or repeated",
     "results": "results are older than their topic's retention, so the broker may delete them",
     "source": "a source has lost a file or a session, which may have had unread records",
     "sums": "a sum that an earlier release made NaN stays NaN until its table is rebuilt",

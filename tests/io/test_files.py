@@ -21,6 +21,7 @@ from flowlog.io.files_source import reading as files_reading
 from flowlog.io.reading.csv import table as csv_table
 from flowlog.schema.annotations import describe
 from flowlog.schema.value_reading import read_scalar
+from flowlog.streams.losses import noted_losses
 from tests.io.driving import Driver
 
 
@@ -200,6 +201,51 @@ def test_a_name_can_be_used_again_and_a_file_that_comes_back_is_not_doubled(fold
     monkeypatch.setattr(files_reading, "FORGET_MS", -1)
     folder.poll()
     assert list(folder.positions) == ["earlier files"]
+
+
+@pytest.mark.parametrize("keeps_time", [True, False])
+def test_a_file_that_is_back_after_a_month_is_recognized(folder, monkeypatch, caplog, keeps_time):
+    monkeypatch.setattr(files_reading, "FORGET_MS", -1)
+    folder.write("a.csv", [1])
+    folder.poll()
+    (folder.path / "a.csv").unlink()
+    folder.poll()
+    folder.poll()
+    folder.stop()
+    assert list(folder.positions) == ["earlier files"]
+    folder.write("a.csv", [1])
+    if keeps_time:
+        os.utime(folder.path / "a.csv", (1, 1))
+    folder.write("b.csv", [2])
+    assert folder.numbers() == ([1, 2] if keeps_time else [1, 1, 2])
+    assert ("in the topic twice" in caplog.text) != keeps_time
+
+
+@pytest.mark.parametrize("is_renamed", [False, True])
+def test_a_file_that_vanishes_while_it_waits_for_its_turn_is_a_loss(folder, is_renamed):
+    before = noted_losses()
+    folder.write("a.csv", [1])
+    folder.write("b.csv", [2])
+    folder.step()
+    if is_renamed:
+        (folder.path / "b.csv").rename(folder.path / "c.csv")
+    else:
+        (folder.path / "b.csv").unlink()
+    assert folder.numbers() == ([1, 2] if is_renamed else [1])
+    assert noted_losses() - before == ({} if is_renamed else {"source": 1})
+
+
+@pytest.mark.parametrize("name", ["discount_cents", "discountCents"])
+def test_json_lines_with_a_misspelled_optional_field_get_a_warning(tmp_path, caplog, name):
+    @dataclass
+    class Sale:
+        discount_cents: int = 0
+
+    (tmp_path / "a.jsonl").write_text(f'{{"{name}": 5}}\n' * 2)
+    driver = Driver(fl.io.files(tmp_path, value=Sale, settle="0s"))
+    driver.poll()
+    driver.stop()
+    assert caplog.text.count("gets its default") == (name == "discountCents")
 
 
 def test_a_bad_line_of_json_is_a_bad_row(folder):

@@ -43,6 +43,7 @@ from flowlog.streams.control.logs.matches import with_current_matches
 from flowlog.streams.control.logs.placement_log import as_placed
 from flowlog.streams.control.planning.change_plan import advised_findings, problems
 from flowlog.streams.control.planning.change_survey import cluster_problems
+from flowlog.streams.control.planning.rebuild_plan import lookup_notes
 from flowlog.streams.control.resources.inventory import Inventory, kind_of, take_inventory
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import unfinished_reset
@@ -225,6 +226,9 @@ def reset_command(
     if begin.anchor is Anchor.START:
         for note in missing_input(admin, plan.sources, topology):
             chosen.note(note)
+        if topology is not None:
+            for note in lookup_notes(topology):
+                chosen.note(note)
     else:
         chosen.note(
             f"warning: windows and joins that span {position} lack their earlier records, and are"

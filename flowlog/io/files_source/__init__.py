@@ -193,6 +193,7 @@ class _FileSource:
             settle_s=_seconds(options.get("settle", "2s")),
             on_change=on_change,
             code_folder=code_folder,
+            value_type=value_type,
         )
 
     def read(self, run: SourceRun) -> Generator[Chunk[Any, Any], None, None]:

@@ -20,6 +20,7 @@ from flowlog.io.reading.file_pattern import FilePattern
 from flowlog.io.reading.file_problems import DamagedFileError
 from flowlog.io.reading.file_rows import GZIP_MAGIC, RowBlock
 from flowlog.streams.connectors.protocols import BadRow, Chunk, ConnectorError
+from flowlog.streams.field_warnings import FieldNameCheck
 
 from .formats import Format, format_of
 from .positions import Position, Stamp
@@ -43,6 +44,7 @@ class Reading:
     settle_s: float
     on_change: str | None
     code_folder: str
+    value_type: Any
 
     undigested_fields = ("code_folder",)  # Moving a project is no edit.
 
@@ -72,6 +74,7 @@ class OpenFile:
         self._form = reading.format_of(name)
         self.is_open = self._form != "parquet" and _ends_within_a_line(file, stamp)
         """Whether its last line has no line break."""
+        self._field_names = FieldNameCheck(name, reading.value_type)
         self._size_bytes = 0
         """Of the rows in the current chunk."""
         self._rewind()
@@ -146,6 +149,8 @@ class OpenFile:
 
     def _convert(self, taken: range, records: list[Any], bad_rows: list[BadRow]) -> None:
         record_of, (values, errors) = self._reading.record_of, self._to_json()
+        if self._form in ("json", "jsonl"):
+            self._field_names.sample(values[at] for at in taken if at not in errors)
         for at in taken:
             try:
                 if at in errors:

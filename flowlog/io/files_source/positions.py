@@ -33,6 +33,14 @@ class Stamp(NamedTuple):
         return cls(status.st_size, status.st_mtime_ns, status.st_ctime_ns)
 
 
+class ForgottenFile(NamedTuple):
+    """What is kept of a file that has been missing for long, to know it if it comes back."""
+
+    modified_ns: int
+    rows: int
+    digest: str
+
+
 class Position(msgspec.Struct, frozen=True):
     """A stored format; its name is the file's absolute path.
 
@@ -40,6 +48,7 @@ class Position(msgspec.Struct, frozen=True):
     damaged: the file's stamp when its damage was reported as a bad row.
     is_open: whether its last line had no line break; None if a release up to 0.3.0 has read it.
     code_folder: where the code was that has read it; None for a release up to 0.4.0. See `moves`.
+    forgotten: only for `EARLIER_FILES`; the last files whose positions were removed.
     """
 
     stamp: Stamp
@@ -50,6 +59,7 @@ class Position(msgspec.Struct, frozen=True):
     damaged: Stamp | None = None
     is_open: bool | None = None
     code_folder: str | None = None
+    forgotten: tuple[ForgottenFile, ...] = ()
 
 
 def unread_files(pattern: FilePattern, positions: Mapping[str, Any]) -> list[str]:

@@ -34,7 +34,7 @@ from .open_file import (
     explained_errors,
     is_open_for_writing,
 )
-from .positions import EARLIER_FILES, Position, Stamp, is_unread
+from .positions import EARLIER_FILES, ForgottenFile, Position, Stamp, is_unread
 from .table import FileTable
 
 OPEN_LINE_FACTOR: Final = 5
@@ -42,7 +42,11 @@ OPEN_LINE_FACTOR: Final = 5
 CHANGING_S: Final = 30.0
 """The steps stop waiting for a table's file that still changes so long after the source's start."""
 FORGET_MS: Final = 30 * 86_400_000
+FORGOTTEN_MAX: Final = 2_000
+"""So many forgotten files are still recognized. They share one record, with about 100 bytes each."""
 DIAGNOSED_FILES: Final = 20
+_LONG_GONE: Final = "a file that was removed long ago"
+_IS_BACK: Final = "%s is back; its first %d rows are not read again"
 _POLL_S: Final = 0.5
 _LEFT_OUT: Final = (
     "source %s fills a table, and the steps start without %s: %s. Records that are joined before its"
@@ -75,6 +79,10 @@ class FolderReader:
         self._rewritten: set[str] = set()
         """The files of this listing whose rows replace their earlier ones in the table."""
         self._names_by_digest = {one.digest: name for name, one in self._positions.items()}
+        for forgotten in self._forgotten_files():
+            self._names_by_digest.setdefault(forgotten.digest, _LONG_GONE)
+        self._vanished: dict[str, Stamp] = {}
+        """The files of the last listing that were gone when their turn came."""
         self._has_ended = self._has_ended_backlog = False
         self._start_s = time.monotonic()
         self._backlog: set[str] | None = None
@@ -159,6 +167,7 @@ class FolderReader:
     def _list(self, problems: Problems) -> dict[str, Any]:
         """Look at the files. Return the positions to store because their project has moved."""
         listed = self._reading.pattern.find(problems)
+        earlier_names = set(self._found)
         self._found = {path_text(x): (x, Stamp.of(listed[x])) for x in in_reading_order(listed)}
         moves = self._stored(
             positions_after_move(
@@ -169,7 +178,19 @@ class FolderReader:
         if self._backlog is None:
             self._backlog = {name for name in self._found if not self._is_read(name)}
         self._note_order()
+        self._report_vanished(self._found.keys() - earlier_names)
         return moves
+
+    def _report_vanished(self, new_names: set[str]) -> None:
+        """Report the files that were ready to be read, and were removed before their turn."""
+        new_times = {self._found[name][1].modified_ns for name in new_names}
+        for name, stamp in self._vanished.items():
+            is_known = name in self._found or name in self._positions
+            is_renamed = stamp.modified_ns in new_times
+            if not (is_known or is_renamed):
+                note_loss("source")
+                log.warning("%s is gone, and none of its rows were read", name)
+        self._vanished = {}
 
     def _missing(self, problems: Problems) -> list[str]:
         """The names of the files that have a position, and that the last listing lacks."""
@@ -288,6 +309,7 @@ class FolderReader:
     def _note_missing(self, missing: list[str]) -> dict[str, Any]:
         changes: dict[str, Position | None] = {}
         now_ms = time.time_ns() // 1_000_000
+        forgotten = list(self._forgotten_files())
         for name in filter(self._has_settled, self._positions.keys() & missing):
             known = self._positions[name]
             if known.gone_ms is None:
@@ -297,7 +319,15 @@ class FolderReader:
                     log.warning("%s is gone, and only %d of its rows were read", name, known.rows)
             elif now_ms - known.gone_ms > FORGET_MS:
                 changes |= {name: None, **self._forgotten(known)}
-                self._names_by_digest.pop(known.digest, None)
+                if known.rows:
+                    self._names_by_digest[known.digest] = _LONG_GONE
+                    forgotten.append(
+                        ForgottenFile(known.stamp.modified_ns, known.rows, known.digest)
+                    )
+        if marker := changes.get(EARLIER_FILES):
+            changes[EARLIER_FILES] = replace(marker, forgotten=tuple(forgotten[-FORGOTTEN_MAX:]))
+            for dropped in forgotten[:-FORGOTTEN_MAX]:
+                self._names_by_digest.pop(dropped.digest, None)
         return self._stored(changes)
 
     def _stored(self, changes: dict[str, Position | None]) -> dict[str, Any]:
@@ -312,8 +342,29 @@ class FolderReader:
 
     def _forgotten(self, position: Position) -> dict[str, Position]:
         """The change that keeps in mind that the topic has rows which no file gives again."""
-        marker = Position(Stamp(0, 0, 0), position.rows, "", is_done=True, gone_ms=0)
+        marker = Position(
+            Stamp(0, 0, 0),
+            position.rows,
+            "",
+            is_done=True,
+            gone_ms=0,
+            forgotten=self._forgotten_files(),
+        )
         return {EARLIER_FILES: marker} if position.rows else {}
+
+    def _forgotten_files(self) -> tuple[ForgottenFile, ...]:
+        marker = self._positions.get(EARLIER_FILES)
+        return marker.forgotten if marker else ()
+
+    def _skip_forgotten(self, file: OpenFile) -> Generator[Chunk[Any, Any], None, Position | None]:
+        """Go past the rows that were read, if the file has the time and the rows of a forgotten one."""
+        for forgotten in self._forgotten_files():
+            if forgotten.modified_ns == file.stamp.modified_ns:
+                position = Position(file.stamp, forgotten.rows, forgotten.digest, is_done=True)
+                if (yield from file.skip(position)):
+                    self._warn(_IS_BACK, file.name, position.rows)
+                    return position
+        return None
 
     # Reading
 
@@ -328,6 +379,8 @@ class FolderReader:
         for name in sorted(self._found, key=last.__contains__):
             path, stamp = self._found[name]
             if self._is_due(name, stamp):
+                if not os.path.exists(path):
+                    self._vanished[name] = stamp
                 with (
                     noting_problem(path, problems),
                     suppress(FileChangedError),
@@ -384,7 +437,7 @@ class FolderReader:
             moved.remove(name)
         if known is not None and (yield from file.skip(known)):
             if known.gone_ms is not None:
-                self._warn("%s is back; its first %d rows are not read again", name, known.rows)
+                self._warn(_IS_BACK, name, known.rows)
         elif (
             known is not None and known.gone_ms is None and self._reading.on_change != "read_again"
         ):
@@ -407,6 +460,8 @@ class FolderReader:
                     moved.remove(old_name)
                     changes[old_name], start = None, old
                     break
+            if start is None:
+                start = yield from self._skip_forgotten(file)
             changes |= self._forgotten(known) if known is not None else {}
         if start is None and self._is_deferred(file, start):
             return

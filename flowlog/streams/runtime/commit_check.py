@@ -15,6 +15,7 @@ from typing import Final
 from flowlog.base.logs import RARELY
 from flowlog.client.errors import ClientError, is_transient
 from flowlog.errors import FlowlogError
+from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import GiveUp, GroupInput
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.stored.positions import decode_position
@@ -86,6 +87,7 @@ class CommitCheck:
     def _check(self, tasks: Collection[Task]) -> None:
         self._sender.replace_failed_producer()  # Its transaction may hold the offsets.
         if any(count < 0 for count in commits_ahead(self._reader, tasks).values()):
+            note_loss("commits")
             raise CommitsLostError
         self._checked_error_s = self._reader.last_error_s
 

@@ -16,6 +16,8 @@ import dataclasses
 import inspect
 import logging
 from collections.abc import Callable, Hashable, Iterator
+from datetime import datetime
+from decimal import Decimal
 from functools import cache
 from types import NoneType
 from typing import Any, Final
@@ -89,7 +91,7 @@ class _FormCheck:
             if len(self._seen) >= KEYS_MAX:
                 self._seen.clear()
             self._seen.add(data)
-            self._spellings.add(_identity(key), data)
+            self._spellings.add(key_identity(key), data)
         return data
 
 
@@ -99,11 +101,18 @@ def _has_free_form(part: DataType) -> bool:
     return bool(getattr(getattr(part.cls, "__struct_config__", None), "omit_defaults", False))
 
 
-def _identity(value: Any) -> Hashable:
-    """It ignores the order of fields and entries, but tells 1 from 1.0, as the bytes do."""
+def key_identity(value: Any, *, by_value: bool = False) -> Hashable:
+    """What equal keys have in common, in any order of fields and entries. 1 and 1.0 stay different.
+
+    `by_value`: the scale of a decimal and the zone of a datetime do not count either.
+    """
+    if by_value and isinstance(value, Decimal | datetime):
+        return value
     if type(value) in _SCALARS or (parts := parts_of(value)) is None:
         return repr(value)
-    named = frozenset((repr(name), _identity(one)) for name, one in parts.items())
+    named = frozenset(
+        (repr(name), key_identity(part, by_value=by_value)) for name, part in parts.items()
+    )
     return type(value).__name__, named
 
 

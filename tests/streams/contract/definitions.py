@@ -15,7 +15,7 @@ from flowlog.streams.topology.identity.definition import define
 from tests.streams.contract.cases import CASES, Kit
 
 FILE = Path(__file__).with_suffix(".json")
-OF_BYTECODE = "code", "other_codes", "row_functions"
+OF_BYTECODE = "code", "other_codes", "row_functions", "dependencies"
 """These differ between versions of Python."""
 ADDED = "-unreported"
 """A view of 0.3.0 may get such a store, which begins empty; see tests/views/test_passing_failures.py."""

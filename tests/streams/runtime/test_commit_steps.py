@@ -9,6 +9,7 @@ from flowlog.client.errors import ClientError
 from flowlog.client.offsets import Partition
 from flowlog.streams.control.watches.app_topics import TRIM_S
 from flowlog.streams.errors import StateError, TopologyError
+from flowlog.streams.losses import noted_losses
 from flowlog.streams.ports import (
     OFFSET_UNKNOWN,
     CommitRefusedError,
@@ -282,8 +283,10 @@ def test_the_commit_after_a_rollback_notices_that_the_cluster_has_lost_commits(s
     run = start(counting(), FIRST)
     run.session.committer.roll_back()
     run.commit_for("app", FIRST, 0, TaskPosition(commit_number=1))
+    before = noted_losses()
     with pytest.raises(CommitsLostError):
         run.step(after_s=1)
+    assert noted_losses() - before == {"commits": 1}
 
 
 # Async steps

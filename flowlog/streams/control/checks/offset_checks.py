@@ -20,13 +20,18 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import offsets_moved, rebuild_command
-from flowlog.streams.topology.graph.nodes import StoreNode
+from flowlog.streams.topology.graph.nodes import StoreNode, source_topics
+from flowlog.streams.topology.identity.definition import output_topics
 from flowlog.streams.topology.topology import DELETES_KEPT_MS, SubTopology, Topology
 from flowlog.wire.unread import deleted_unread
 
 from .lost_offsets import may_resume
 
 log: Final = logging.getLogger("flowlog.streams.start")
+
+_FIRST_RECORDS_DELETED: Final = (
+    "the first records of {} were deleted: the new tables will lack them"
+)
 
 
 def moved_offsets(admin: Admin, topology: Topology, inventory: Inventory) -> Iterator[StateError]:
@@ -170,9 +175,50 @@ def missing_input(
     for topic in sorted(topology.stream_topics().intersection(sources)) if topology else ():
         if "compact" in admin.topic_settings(topic).get("cleanup.policy", ""):
             yield f"{topic} is compacted: the new tables will lack the records that it has dropped"
-    ranges = admin.offset_ranges(admin.partitions(sources))
-    for topic in sorted({part.topic for part, found in ranges.items() if found.start}):
-        yield f"the first records of {topic} were deleted: the new tables will lack them"
+    for topic in _trimmed_topics(admin, sources):
+        yield _FIRST_RECORDS_DELETED.format(topic)
+
+
+def _trimmed_topics(admin: Admin, topics: Collection[str]) -> list[str]:
+    """Those of these topics whose first records were deleted."""
+    if not topics:
+        return []
+    ranges = admin.offset_ranges(admin.partitions(topics))
+    return sorted({part.topic for part, held in ranges.items() if held.start})
+
+
+def report_expired_input(admin: Admin, topology: Topology, inventory: Inventory) -> None:
+    """At an app's first start, warn of the inputs of its tables that have already lost records."""
+    has_offsets = inventory.positions or inventory.foreign_offsets or inventory.fresh
+    if has_offsets or not admin.settings.reads_from_start:
+        return
+    inputs = {topic for _, node in topology.tables() for topic in source_topics(node)}
+    for topic in _trimmed_topics(admin, inputs & inventory.partition_counts.keys()):
+        if admin.topic_settings(topic).get("cleanup.policy") != "compact":
+            log.warning("%s: %s", topology.app, _FIRST_RECORDS_DELETED.format(topic))
+
+
+def report_expired_rows(admin: Admin, topology: Topology, inventory: Inventory) -> None:
+    """Warn of the output topics of tables in which retention may have deleted a key's only record."""
+    outputs: set[str] = set()
+    for _, node in topology.tables():
+        if not (node.window or node.window_of_rows):
+            outputs.update(output_topics(node))
+    outputs -= {connector.topic.name for connector in topology.connectors}
+    outputs -= {
+        topic.name for topic in topology.external_topics if "cleanup.policy" in topic.config
+    }
+    for topic in _trimmed_topics(admin, outputs & inventory.partition_counts.keys()):
+        if "delete" in admin.topic_settings(topic).get("cleanup.policy", ""):
+            log.warning(
+                "%s has lost its first records, so new readers lack the table's rows that have not"
+                " changed since. If they need only updates, declare the topic with"
+                ' config={"cleanup.policy": "delete"}. To keep each row from now on:'
+                " flowlog topics alter %s -s cleanup.policy=compact%s",
+                topic,
+                topic,
+                admin.settings.option,
+            )
 
 
 def report_deleted_input(admin: Admin, topology: Topology, inventory: Inventory) -> None:

@@ -18,7 +18,9 @@ from flowlog.streams.topology.identity.definition import (
     Definition,
     Staleness,
     StoreDefinition,
+    changed_dependencies,
     compare,
+    stores_with_edits,
 )
 from flowlog.streams.topology.topology import Topology
 
@@ -93,6 +95,7 @@ def stale_after_start(
 def stale_copies(live: Inventory, now: Definition, kept: Collection[str]) -> dict[str, Staleness]:
     """Those of the stores that a rebuild copies from the live version which are stale afterwards."""
     changed = {one.store for one in compare(live.definition, now) if one.kind == "code"}
+    changed.update(stores_with_edits(live.definition, now))
     reasons = dict.fromkeys(changed, OTHER_CODE)
     reasons |= {name: one.reason for name, one in logged_stale(live).items()}
     return {name: Staleness(reason) for name, reason in reasons.items() if name in kept}
@@ -118,7 +121,7 @@ def _is_undone(topology: Topology, inventory: Inventory, node: StoreNode, now: D
 
 
 def _has_same_functions(old: StoreDefinition | None, new: StoreDefinition) -> bool:
-    if old is None:
+    if old is None or changed_dependencies(old, new):
         return False
     changes = compare(Definition({"": old}), Definition({"": new}))
     return not any(one.kind in ("code", "time") for one in changes)

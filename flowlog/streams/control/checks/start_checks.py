@@ -45,6 +45,7 @@ from flowlog.streams.topology.identity.definition import (
     compare,
     define,
     output_topics,
+    stores_with_edits,
 )
 from flowlog.streams.topology.topology import (
     Source,
@@ -135,6 +136,8 @@ def _code_warnings(
     cleared = cleared_tables(topology, inventory, now)
     changes = [x for x in changes if x.store not in cleared or x.kind not in ("code", "time")]
     changed = {one.store for one in changes if one.kind == "code"} - inventory.unaffected_groups
+    edits = stores_with_edits(inventory.definition, now)
+    edited = edits.keys() - migrated - cleared - inventory.unaffected_groups
     yield from _late_outputs(topology, inventory, changes)
     for name, topic in {one.store: one.detail for one in changes if one.kind == "time"}.items():
         message = f"the ts= of {topic} has changed: {name} has the earlier records at their old times, and new records may be late"
@@ -154,6 +157,12 @@ def _code_warnings(
         elif _has_missed_records(topology, inventory, node):
             message = f"the app has run without {node.name}, which lacks the records of that time"
             yield turns_stale(node.name, message, MISSED_RECORDS)
+        elif node.name in edited:
+            message = (
+                f"{node.name} depends on {edits[node.name][0]}, which has changed: its existing rows"
+                " are those of the earlier code until it is recomputed"
+            )
+            yield turns_stale(node.name, message, OTHER_CODE)
         elif node.name not in migrated and (old := inventory.definition.stores.get(node.name)):
             old_python, _, old_code = old.code.partition(":")
             python, _, code = now.stores[node.name].code.partition(":")

@@ -87,7 +87,8 @@ def prepare_declared_topics(
             create(admin, topic.name, count, {**config, **topic.config}, declared=topic.config)
     for name in sorted(topology.dead_letter_topics):
         if name not in existing:
-            create(admin, name, partitions or -1, needed[name])
+            # An open letter may be the last copy of its record.
+            create(admin, name, partitions or -1, {**needed[name], "retention.ms": "-1"})
     names = [topic.name for topic in topology.external_topics]
     existing = wait_for_partitions(admin, dict.fromkeys(names, 1))
     for name in tables:

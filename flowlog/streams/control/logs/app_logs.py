@@ -87,8 +87,14 @@ def record_definition(
     `known`: the log as it was just read. Workers that start together may each append the same entry.
     """
     last = known[-1] if known else Definition()
-    if definition.id and (last.id, last.stale) != (definition.id, definition.stale):
+    if definition.id and _logged_facts(last) != _logged_facts(definition):
         ControlLog(admin, definition_topic(app), Definition).append(definition)
+
+
+def _logged_facts(definition: Definition) -> object:
+    """A definition's id, and what that does not cover."""
+    dependencies = {name: store.dependencies for name, store in definition.stores.items()}
+    return definition.id, definition.stale, dependencies
 
 
 def read_stale_tables(admin: Admin, app: str) -> dict[str, Staleness]:

@@ -23,6 +23,7 @@ from flowlog.streams.topology.graph.names import (
     definition_topic,
     name_and_version,
 )
+from flowlog.streams.topology.graph.nodes import MapNode
 from flowlog.streams.topology.graph.sends import sent_topics
 from flowlog.streams.topology.graph.wiring import is_delay
 from flowlog.streams.topology.identity.definition import (
@@ -40,6 +41,7 @@ from flowlog.streams.topology.topology import (
     internal_partition_counts,
 )
 from flowlog.streams.topology.upkeep.build_scope import kept_stores, steps_off
+from flowlog.streams.topology.upkeep.upstream import looked_up_by
 
 from .carried_letters import LetterCarrier
 from .corrections import correction_gaps
@@ -366,9 +368,22 @@ def _notes(
             yield f"{change.store} has changed, and keeps its rows: the change applies to new records"
         if change.kind == "time":
             yield f"the ts= of {change.detail} has changed: the switch fails if {change.store} gets other times. In that case undo the change, or keep the version, {RESET}"
+    yield from lookup_notes(topology, steps_off(topology, kept))
     yield from correction_gaps(topology, facts.inventory, kept)
     if previous and previous.until_ms and previous.version != version:
         yield f"version {previous.version} is deleted first, so no rollback can go back to it"
+
+
+def lookup_notes(topology: Topology, off: Collection[object] = ()) -> Iterator[str]:
+    """Warnings of the joins without `history=` that get old records again, except those in `off`."""
+    for node in all_steps(topology):
+        if node in off or not isinstance(node, MapNode) or node.is_as_of or node.history:
+            continue
+        for table in looked_up_by(node):
+            yield (
+                f"{node.name} has no history=, so it may join old records with today's rows of"
+                f" {table.name}: earlier results change if those rows have changed"
+            )
 
 
 def _letter_notes(stranded: int, deferred: int) -> Iterator[str]:

@@ -36,7 +36,12 @@ from flowlog.streams.topology.graph.names import (
     failure_topic,
     reset_topic,
 )
-from flowlog.streams.topology.identity.definition import Definition, compare, define
+from flowlog.streams.topology.identity.definition import (
+    Definition,
+    compare,
+    define,
+    stores_with_edits,
+)
 from flowlog.streams.topology.topology import Topology
 
 from .left_connectors import find_left_connectors
@@ -251,7 +256,9 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
 
 def _changelog_ends(admin: Admin, topology: Topology, inventory: Inventory) -> dict[str, int]:
     before = inventory.definition
-    names = {one.store for one in compare(before, define(topology, {}))} if before.stores else set()
+    now = define(topology, {}) if before.stores else before
+    names = {change.store for change in compare(before, now)}
+    names.update(stores_with_edits(before, now))
     names.update(inventory.last_logged.stale or ())
     topics = {changelog_topic(inventory.app, name): name for name in names}
     ends = Counter[str]()

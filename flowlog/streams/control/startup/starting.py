@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from itertools import chain
 from typing import Final
 
+from flowlog.client.errors import ClientError
 from flowlog.streams.control.checks.lost_offsets import (
     read_changelog_ends,
     recover_offsets,
@@ -15,6 +17,8 @@ from flowlog.streams.control.checks.offset_checks import (
     foreign_offsets,
     report_deleted_input,
     report_expired_deletes,
+    report_expired_input,
+    report_expired_rows,
     stranded_records,
 )
 from flowlog.streams.control.checks.returned_sinks import (
@@ -24,6 +28,7 @@ from flowlog.streams.control.checks.returned_sinks import (
 from flowlog.streams.control.creating import RECHECK_AFTER_S
 from flowlog.streams.control.planning.change_plan import doubts, problems
 from flowlog.streams.control.resources.inventory import Inventory, take_inventory
+from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Admin
 from flowlog.streams.refusals import offsets_moved
 from flowlog.streams.topology.graph.names import name_and_version
@@ -69,6 +74,12 @@ def _warn(admin: Admin, topology: Topology, inventory: Inventory) -> None:
     app, option = topology.app, admin.settings.option
     for doubt in doubts(topology, inventory, option):
         log.warning("%s: %s", app, doubt)
+    if topology.stream_topics() & {part.topic for part in inventory.foreign_offsets}:
+        note_loss("offsets")  # One of the doubts has the details.
+    # A topic may have no leader just now, and a warning is not worth a failed start.
+    with suppress(ClientError):
+        report_expired_input(admin, topology, inventory)
+        report_expired_rows(admin, topology, inventory)
     report_deleted_input(admin, topology, inventory)
     report_expired_deletes(admin, topology, inventory)
     report_empty_returned_sinks(admin, topology, inventory)

@@ -17,6 +17,7 @@ from flowlog.streams.progress.waits import Lateness
 from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.results.counters import Tally, TaskCounts
 from flowlog.streams.runtime.results.drops import Drops
+from flowlog.streams.runtime.results.missed_rows import MissedRows
 from flowlog.streams.runtime.results.newer_rows import NewerRows
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.runtime.results.unreported import Unreported
@@ -99,6 +100,7 @@ class Pipeline:
         self.writer.failures.look_up = self._look_up
         self._ids = self.writer.inputs.ids
         self._drops = Drops(self.tally)
+        self._missed_rows = MissedRows()
         self._newer_rows = NewerRows(topology, self.tally, around.joined_newer_rows)
         self._written_changelogs: set[str] = set()
         self._logged_numbers: dict[str, int] = {}
@@ -320,6 +322,8 @@ class Pipeline:
                 self._flush_at = at
                 return False
             if isinstance(stage, OperatorStage):
+                if stage.node.mirrors_topic and stage.operator.dirty_count():
+                    self._missed_rows.check(stage.node)
                 flushed = stage.flush(self.stream_time_ms)
                 self._add_flushed(stage.node.name, flushed, inputs, commit_number)
         return True
@@ -457,6 +461,7 @@ class Pipeline:
         arguments["fail"] = self.writer.on_segment_failure(bound, origin)
         arguments["pulse"] = self._around.pulse
         arguments["dropped"] = self._drops.without_value
+        arguments["missed_row"] = self._missed_rows.note
         arguments["newer_row"] = self._newer_rows.note
         arguments["keyless"] = self._drops.without_key
         for parameter, written in bound.sinks.items():

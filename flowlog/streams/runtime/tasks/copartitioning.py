@@ -13,7 +13,9 @@ from itertools import islice
 from typing import Any, Final
 
 from flowlog.streams.errors import StateError
-from flowlog.streams.key_warnings import KeySpellings
+from flowlog.streams.field_warnings import FieldNameCheck
+from flowlog.streams.key_warnings import KeySpellings, equal_key_checks
+from flowlog.streams.losses import note_loss
 from flowlog.streams.partitioner import PARTITIONERS, partition_by_crc32, partition_of
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.graph.walks import leads_to_state
@@ -40,6 +42,12 @@ class PlacementCheck:
         self._samples: dict[str, KeySample] = {}
         self._checks: dict[str, CopartitionCheck] = {}
         self._spellings = KeySpellings(topology)
+        self._equal_keys = equal_key_checks(topology)
+        self._field_names = {
+            topic.name: FieldNameCheck(topic.name, topic.value_serde.type)
+            for topic in topology.external_topics
+            if topic.value_serde.format == "json"
+        }
         self._of_aggregates: set[str] = set()
         for sub_topology in topology.sub_topologies:
             readers = (step for one in sub_topology.sources for step in one.node.children)
@@ -74,6 +82,10 @@ class PlacementCheck:
         Raises:
             StateError: topics that are read together place their keys differently.
         """
+        if field_names := self._field_names.get(topic):
+            field_names.sample(message.value() for message in messages)
+        if equal_keys := self._equal_keys.get(topic):
+            equal_keys.sample(messages)
         sample, check = self._samples.get(topic), self._checks.get(topic)
         if not (sample or check or topic in self._of_aggregates or self._spellings.wants(topic)):
             return
@@ -84,6 +96,7 @@ class PlacementCheck:
             check.add(topic, partition, keys)
         if sample and (problem := sample.find_problem(partition, keys)):
             del self._samples[topic]
+            note_loss("keys")
             log.warning(
                 "%s has %s, so tables have such keys twice. Have all producers use one partitioner"
                 " (librdkafka: partitioner=murmur2_random), or read the topic through by= or"

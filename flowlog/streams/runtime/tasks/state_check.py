@@ -16,6 +16,7 @@ from msgspec import structs
 from flowlog.client.errors import ClientError
 from flowlog.client.topics import ids_differ, known_id
 from flowlog.streams.errors import StateError
+from flowlog.streams.losses import note_loss
 from flowlog.streams.ports import Committed
 from flowlog.streams.refusals import (
     RESET,
@@ -203,6 +204,7 @@ class StateCheck:
         for name, store in stores.items():
             number = store.position().commit_number
             if positions and all(one.lacks(number) for one in positions.values()):
+                note_loss("commits")
                 log.error(_COMMITS_LOST, name, partition)
                 start_over(store, self._wall_clock())
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TimeAheadError
+from flowlog.streams.losses import note_loss
 from flowlog.streams.on_error import Dlq
 from flowlog.streams.operators.steps.timers import source_message
 from flowlog.streams.progress.horizon import DAY_MS, Horizon, TimeRules
@@ -271,6 +272,8 @@ class TimeChecks:
             )
         default = task.pipeline.writer.failures.default
         steps = [step for step in gate.steps if isinstance(step.on_error or default, Dlq)]
+        if not (steps or gate.late_topics or self._is_kept):
+            note_loss("ahead")
         if steps and not gate.late_topics and not self._is_kept:
             self._is_kept = True
             row = key, value, time_ms

@@ -429,13 +429,17 @@ class Fuser(TimeWriter):
                 key += f", {cursor.time}"
             elif node.table is not None and node.table.expiring_tables:
                 key += f", max({cursor.time}, {self._late_at})"
+            note_miss = ""
             if node.history or node.is_as_of or node.table is None or node.table.expiring_tables:
                 self._line(f"{other} = {self._lookup_in(table)}({key})")
             else:
-                self._line(f"{other}, row_ms = {self._lookup_in(table)}({key})")
+                lookup = self._lookup_in(table)
+                self._line(f"{other}, row_ms = {lookup}({key})")
                 step, lead_ms = self._constant("join", node), f"row_ms - {cursor.time}"
                 is_newer = f"row_ms > {cursor.time} and {other} is not None"
                 self._line(f"if {is_newer}: newer_row({step}, {lead_ms})")
+                if node.table.mirrors_topic:
+                    note_miss = f"missed_row({step}, {lookup}, {key}, {cursor.time})"
             if node.is_inner:
                 outside = self._indent
                 self._open(f"if {other} is None:")
@@ -443,7 +447,9 @@ class Fuser(TimeWriter):
                     step = self._constant("step", node.name)
                     self._line(f"if {cursor.key} is None: keyless({step})")
                     self._open("else:")
-                self._count(node, "unmatched")
+                count = self._count(node, "unmatched")
+                if note_miss:
+                    self._line(f"if {count} == 1: {note_miss}")
                 self._indent = outside
                 self._open("else:")
             arguments += f", {other}"

@@ -22,6 +22,7 @@ _ALWAYS: Final = (
     "dropped",
     "keyless",
     "leads",
+    "missed_row",
     "moved",
     "newer_row",
     "own_clock",
@@ -164,14 +165,15 @@ class CodeWriter:
         self._clocks[clock] = topic
         return f"sent_{clock}"
 
-    def _count(self, node: Node, outcome: str = "records") -> None:
-        """Count a record in a local variable, which costs far less than a call."""
+    def _count(self, node: Node, outcome: str = "records") -> str:
+        """Count a record in a local variable, which costs far less than a call. Returns its name."""
         counts = next((name for name, known in self._counts.items() if known is node), None)
         counts = counts or self._name_for("counts")
         self._counts[counts] = node
         local = f"{'in' if outcome == 'records' else outcome}_{counts}"
         self._outcomes[local] = f"{counts}[{outcome!r}]"
         self._line(f"{local} += 1")
+        return local
 
     def _end_of_run(self) -> None:
         """Write the `return`, and the lines that set up clocks and counts and store them back."""

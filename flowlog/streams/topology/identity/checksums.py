@@ -125,15 +125,21 @@ def is_other_origin(before: str, now: str) -> bool:
     return before != now if has_field else is_other_code(before, now)
 
 
-def _user_code(functions: Iterable[object], depth: int = 3) -> Iterator[str]:
-    for one in (one.call if isinstance(one, Function) else one for one in functions):
-        if isinstance(one, FunctionType):
-            if not one.__globals__.get("__name__", "flowlog.").startswith("flowlog."):
-                yield code_text(one.__code__)
+def _user_code(functions: Iterable[object]) -> Iterator[str]:
+    return (code_text(function.__code__) for function in user_functions(functions))
+
+
+def user_functions(functions: Iterable[object], depth: int = 3) -> Iterator[FunctionType]:
+    """The user's functions among these objects, and those that flowlog's functions among them wrap."""
+    for given in functions:
+        function = given.call if isinstance(given, Function) else given
+        if isinstance(function, FunctionType):
+            if not function.__globals__.get("__name__", "flowlog.").startswith("flowlog."):
+                yield function
             elif depth:
                 with suppress(ValueError):  # An empty cell.
-                    wrapped = [cell.cell_contents for cell in one.__closure__ or ()]
-                    yield from _user_code(wrapped, depth - 1)
+                    wrapped = [cell.cell_contents for cell in function.__closure__ or ()]
+                    yield from user_functions(wrapped, depth - 1)
 
 
 def is_other_code(before: str, now: str) -> bool:

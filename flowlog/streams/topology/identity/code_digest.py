@@ -83,7 +83,7 @@ class CodeDigest:
         return self._class_text(value) if isinstance(value, type) else None
 
     def _function_text(self, function: FunctionType) -> str:
-        names = sorted(set(_names_in(function.__code__)))
+        names = sorted(set(names_in(function.__code__)))
         read = [function.__globals__[name] for name in names if name in function.__globals__]
         for cell in function.__closure__ or ():
             with suppress(ValueError):  # An empty cell.
@@ -111,8 +111,8 @@ def _is_of_library(value: object) -> bool:
     return package in _LIBRARIES and hasattr(value, "__qualname__")
 
 
-def _names_in(code: CodeType) -> Iterator[str]:
+def names_in(code: CodeType) -> Iterator[str]:
     yield from code.co_names
     for inner in code.co_consts:
         if isinstance(inner, CodeType):
-            yield from _names_in(inner)
+            yield from names_in(inner)

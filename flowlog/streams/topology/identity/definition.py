@@ -29,6 +29,7 @@ from .checksums import (
     time_origins,
     topics_with_keys_of,
 )
+from .dependencies import dependency_checksums
 from .state_forms import form_change, have_same_values, state_form
 
 MIGRATED_AWAY: Final = "rows were migrated from the type that this code has"
@@ -50,6 +51,7 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     row_functions: see `row_functions`.
     times: see `time_origins`; only for a store that depends on time.
     keys: by source whose keys the store has, the `origin_of` that source's `key=`.
+    dependencies: see `dependency_checksums`. They are no part of the definition's id.
     """
 
     form: str = ""
@@ -66,6 +68,7 @@ class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     row_functions: dict[str, str] = {}
     times: dict[str, str] = {}
     keys: dict[str, str] = {}
+    dependencies: dict[str, str] = {}
 
     @property
     def type_id(self) -> str:
@@ -159,9 +162,10 @@ def define(
     failed = {x.name: topology.changelog_of(x) for _, x in topology.stores() if x.failing_steps}
     state = {name: (one.form, one.wiring) for name, one in stores.items() if name not in failed}
     own_ids = {name: topic_ids.get(name, "") for name in own if name not in failed.values()}
-    return Definition(
-        stores, topics, f"{_hash(state, own_ids)}.{_hash(stores, topics, inputs)}", inputs
-    )
+    definition_id = f"{_hash(state, own_ids)}.{_hash(stores, topics, inputs)}"
+    for _, node in topology.stores():
+        stores[node.name] = replace(stores[node.name], dependencies=dependency_checksums(node))
+    return Definition(stores, topics, definition_id, inputs)
 
 
 def wiring_of(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
@@ -277,6 +281,27 @@ def compare(before: Definition, now: Definition) -> Iterator[Change]:
             yield from (
                 Change(name, "output", x) for x in new.outputs or () if x not in old.outputs
             )
+
+
+def changed_dependencies(old: StoreDefinition, new: StoreDefinition) -> list[str]:
+    """The names of the constants and helpers that both have, and that were edited.
+
+    Such an edit is no `Change`, because it must never lead to a refusal.
+    """
+    return [
+        name
+        for name, checksum in old.dependencies.items()
+        if is_other_code(checksum, new.dependencies.get(name, checksum))
+    ]
+
+
+def stores_with_edits(before: Definition, now: Definition) -> dict[str, list[str]]:
+    """By store, its `changed_dependencies`, if it has any."""
+    found = {}
+    for store in before.stores.keys() & now.stores.keys():
+        if names := changed_dependencies(before.stores[store], now.stores[store]):
+            found[store] = names
+    return found
 
 
 def topic_checksum(topic: str) -> str:

@@ -131,7 +131,7 @@ class _StepDigest(CodeDigest):
             self.named.add(value)
         if isinstance(value, Node | Topic):
             return f"<{value.name}>"
-        if isinstance(value, ModuleType) and _is_installed(value.__name__):
+        if isinstance(value, ModuleType) and is_installed(value.__name__):
             return value.__name__
         if isinstance(value, ModuleType):  # With the names, or two swapped constants would match.
             read = {name: vars(value)[name] for name in sorted(names) if name in vars(value)}
@@ -148,13 +148,11 @@ class _StepDigest(CodeDigest):
         if isinstance(value, FunctionType):
             return self._function_text(value)
         if isinstance(value, type):
-            return (
-                value.__qualname__ if _is_installed(value.__module__) else self._class_text(value)
-            )
+            return value.__qualname__ if is_installed(value.__module__) else self._class_text(value)
         return self._instance_text(value)
 
     def _function_text(self, function: FunctionType) -> str:
-        if _is_installed(function.__globals__.get("__name__", "")):
+        if is_installed(function.__globals__.get("__name__", "")):
             return function.__code__.co_qualname + self._text(tuple(_enclosed(function)))
         imported = tuple(_imported_inside(function.__code__))
         return super()._function_text(function) + self._text(imported)
@@ -167,7 +165,7 @@ class _StepDigest(CodeDigest):
             members.append(typing.get_type_hints(cls, include_extras=True))
         except Exception:  # An annotation may name a local class, or be any expression.
             members.append(vars(cls).get("__annotations__"))
-        for base in (one for one in cls.__mro__ if not _is_installed(one.__module__)):
+        for base in (one for one in cls.__mro__ if not is_installed(one.__module__)):
             for name, member in sorted(vars(base).items()):
                 if isinstance(member, property | cached_property):
                     member = member.fget if isinstance(member, property) else member.func
@@ -183,7 +181,7 @@ class _StepDigest(CodeDigest):
             return "<app>"
         if is_ours and getattr(cls, "has_secrets", False):  # A new password changes no result.
             return repr(value)
-        if is_ours or not _is_installed(cls.__module__):
+        if is_ours or not is_installed(cls.__module__):
             slots = [x for base in cls.__mro__ for x in getattr(base, "__slots__", ())]
             names = {*getattr(value, "__dict__", ()), *slots} - {"__dict__", "__weakref__"}
             names -= {*getattr(cls, "undigested_fields", ())}
@@ -200,7 +198,7 @@ class _StepDigest(CodeDigest):
 
 
 @cache
-def _is_installed(module: str) -> bool:
+def is_installed(module: str) -> bool:
     """Whether it belongs to Python, flowlog or another package that no edit changes."""
     if module.partition(".")[0] in ("builtins", "flowlog"):
         return True
