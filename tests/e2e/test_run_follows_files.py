@@ -284,6 +284,25 @@ rows.to(table("rows"))
     assert sql("select amount + tax from rows") == [8, 7]
 
 
+def test_another_spelling_of_a_constant_needs_no_recompute(run):
+    code = """
+RATE = 2 * 3
+
+@app.stream(sales)
+async def checked(sale: Sale) -> Sale:  # Calling it again would need consent.
+    return sale
+
+@app.table(checked)
+def weighted(total: int, sale: Sale) -> int:
+    return total + sale.amount * RATE
+"""
+    deliver("a.csv", (1, 1))
+    run(code)
+    deliver("b.csv", (1, 2))
+    run(code.replace("2 * 3", "6"))
+    run(code.replace("2 * 3", "6"))
+
+
 def test_a_saved_file_that_a_step_reads_is_an_edit(run):
     code = "import json\n" + TOTAL.replace("+ sale", "+ json.loads(rate()) * sale")
     code += "def rate():\n    with open('rate.json') as file:\n        return file.read()\n"

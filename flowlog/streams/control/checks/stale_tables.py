@@ -25,6 +25,7 @@ from flowlog.streams.topology.identity.definition import (
 from flowlog.streams.topology.topology import Topology
 
 OTHER_CODE: Final = "it has rows that earlier code computed"
+OTHER_DEPENDENCIES: Final = "it has rows that were computed with an earlier constant or helper"
 OTHER_TIMES: Final = "it has records at the times of an earlier ts="
 MISSED_RECORDS: Final = "it lacks records that the app read without it"
 COUNTED_HOPS: Final = "an earlier release counted each of its hopping windows several times"
@@ -95,8 +96,8 @@ def stale_after_start(
 def stale_copies(live: Inventory, now: Definition, kept: Collection[str]) -> dict[str, Staleness]:
     """Those of the stores that a rebuild copies from the live version which are stale afterwards."""
     changed = {one.store for one in compare(live.definition, now) if one.kind == "code"}
-    changed.update(stores_with_edits(live.definition, now))
-    reasons = dict.fromkeys(changed, OTHER_CODE)
+    reasons = dict.fromkeys(stores_with_edits(live.definition, now), OTHER_DEPENDENCIES)
+    reasons |= dict.fromkeys(changed, OTHER_CODE)
     reasons |= {name: one.reason for name, one in logged_stale(live).items()}
     return {name: Staleness(reason) for name, reason in reasons.items() if name in kept}
 
@@ -110,6 +111,7 @@ def stale_findings(app: str, stale: Iterable[tuple[str, Staleness]]) -> Iterator
             f"{name} is stale: {one.reason}",
             hint=f"if its rows may stay as they are, run {accept}",
             recomputes=True,
+            stale_because=one.reason,
             is_remembered=True,
         )
 

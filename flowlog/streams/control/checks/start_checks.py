@@ -61,6 +61,7 @@ from .history_checks import late_histories
 from .stale_tables import (
     MISSED_RECORDS,
     OTHER_CODE,
+    OTHER_DEPENDENCIES,
     OTHER_TIMES,
     cleared_tables,
     stale_after_start,
@@ -162,7 +163,7 @@ def _code_warnings(
                 f"{node.name} depends on {edits[node.name][0]}, which has changed: its existing rows"
                 " are those of the earlier code until it is recomputed"
             )
-            yield turns_stale(node.name, message, OTHER_CODE)
+            yield turns_stale(node.name, message, OTHER_DEPENDENCIES)
         elif node.name not in migrated and (old := inventory.definition.stores.get(node.name)):
             old_python, _, old_code = old.code.partition(":")
             python, _, code = now.stores[node.name].code.partition(":")

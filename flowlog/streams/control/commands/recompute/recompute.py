@@ -19,6 +19,7 @@ from msgspec import structs
 from flowlog.base.version import __version__
 from flowlog.errors import FlowlogError
 from flowlog.streams.connectors.clearing import ClearableSink, TargetFacts
+from flowlog.streams.control.checks.stale_tables import OTHER_DEPENDENCIES
 from flowlog.streams.control.commands.reset import (
     ResetFacts,
     ResetPlan,
@@ -129,6 +130,9 @@ class Recompute:
             replacing=dict(record.replacing.items() & targets.items()),
         )
         change, is_comparable = survey_change(admin, topology), record.digested_by == _VERSIONS
+        # The digests know the values of constants, so another spelling of one is no edit here.
+        findings = [found for found in change.findings if found.stale_because != OTHER_DEPENDENCIES]
+        change = replace(change, findings=findings)
         edit = Edit(topology, digests.parts, record, change, {}, self._sink_ids)
         inputs = survey_changes(
             admin, topology, code_files(bool(edit.differing)), self._withdrawn, record_dir.parent
