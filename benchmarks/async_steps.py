@@ -48,6 +48,8 @@ LOADS = {
     "uneven, after state": Load(50, 0.3, 3.0, 2_500, has_state=True),
     "uneven, after state, 4 partitions": Load(50, 0.3, 3.0, 2_500, 4, has_state=True),
     "fast, after state": Load(64, 0.02, 0.02, 30_000, has_state=True),
+    "at once": Load(16, 0, 0, 90_000),
+    "at once, after state": Load(16, 0, 0, 90_000, has_state=True),
 }
 
 
@@ -56,6 +58,7 @@ def work(load: Load, name: str, bootstrap: str, folder: str) -> None:
     app = fl.App(name)
     source = app.topic(name, key=str, value=int)
     spans: list[tuple[float, float]] = []
+    first_cpu_s = 0.0
 
     def counted(number: int, state: fl.State[int]) -> int:
         state.value = (state.value or 0) + 1
@@ -67,22 +70,24 @@ def work(load: Load, name: str, bootstrap: str, folder: str) -> None:
         concurrency=load.concurrency,
     )
     async def call(number: int) -> int:
+        nonlocal first_cpu_s
+        first_cpu_s = first_cpu_s or time.process_time()
         started_s = time.monotonic()
         await asyncio.sleep(load.call_s if (number + 1) % SLOW_EVERY else load.slow_s)
         spans.append((started_s, time.monotonic()))
         if len(spans) == load.record_count:
+            cpu_us = (time.process_time() - first_cpu_s) / len(spans) * 1e6
             first_s, last_s = min(spans)[0], max(spans)[0]
             busy_s = sum(min(end_s, last_s) - start_s for start_s, end_s in spans)
-            print(
-                json.dumps([one / (last_s - first_s) for one in (busy_s, len(spans))]), flush=True
-            )
+            duration_s = last_s - first_s
+            print(json.dumps([busy_s / duration_s, len(spans) / duration_s, cpu_us]), flush=True)
         return number
 
     app.run(bootstrap, state_dir=folder)
 
 
-def measure(load: Load, bootstrap: str, folder: Path, checkout: Path) -> tuple[float, float]:
-    """The mean number of calls in flight, and records per second."""
+def measure(load: Load, bootstrap: str, folder: Path, checkout: Path) -> tuple[float, float, float]:
+    """The mean number of calls in flight, records per second, and CPU µs for a record."""
     name = f"calls-{uuid4().hex[:8]}"
     for topic in name, f"{name}-out":
         create = ["topics", "create", topic, "--partitions", str(load.partitions), "-b", bootstrap]
@@ -108,11 +113,11 @@ def measure(load: Load, bootstrap: str, folder: Path, checkout: Path) -> tuple[f
     ) as worker:
         try:
             assert worker.stdout is not None
-            in_flight, rate = json.loads(worker.stdout.readline())
+            in_flight, rate, cpu_us = json.loads(worker.stdout.readline())
             _check_output(load, f"{name}-out", bootstrap)
         finally:
             worker.terminate()
-    return in_flight, rate
+    return in_flight, rate, cpu_us
 
 
 def _check_output(load: Load, topic: str, bootstrap: str) -> None:
@@ -137,16 +142,18 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--quick", action="store_true", help="a hundredth of the records")
     options = parser.parse_args(arguments)
     checkouts = {"this": ROOT} | ({"baseline": options.baseline} if options.baseline else {})
-    print("| load | flowlog | calls in flight | records/s |\n|---|---|---|---|")
+    print(
+        "| load | flowlog | calls in flight | records/s | CPU µs a record |\n|---|---|---|---|---|"
+    )
     with tempfile.TemporaryDirectory() as name, BrokerProcess(Path(name, "data")) as broker:
         for title in options.only or LOADS:
             for label, checkout in checkouts.items():
                 load = LOADS[title]
                 if options.quick:
                     load = replace(load, record_count=load.record_count // 100)
-                in_flight, rate = measure(load, broker.bootstrap, Path(name), checkout)
+                in_flight, rate, cpu_us = measure(load, broker.bootstrap, Path(name), checkout)
                 print(
-                    f"| {title} | {label} | {in_flight:.1f} of {load.concurrency} | {rate:,.0f} |",
+                    f"| {title} | {label} | {in_flight:.1f} of {load.concurrency} | {rate:,.0f} | {cpu_us:.0f} |",
                     flush=True,
                 )
 

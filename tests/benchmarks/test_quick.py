@@ -204,3 +204,9 @@ def test_the_benchmarks_of_files_print_their_tables() -> None:
 @pytest.mark.slow
 def test_the_benchmark_of_tiered_storage_prints_its_tables() -> None:
     assert _run("benchmarks.tiered").count("|---|---|---|") == 3
+
+
+@pytest.mark.e2e
+@pytest.mark.thorough
+def test_chats_and_commands_are_answered_beside_a_slow_call() -> None:
+    assert "| ms of a command beside a slow payment" in _run("benchmarks.slow_calls")

@@ -153,7 +153,8 @@ class AsyncStage(CallQueue):
             if record.is_called:
                 record.is_done = True
             elif self._may_start:
-                call = self.new_call(*record.row[:4], record.id_number)
+                key, values, timestamp_ms, message, _, _ = record.row
+                call = self.new_call(key, values, timestamp_ms, message, record.id_number)
                 call.reports_end = True
                 if record.id and not self._is_bare:
                     call.arguments[0].id = record.id
@@ -166,9 +167,12 @@ class AsyncStage(CallQueue):
         if isinstance(call.result, BaseException):
             self._fail(call.result, record.row, record.id_number)
         else:
-            key, rest = record.row[0], record.row[2:]
-            record.results = [(key, result, *rest) for result in self._results_of(call)]
-            record.sends = self._sends_of(call)
+            record.results, record.sends = self._rows_of(call, record.row), self._sends_of(call)
+
+    def _rows_of(self, call: Call, row: Record) -> Sequence[Record]:
+        if self._gives_many:
+            return [(row[0], result, *row[2:]) for result in call.result]
+        return ((row[0], call.result, row[2], row[3], row[4], row[5]),)
 
     def _results_of(self, call: Call) -> Sequence[Any]:
         return call.result if self._gives_many else (call.result,)
@@ -201,11 +205,7 @@ class AsyncStage(CallQueue):
                 continue
             for send in self._sends_of(call):
                 self._tools.add_sent(send)
-            key, _, timestamp_ms, message, stream_time_ms, headers = row
-            if self._gives_many:
-                results += [(key, result, *row[2:]) for result in call.result]
-            else:
-                results.append((key, call.result, timestamp_ms, message, stream_time_ms, headers))
+            results += self._rows_of(call, row)
         self._tools.then(results)
 
     # Results ahead of the task

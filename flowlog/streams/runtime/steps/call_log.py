@@ -39,6 +39,7 @@ class OpenRecord:
     offsets: by topic, the task's committed offsets before it read what has led to this record.
     id_number, id: for `ctx.id`; see `RecordIds`. Only a record that was stored has the latter.
     is_called: its own call has ended. In a step with timers, calls of those may still follow.
+    is_stored: it has not changed since its row was made.
     wall_ms: the key's wall-clock timers up to this time fire in its turn.
     """
 
@@ -54,6 +55,7 @@ class OpenRecord:
     trace: Any = None
     is_called: bool = False
     is_done: bool = False
+    is_stored: bool = False
     wall_ms: int = -1
     results: Sequence[Record] = ()
     sends: Sequence[PreparedSend] = ()

@@ -48,8 +48,10 @@ RECORDS_MAX: Final = 10_000
 BYTES_MAX: Final = 16 << 20
 """A task takes no more input while one of its queues has so many records, or records of this size."""
 QUICK_CALL_S: Final = 0.005
-QUICK_WAIT_S: Final = 0.1
-"""If the last call was quick, a commit waits so long for the open ones instead of storing them."""
+QUICK_WAIT_S: Final = 0.025
+"""If a recent call was quick, a commit waits so long for the open ones instead of storing them."""
+QUICK_CALLS_MAX: Final = 1_000
+"""While quick calls keep ending, more of them would only make that wait longer."""
 _NOT_STORED: Final = (
     "%s: its task waits for its calls, because a record or result cannot be stored: %s"
 )
@@ -83,12 +85,14 @@ class QueueRules:
     keeps_order: results leave in the order of their records, also across keys.
     keeps_groups: the results of one batch leave together, because a later `ctx.id` counts them.
     has_delayed_input: earlier steps hold its records back until a commit; see `Stage.delay_ms`.
+    needs_exact_time: it or a later step depends on time. If not, a whole batch holds the time before it.
     """
 
     may_go_on: Callable[[], bool] = lambda: False
     keeps_order: bool = True
     keeps_groups: bool = False
     has_delayed_input: bool = False
+    needs_exact_time: bool = False
 
 
 class CallQueue(ABC):
@@ -110,21 +114,21 @@ class CallQueue(ABC):
         self.offsets: Mapping[str, int] = {}
         """For the next records; see `OpenRecord`."""
         self.is_waiting = False
-        self.longest_s = 0.0
-        """The duration of the slowest of the calls that it last found ended."""
+        self.longest_s = self._shortest_s = 0.0
+        """The durations of the slowest and the quickest of the calls that it last found ended."""
         self.leave_by_s = -inf
         """If its task is about to leave, a commit waits for its calls until then."""
         self._tools, self._pool = tools, tools.pool
         self._time_ms = self._input_ms = tools.time_ms
         """The least `hold_ms` of a later record, and the latest time that the step was given."""
         self._running: dict[Call, OpenRecord] = {}
-        self._changed: dict[int, OpenRecord] = {}
-        """The records that differ from their stored rows."""
         self._answered: list[OpenRecord] = []
         """The records that have got results, or are done, since the last emission."""
         self._unreadable: list[tuple[OpenRecord, Exception]] = []
         self._next_number = self._size_bytes = 0
         self._may_start = True
+        self._moved_s = -inf
+        """When it last found that calls had ended."""
         self._needs_start = self._has_unstorable = False
         self._commit_by_s = inf
         """While a commit waits for calls by choice, when it ceases to."""
@@ -152,6 +156,8 @@ class CallQueue(ABC):
 
     @property
     def is_full(self) -> bool:
+        if len(self._running) >= QUICK_CALLS_MAX and self._is_quick() and self._is_moving():
+            return True
         return len(self.records) >= RECORDS_MAX or self._size_bytes >= BYTES_MAX
 
     @property
@@ -182,7 +188,7 @@ class CallQueue(ABC):
     def _add(self, rows: Sequence[Record], time_ms: int) -> list[OpenRecord]:
         """Queue a batch, at whose end the step has this stream time."""
         holds_ms = [self._time_ms] * len(rows)
-        if not self.rules.has_delayed_input:
+        if self.rules.needs_exact_time and not self.rules.has_delayed_input:
             for at in reversed(range(len(rows))):  # A late record may name a later time.
                 time_ms = min(time_ms, rows[at][4])
                 holds_ms[at] = max(time_ms, self._time_ms)
@@ -196,7 +202,7 @@ class CallQueue(ABC):
         number, message, tools = self._next_number, source_message(row[3]), self._tools
         self._next_number += 1
         record = OpenRecord(row, number, group, hold_ms, self.offsets, now_s)
-        self.records[number] = self._changed[number] = record
+        self.records[number] = record
         if tools.ids.is_numbered:
             record.id_number = tools.ids.next_number(row[3])
         if tools.traces is not None:
@@ -220,6 +226,8 @@ class CallQueue(ABC):
         calls = [call for call in calls if call in running]  # The others were cancelled.
         if not calls:
             return
+        self._moved_s = self._pool.now_s()
+        self._shortest_s = min([call.duration_s for call in calls])
         self.longest_s = max([call.duration_s for call in calls])
         calls.sort(key=lambda call: running[call].number, reverse=True)
         try:
@@ -232,7 +240,7 @@ class CallQueue(ABC):
             ended.extend(calls)  # A test may go on behind a record that has failed.
 
     def _note_answer(self, record: OpenRecord) -> None:
-        self._changed[record.number] = record
+        record.is_stored = False
         self._answered.append(record)
 
     def _fail(self, error: BaseException, row: Record, id_number: int) -> None:
@@ -258,7 +266,6 @@ class CallQueue(ABC):
             if record.is_done and record.number in self.records:
                 del self.records[record.number]
                 self._size_bytes -= record.size_bytes
-                self._changed.pop(record.number, None)
                 self.log.delete(record.number)
         if not self.records:
             self._has_unstorable = False
@@ -295,22 +302,26 @@ class CallQueue(ABC):
         return bool(self._running) and now_s < self._commit_by_s
 
     def _is_quick(self) -> bool:
-        return self.longest_s < QUICK_CALL_S and not self.node.options.within_ms
+        return self._shortest_s < QUICK_CALL_S and not self.node.options.within_ms
+
+    def _is_moving(self) -> bool:
+        return self._pool.now_s() < self._moved_s + QUICK_WAIT_S
 
     def _store_changes(self) -> bool:
         ids = self._tools.ids
         try:
-            for record in self._changed.values():
+            for record in self.records.values():
+                if record.is_stored:
+                    continue
                 if ids.is_numbered and not record.id:
                     record.id = ids.id_of(record.row[3], record.row[0], record.id_number)
                 size_bytes = len(self.log.put_record(record))
                 self._size_bytes += size_bytes - record.size_bytes
-                record.size_bytes = size_bytes
+                record.size_bytes, record.is_stored = size_bytes, True
         except Exception as error:  # A serde may raise anything.
             log.warning(_NOT_STORED, self.node.name, error, extra=RARELY)
             self._has_unstorable = True
             return False
-        self._changed.clear()
         return True
 
     def load(self, rows: Mapping[int, bytes], offsets: Mapping[str, int]) -> None:
@@ -322,7 +333,7 @@ class CallQueue(ABC):
                 self._load_results(number, rows[number])
                 continue
             record = self.records[number] = self.log.record_of(number, call, offsets)
-            record.size_bytes = len(rows[number])
+            record.size_bytes, record.is_stored = len(rows[number]), True
             self._size_bytes += record.size_bytes
             try:
                 self.log.decode(record, call)

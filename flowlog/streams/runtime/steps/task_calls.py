@@ -18,7 +18,7 @@ from flowlog.streams.runtime.calls.call_pool import CallPool
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.stored.positions import OpenCalls
 from flowlog.streams.topology.analysis.calls import may_go_past, needs_input_order, steps_behind
-from flowlog.streams.topology.analysis.delays import input_delay_ms
+from flowlog.streams.topology.analysis.delays import input_delay_ms, is_awaited
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
 
@@ -89,6 +89,7 @@ class TaskCalls:
             keeps_order=needs_input_order(node) or not (node.has_store or node.options.independent),
             keeps_groups=any(ids.is_numbered for ids in later_ids),
             has_delayed_input=input_delay_ms(node, writers) is not None,
+            needs_exact_time=node.time.affects_results or is_awaited(node),
         )
 
     def has_stored(self, step: Node) -> bool:
