@@ -204,3 +204,10 @@ def test_the_benchmarks_of_files_print_their_tables() -> None:
 @pytest.mark.slow
 def test_the_benchmark_of_tiered_storage_prints_its_tables() -> None:
     assert _run("benchmarks.tiered").count("|---|---|---|") == 3
+
+
+@pytest.mark.servers
+@pytest.mark.slow
+def test_the_benchmark_of_serving_prints_its_tables() -> None:
+    assert "| commands, 100 callers |" in _run("benchmarks.serving")
+    assert "| a backlog beside 100 callers |" in _run("benchmarks.serving", "--flood")

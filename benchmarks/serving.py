@@ -1,0 +1,222 @@
+"""`python -m benchmarks.serving`: lookups and commands a second, beside PostgreSQL through psycopg.
+
+The callers are tasks of one asyncio process, and each waits for its answer before it calls again. The
+broker, the worker and PostgreSQL have their own processes. PostgreSQL gets ten connections, and a command
+is a transaction that updates a row and inserts an event. Neither server waits for the disk. The two take
+turns, figures are medians of the rounds, and every answer is checked.
+
+`--flood` measures instead how fast the worker gets through a backlog, alone and beside 100 callers.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from itertools import cycle
+from pathlib import Path
+from statistics import median
+from typing import Any, Final
+
+from confluent_kafka import Producer
+from psycopg import AsyncConnection
+
+from benchmarks import report, serving_app
+from benchmarks.measured import Measured
+from benchmarks.serving_app import Deposit, Order, accounts, app, orders, spent, views, visits
+from flowlog.testing.broker_process import BrokerProcess
+from tests.servers.postgres import PostgresServer
+
+TOTALS: Final = {f"customer-{number}": number + 1 for number in range(500)}
+CONNECTIONS: Final = 10
+MANY_CALLERS: Final = 100
+WAIT_S: Final = 120
+
+Call = Callable[[str], Awaitable[None]]
+"""Makes one call for a key, and checks its answer."""
+
+
+class Flowlog:
+    """The calls on the connected app."""
+
+    def __init__(self) -> None:
+        self._balances = Counter[str]()
+
+    async def fill(self) -> None:
+        await asyncio.gather(*(orders.send(Order(key, total)) for key, total in TOTALS.items()))
+        await app.caught_up(timeout=f"{WAIT_S}s")
+
+    async def look_up(self, key: str) -> None:
+        assert await spent.get(key) == TOTALS[key]
+
+    async def deposit(self, key: str) -> None:
+        outcome = await accounts.execute(key, Deposit(1))
+        self._balances[key] += 1
+        assert outcome.state == self._balances[key]
+
+
+class Postgres:
+    """The same calls on a pool of connections."""
+
+    def __init__(self, connections: Sequence[AsyncConnection[Any]]) -> None:
+        self._balances = Counter[str]()
+        self._idle = list(connections)
+        self._turns = asyncio.Semaphore(len(connections))
+
+    @asynccontextmanager
+    async def _connection(self) -> AsyncIterator[AsyncConnection[Any]]:
+        async with self._turns:
+            connection = self._idle.pop()
+            yield connection
+            self._idle.append(connection)
+
+    async def fill(self) -> None:
+        async with self._connection() as connection, connection.cursor() as cursor:
+            await cursor.execute("CREATE TABLE spent (key text PRIMARY KEY, total int)")
+            await cursor.execute("CREATE TABLE accounts (key text PRIMARY KEY, balance int)")
+            await cursor.execute("CREATE TABLE events (key text, amount int)")
+            await cursor.executemany("INSERT INTO spent VALUES (%s, %s)", TOTALS.items())
+            await cursor.execute("INSERT INTO accounts SELECT key, 0 FROM spent")
+
+    async def look_up(self, key: str) -> None:
+        async with self._connection() as connection:
+            cursor = await connection.execute("SELECT total FROM spent WHERE key = %s", [key])
+            assert await cursor.fetchone() == (TOTALS[key],)
+
+    async def deposit(self, key: str) -> None:
+        update = "UPDATE accounts SET balance = balance + 1 WHERE key = %s RETURNING balance"
+        async with self._connection() as connection, connection.transaction():
+            cursor = await connection.execute(update, [key])
+            await connection.execute("INSERT INTO events VALUES (%s, 1)", [key])
+        self._balances[key] += 1
+        assert await cursor.fetchone() == (self._balances[key],)
+
+
+async def _call_during(call: Call, caller_count: int, period: Awaitable[object]) -> Measured:
+    """Keep the callers busy until `period` is over. Each has keys of its own."""
+    call_count = 0
+    started_s = time.perf_counter()
+    ended = asyncio.ensure_future(period)
+
+    async def keep_calling(keys: Sequence[str]) -> None:
+        nonlocal call_count
+        for key in cycle(keys):
+            await call(key)
+            call_count += 1
+            if ended.done():
+                return
+
+    shares = [list(TOTALS)[number::caller_count] for number in range(caller_count)]
+    await asyncio.gather(ended, *map(keep_calling, shares))
+    return Measured(call_count, time.perf_counter() - started_s)
+
+
+async def _compare(
+    own: Call, peer: Call, caller_count: int, round_count: int, turn_s: float
+) -> list[str]:
+    """The cells of a row: both rates, and the median of the rounds' ratios."""
+    rates: dict[Call, list[float]] = {own: [], peer: []}
+    for call in rates:  # This opens connections, and prepares statements.
+        await _call_during(call, caller_count, asyncio.sleep(turn_s / 2))
+    for call in list(rates) * round_count:
+        measured = await _call_during(call, caller_count, asyncio.sleep(turn_s))
+        rates[call].append(measured.rate)
+    ratios = [ours / theirs for ours, theirs in zip(rates[own], rates[peer], strict=True)]
+    return [report.median_text(figures) for figures in (rates[own], rates[peer], ratios)]
+
+
+async def _beside_postgres(bootstrap: str, url: str, round_count: int, turn_s: float) -> str:
+    async with app.connect(bootstrap), AsyncExitStack() as stack:
+        connections = [
+            await stack.enter_async_context(await AsyncConnection.connect(url, autocommit=True))
+            for _ in range(CONNECTIONS)
+        ]
+        own = Flowlog()
+        peer = Postgres(connections)
+        await own.fill()
+        await peer.fill()
+        loads = {
+            "lookups, one caller": (own.look_up, peer.look_up, 1),
+            f"lookups, {MANY_CALLERS} callers": (own.look_up, peer.look_up, MANY_CALLERS),
+            "commands, one caller": (own.deposit, peer.deposit, 1),
+            f"commands, {MANY_CALLERS} callers": (own.deposit, peer.deposit, MANY_CALLERS),
+        }
+        rows = [[name, *await _compare(*load, round_count, turn_s)] for name, load in loads.items()]
+    return report.markdown(["", "flowlog", "PostgreSQL", "times PostgreSQL's rate"], rows)
+
+
+async def _work_off(producer: Producer, own: Flowlog, size: int, caller_count: int) -> Measured:
+    """The lookups during a backlog. One transaction makes all its records visible at once."""
+    expected = (await visits.get("home") or 0) + size
+    producer.begin_transaction()
+    for _ in range(size):
+        producer.produce(views.name, b"1", b"home")
+    producer.commit_transaction(WAIT_S)
+
+    async def wait_for_count() -> None:
+        async with asyncio.timeout(WAIT_S):
+            while await visits.get("home") != expected:  # noqa: ASYNC110 - another process counts
+                await asyncio.sleep(0.05)
+
+    return await _call_during(own.look_up, caller_count, wait_for_count())
+
+
+async def _beside_flood(bootstrap: str, round_count: int, size: int) -> str:
+    settings = {"transactional.id": "backlog", "queue.buffering.max.messages": str(size)}
+    producer = Producer({"bootstrap.servers": bootstrap, **settings})
+    producer.init_transactions(WAIT_S)
+    runs: dict[int, list[Measured]] = {0: [], MANY_CALLERS: []}
+    async with app.connect(bootstrap):
+        own = Flowlog()
+        await own.fill()
+        for caller_count in list(runs) * round_count:
+            runs[caller_count].append(await _work_off(producer, own, size, caller_count))
+    rows = [
+        [
+            f"a backlog beside {caller_count} callers",
+            report.number(size / median(run.seconds for run in measured)),
+            report.median_text([run.rate for run in measured]),
+        ]
+        for caller_count, measured in runs.items()
+    ]
+    return report.markdown(["", "records a second", "lookups a second"], rows)
+
+
+@contextmanager
+def _running_app() -> Iterator[str]:
+    """Start a broker and a worker, and yield the broker's address."""
+    with tempfile.TemporaryDirectory() as folder, BrokerProcess(Path(folder, "data")) as broker:
+        command = [sys.executable, "-m", "flowlog", "worker", serving_app.__file__]
+        command += ["-b", broker.bootstrap, "--http", "127.0.0.1:0", "--state-dir", f"{folder}/s"]
+        with subprocess.Popen(command, stderr=subprocess.DEVNULL) as worker:
+            try:
+                yield broker.bootstrap
+            finally:
+                worker.terminate()
+
+
+def main(arguments: Sequence[str] | None = None) -> None:
+    """Print a table in Markdown."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--quick", action="store_true", help="few calls, to see that it runs")
+    parser.add_argument("--flood", action="store_true", help="a backlog beside many lookups")
+    options = parser.parse_args(arguments)
+    round_count = 1 if options.quick else 5
+    with _running_app() as bootstrap:
+        if options.flood:
+            size = 1_000 if options.quick else 100_000
+            print(asyncio.run(_beside_flood(bootstrap, round_count, size)))
+            return
+        turn_s = 0.05 if options.quick else 0.6
+        with PostgresServer({"fsync": "off", "synchronous_commit": "off"}) as server:
+            print(asyncio.run(_beside_postgres(bootstrap, server.url, round_count, turn_s)))
+
+
+if __name__ == "__main__":
+    main()
