@@ -55,15 +55,26 @@ class HttpClient:
 
     def connect(self) -> str:
         """Connect unless the last connection is still open; return the server's IP address."""
-        # A new connection is not checked, because TLS session tickets make it readable.
-        if self._connection.sock and self._is_used:
-            idle = select.poll()
-            idle.register(self._connection.sock, select.POLLIN)
-            if idle.poll(0):  # The server has closed it.
-                self.close()
-        if not self._connection.sock:
+        if not self.is_open():
+            self.close()
             self._open()
         return str(self._connection.sock.getpeername()[0])
+
+    def is_open(self) -> bool:
+        """Whether there is a connection that the server has not closed. Ask between requests."""
+        if not self._connection.sock:
+            return False
+        if not self._is_used:  # TLS session tickets make a new connection readable.
+            return True
+        idle = select.poll()
+        idle.register(self._connection.sock, select.POLLIN)
+        return not idle.poll(0)
+
+    def set_timeout(self, timeout_s: float) -> None:
+        """Change the timeout for the requests from now on."""
+        if self._connection.sock and timeout_s != self._connection.timeout:
+            self._connection.sock.settimeout(timeout_s)
+        self._connection.timeout = timeout_s
 
     def _open(self) -> None:
         connection, self._is_used = self._connection, False
@@ -75,12 +86,22 @@ class HttpClient:
 
     @contextmanager
     def request(
-        self, method: str, target: str, body: bytes | None, headers: Mapping[str, str]
+        self,
+        method: str,
+        target: str,
+        body: bytes | None,
+        headers: Mapping[str, str],
+        *,
+        is_connected: bool = False,
     ) -> Iterator[HttpResponse]:
-        """Send a request for `target`, a path with its query. Read the response within the block."""
+        """Send a request for `target`, a path with its query. Read the response within the block.
+
+        `is_connected`: the caller has just called `connect`, and trusts only the address that it got.
+        """
         is_reusable = False
         try:
-            self.connect()
+            if not is_connected:
+                self.connect()
             self._is_used = True
             # A server may answer and close before it has read the body, as with status 413.
             with suppress(BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
@@ -27,7 +27,7 @@ from flowlog.streams.control.commands.forget.forget_plan import ForgetStep
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.queries.event_history import HistoryEntry
 from flowlog.streams.queries.local import QueryService
-from flowlog.streams.queries.reading import WAIT, Reader, Scan, read_options
+from flowlog.streams.queries.reading import WAIT, Reader, Scan, listed_keys, read_options
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.queries.texts import Time
 from flowlog.streams.records import Headers, Tombstone, Windowed
@@ -117,8 +117,34 @@ class Client:
         if at is not None or version is not None:
             raise ConfigError("a table has only its latest rows", hint="leave out at= and version=")
         reader = Reader[K, V](table._as_node(), self._queries())
-        row = next(reader.queries.find(reader.query(key), read_options(wait, stale_ok)), None)
-        return None if row is None else reader.value(row)
+        return reader.values([key], read_options(wait, stale_ok))[0]
+
+    @overload
+    def get_many(
+        self,
+        table: Table[K, V],
+        keys: Iterable[K],
+        *,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> list[V | None]: ...
+    @overload
+    def get_many(self, table: Aggregate[K, V], keys: Iterable[K]) -> list[V]: ...
+    def get_many(
+        self,
+        table: Table[K, V] | Aggregate[K, V],
+        keys: Iterable[K],
+        *,
+        stale_ok: bool = False,
+        wait: Duration = WAIT,
+    ) -> list[V | None] | list[V]:
+        """See `Table.get_many` and `Aggregate.get_many`."""
+        self._check(table, Table | Aggregate, "an aggregate, or a table without windows,")
+        if isinstance(table, Aggregate):
+            calls = commands_of(self._connection, table._node)
+            return calls.states(listed_keys(keys), self._queries())
+        reader = Reader[K, V](table._as_node(), self._queries())
+        return reader.values(listed_keys(keys), read_options(wait, stale_ok))
 
     def find(self, index: Index[K, V], *values: object, **options: Any) -> Scan[tuple[K, V]]:
         """Keys and rows, for a `for` loop; it takes the arguments of `Index.find`."""

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import anyio
 
+from flowlog.base.awaiting import result_of
 from flowlog.base.background import in_background
 from flowlog.client.resolving import client_properties
 from flowlog.client.settings import ClientSettings
@@ -22,7 +23,6 @@ from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.connection.attached import attach, detach, find_connection, use_in_task
 from flowlog.streams.connection.connection import Connection
 from flowlog.streams.connection.kafka import KafkaConnection
-from flowlog.streams.connection.waiting import result_of
 from flowlog.streams.runnable import RunnableApp
 
 from .client import Client

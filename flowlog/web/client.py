@@ -7,8 +7,8 @@ import logging
 import os
 import ssl
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
-from functools import cache
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
@@ -16,6 +16,8 @@ from flowlog.base.http_client import HttpClient, HttpResponse
 from flowlog.base.ports import is_loopback
 from flowlog.config.sections import HttpSettings
 from flowlog.errors import FlowlogError
+
+from .kept_connections import KEPT_CONNECTIONS
 
 if TYPE_CHECKING:
     from flowlog.security.tls import Tls
@@ -43,10 +45,12 @@ def open_request(
     *,
     timeout_s: float,
     is_named: bool = False,
+    keeps_connection: bool = False,
 ) -> Iterator[HttpResponse]:
     """Send a request to HOST:PORT or https://HOST:PORT, as workers advertise themselves.
 
     It carries the user's own login, or without one the token. `is_named`: the user gave the address.
+    `keeps_connection`: use the connection of an earlier such request, and leave it open for the next.
 
     Raises:
         AccessError: AUTH_FAILED or TLS_FAILED.
@@ -58,8 +62,14 @@ def open_request(
     except ValueError:
         raise ConnectionError("it is not HOST:PORT") from None
     tls = _tls(access.ca).current() if url.scheme == "https" else None
-    client = HttpClient(url, tls, timeout_s=timeout_s, server_name=access.server_name)
-    with closing(client):
+    new_client = partial(HttpClient, url, tls, timeout_s=timeout_s, server_name=access.server_name)
+    connection: AbstractContextManager[HttpClient]
+    if keeps_connection:
+        connection = KEPT_CONNECTIONS.borrow((address, tls, access.server_name), new_client)
+    else:
+        connection = closing(new_client())
+    with connection as client:
+        client.set_timeout(timeout_s)
         is_private = is_loopback(_connect(client, address)) or tls is not None
         # Anyone can advertise a host with a certificate of a public authority.
         is_trusted = is_private if is_named else tls is not None and bool(access.ca)
@@ -70,7 +80,8 @@ def open_request(
             authorization = token and f"Bearer {token}"
         own = {"Authorization": authorization} if authorization else {}
         target = url.path.rstrip("/") + path
-        with client.request(method, target, body, {**(headers or {}), **own}) as response:
+        headers = {**(headers or {}), **own}
+        with client.request(method, target, body, headers, is_connected=True) as response:
             if response.status in (401, 429) and response.getheader("www-authenticate"):
                 if own_login and response.status == 401:
                     raise _login_refused(address, was_sent=bool(authorization))

@@ -60,6 +60,8 @@ class WebServer:
         self.logins = logins
         self._own_name = parse_http(address)[0]
         self._socket = listener or listen(address)
+        # Connections inherit this. Without it, a body waits 40 ms until its head is acknowledged.
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.host: str = self._socket.getsockname()[0]
         self.port: int = self._socket.getsockname()[1]
         self._server: Any = None

@@ -116,6 +116,7 @@ CASES = {
         "GET /healthz": (ALL, {}),
         "GET /readyz": (ALL, {}),
         "POST /v1/batches/{table}": (READER, BATCHES),
+        "POST /v1/lookups/{table}": (READER, b'{"keys": ["ann"]}'),
         "POST /v1/partitions": (READER, FORWARDED),
     },
     "registry": {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import typing
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
@@ -20,6 +20,7 @@ from flowlog.streams.operators.event_sourcing.command_records import (
     command_headers,
 )
 from flowlog.streams.operators.event_sourcing.decider import Model
+from flowlog.streams.queries.reading import in_thread, listed_keys
 from flowlog.streams.queries.texts import Time
 from flowlog.streams.records import UNSET, Headers
 from flowlog.streams.serdes.resolve import key_serde_for
@@ -298,6 +299,10 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
 
         return await anyio.to_thread.run_sync(self._get, key, at, version, abandon_on_cancel=True)
 
+    async def get_many(self, keys: Iterable[K]) -> list[S]:
+        """The current state of each key, in the order of the keys; see `Table.get_many`."""
+        return await in_thread(partial(self._states, listed_keys(keys)))
+
     async def history(
         self, key: K, *, after: int = 0, limit: int | None = None
     ) -> AsyncIterator[HistoryEntry]:
@@ -310,8 +315,8 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
             after: leave out the events up to this version.
             limit: yield at most so many events.
         """
+        from flowlog.base.awaiting import result_of
         from flowlog.base.background import in_background
-        from flowlog.streams.connection.waiting import result_of
 
         entries = self._calls().history(key, self._app._queries(), after, limit)
 
@@ -323,14 +328,17 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
                 yield entry
 
     def _get(self, key: K, at: Time | None, version: int | None) -> S:
-        from flowlog.streams.connection.commands import stored_state
-
-        state: S
-        if at is None and version is None and find_connection(self._app) is None:  # in a step
-            _, state = stored_state(self._node, key, self._app._queries())
-        else:
-            state = self._calls().get(key, at, version, self._app._queries)
+        if at is None and version is None:
+            return self._states([key])[0]
+        state: S = self._calls().get(key, at, version, self._app._queries)
         return state
+
+    def _states(self, keys: list[K]) -> list[S]:
+        from flowlog.streams.connection.commands import stored_states
+
+        if find_connection(self._app) is None:  # in a step
+            return [state for _, state in stored_states(self._node, keys, self._app._queries())]
+        return self._calls().states(keys, self._app._queries())
 
     def _calls(self) -> Commands:
         from flowlog.streams.connection.commands import commands_of

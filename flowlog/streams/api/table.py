@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, TypeVar, overload
 
 from flowlog.errors import ConfigError
 from flowlog.streams.durations import Duration
-from flowlog.streams.errors import NotHereError, TopologyError
+from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.signatures import caller_locals, read_function
 from flowlog.streams.key_warnings import MissedKeys
 from flowlog.streams.queries.reading import (
@@ -18,6 +18,8 @@ from flowlog.streams.queries.reading import (
     Reader,
     Scan,
     Window,
+    in_thread,
+    listed_keys,
     read_options,
     warn_if_incomplete,
 )
@@ -262,18 +264,24 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
         """
         return (await self.ask(key, stale_ok=stale_ok, wait=wait)).value
 
+    async def get_many(
+        self, keys: Iterable[K], *, stale_ok: bool = False, wait: Duration = WAIT
+    ) -> list[V | None]:
+        """The value of each key, or None, in the order of the keys. Options and errors are as in `get`.
+
+        The keys of one worker travel together. Their values may be of different commits.
+        """
+        reader = self._reader()
+        wanted = listed_keys(keys)
+        return await in_thread(lambda: reader.values(wanted, read_options(wait, stale_ok)))
+
     async def ask(
         self, key: K, *, stale_ok: bool = False, wait: Duration = WAIT
     ) -> Answer[V | None]:
         """Like `get`, but also report where the value comes from and how stale it is."""
         reader = self._reader()
-        query = reader.query(key)
-        try:
-            found = reader.queries.find_at_once(query)
-            rows, page = list(found), found.pages.popitem()[1]
-        except NotHereError:
-            rows, page, _ = await reader.find(query, read_options(wait, stale_ok))
-        value = reader.value(rows[0]) if rows else None
+        page = await reader.look_up(key, read_options(wait, stale_ok))
+        value = reader.value(page.rows[0]) if page.rows else None
         return Answer(value, page.partition, page.position, page.lag)
 
     def scan(
@@ -548,6 +556,10 @@ class GlobalTable(Generic[K, V]):
         if found is None:
             self._missed.add(encoded, self._rows())
         return None if found is None else value_serde.decode(found)
+
+    def get_many(self, keys: Iterable[K]) -> list[V | None]:
+        """The value of each key, or None, in the order of the keys."""
+        return [self.get(key) for key in listed_keys(keys)]
 
     def items(self) -> Iterator[tuple[K, V]]:
         """All keys and values."""

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from flowlog.base.awaiting import result_of
 from flowlog.base.background import in_background
 from flowlog.errors import ConfigError
 from flowlog.registry.waiting import Pending, without_blocking
@@ -25,7 +26,6 @@ from .kafka import KafkaConnection
 from .records import Record, Sent
 from .sending import encode_record, send_record
 from .sources import TableChanges, TopicRecords
-from .waiting import result_of
 
 if TYPE_CHECKING:
     from flowlog.streams.queries.local import QueryService

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
@@ -13,6 +13,7 @@ from itertools import count
 from typing import Any, Final, Generic, TypeVar
 from uuid import uuid4
 
+from flowlog.base.awaiting import result_of
 from flowlog.base.background import in_background, new_future
 from flowlog.client.records import OutgoingRecord, ReceivedRecord
 from flowlog.streams.errors import (
@@ -34,7 +35,6 @@ from flowlog.streams.topology.graph.nodes import DeciderNode
 from .connection import Connection
 from .following import Batch
 from .records import Sent
-from .waiting import result_of
 
 S = TypeVar("S")
 
@@ -233,11 +233,20 @@ class Commands:
         wanted = self._key_bytes(key)
         return self._history.state_at(wanted, queries(), at_ms=at_ms, version=version)[1]
 
+    def states(self, keys: Sequence[Any], queries: QueryService) -> list[Any]:
+        """Like `state` for each key. Only those whose store is behind are read one by one."""
+        states = []
+        stored = stored_states(self._node, keys, queries)
+        for key, (version, state) in zip(keys, stored, strict=True):
+            is_behind = version < self._known_version(self._key_bytes(key))
+            states.append(self.state(key, queries) if is_behind else state)
+        return states
+
     def state(self, key: Any, queries: QueryService) -> Any:
         """The state in the key's worker, and at least that of the outcomes so far."""
         wanted, end_s = self._known_version(self._key_bytes(key)), time.monotonic() + STORE_WAIT_S
         while True:
-            version, state = stored_state(self._node, key, queries)
+            [(version, state)] = stored_states(self._node, [key], queries)
             if (
                 version < wanted
                 and self._secrets
@@ -261,11 +270,13 @@ class Commands:
         return encode_key(self._node, key)
 
 
-def stored_state(node: DeciderNode, key: Any, queries: QueryService) -> tuple[int, Any]:
-    """A key's version and state, from the worker that has it."""
+def stored_states(
+    node: DeciderNode, keys: Sequence[Any], queries: QueryService
+) -> list[tuple[int, Any]]:
+    """Each key's version and state, from the worker that has it."""
     reader: Reader[Any, tuple[int, Any]] = Reader(node, queries)
-    rows = list(queries.find(reader.query(key), read_options(WAIT, False)))
-    return reader.value(rows[0]) if rows else (0, node.model.init())
+    found = reader.values(keys, read_options(WAIT, False))
+    return [stored or (0, node.model.init()) for stored in found]
 
 
 def _reply_of(request: OutgoingRecord) -> bytes:

@@ -12,6 +12,7 @@ from zlib import crc32
 
 import anyio
 
+from flowlog.base.awaiting import result_of
 from flowlog.client.records import ReceivedRecord
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.errors import NotHereError
@@ -25,7 +26,6 @@ from .feeds import Pipe
 from .following import Offsets
 from .ranking_feed import RankingFeed
 from .sources import TableChanges, offsets_of
-from .waiting import result_of
 
 FEEDS_MAX: Final = 100
 """Each has a consumer, with its threads and connections."""

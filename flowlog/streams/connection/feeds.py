@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from typing import Any, Final, Generic, NamedTuple, Protocol, Self, TypeVar
 
+from flowlog.base.awaiting import result_of, settled
 from flowlog.base.background import in_background, new_future
 from flowlog.client.errors import TOPIC_NOT_FOUND, ClientError
 from flowlog.errors import FlowlogError
@@ -23,7 +24,6 @@ from flowlog.streams.durations import Duration, to_ms
 
 from .connection import Connection, Start
 from .following import POLL_S, Batch, Follower, Offsets
-from .waiting import result_of, settled
 
 log: Final = logging.getLogger("flowlog.streams.connection")
 

@@ -24,6 +24,7 @@ from flowlog.streams.queries.client import QueryClient
 from flowlog.streams.queries.remote import RoutedTables
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.transports.direct.transport import admin_of
+from flowlog.web.kept_connections import KEPT_CONNECTIONS
 
 from .connection import Connection
 from .cursors import DirectCursor, KafkaCursor
@@ -98,6 +99,7 @@ class KafkaConnection(Connection):
     def _release(self) -> None:
         self._ended.set()
         self._writer.close()
+        KEPT_CONNECTIONS.close_idle()
 
     def _find_declared_topics(self, partitions: int | None) -> None:
         existing = set(self.cluster.topic_names())

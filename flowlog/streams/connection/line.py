@@ -11,11 +11,10 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, TypeVar
 
+from flowlog.base.awaiting import settled
 from flowlog.base.background import new_future
 from flowlog.registry.errors import RegistryError
 from flowlog.registry.waiting import Pending
-
-from .waiting import settled
 
 T = TypeVar("T")
 

@@ -6,6 +6,7 @@ Read from the stores only, which any thread may do; the caches belong to the tas
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -90,10 +91,12 @@ class ReadOptions:
 
     wait_s: how long to wait for a partition that currently has no owner.
     stale_ok: whether a standby, which may lag, can serve the query.
+    waited_s: how much of `wait_s` an earlier attempt has used.
     """
 
     wait_s: float = WAIT_S
     stale_ok: bool = False
+    waited_s: float = 0.0
 
 
 class QueryService(Protocol):
@@ -116,6 +119,13 @@ class QueryService(Protocol):
 
     def find_at_once(self, query: Query) -> Rows:
         """See `LocalTables.find_at_once`."""
+        ...
+
+    def ask_owner(self, table: str, key: bytes, options: ReadOptions) -> Future[Page | None]:
+        """Start to look up a key at another worker, together with other lookups; does not wait.
+
+        The result is a page with the key's row or with none, or else None: then use `find`.
+        """
         ...
 
     def scan_here(self, query: Query, *, after: Cursor | None = None) -> Rows:
@@ -166,6 +176,12 @@ class LocalTables:
             NotHereError: it would have to ask another worker or the cluster.
         """
         return self.find_here(query)
+
+    def ask_owner(self, table: str, key: bytes, options: ReadOptions) -> Future[Page | None]:
+        """See `QueryService.ask_owner`. There is no other worker to ask."""
+        answer: Future[Page | None] = Future()
+        answer.set_result(None)
+        return answer
 
     def find(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
         """All rows of one key, from the worker that owns it.

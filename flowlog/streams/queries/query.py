@@ -48,6 +48,7 @@ class Query(msgspec.Struct, frozen=True, omit_defaults=True):
     wanted_rows: how many rows of the index the reader may take; None means all. The worker
         keeps its snapshot if the page has fewer.
     snapshot_id: go on in the snapshot that the index's previous page has named.
+    keys: read these keys of a table without windows, in this order, instead of a range.
     """
 
     table: str
@@ -66,6 +67,7 @@ class Query(msgspec.Struct, frozen=True, omit_defaults=True):
     is_one_page: bool = False
     wanted_rows: int | None = None
     snapshot_id: str = ""
+    keys: list[bytes] | None = None
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True):
@@ -98,6 +100,8 @@ class Page(msgspec.Struct, frozen=True, omit_defaults=True):
     index_checksums: of the index that was read. A worker of 02b56778 reads none, and scans instead.
     index_tags: if no row matches, the types of the values in some other entry.
     index_failure: between workers, the message of an INDEX_FAILED.
+    partitions: the answer to `Forwarded.keys`: a page for each partition that the worker could read.
+        It is None from a worker up to 0.4.0, which ignores those keys.
     """
 
     rows: list[Row]
@@ -112,6 +116,7 @@ class Page(msgspec.Struct, frozen=True, omit_defaults=True):
     index_checksums: tuple[str, ...] = ()
     index_tags: bytes = b""
     index_failure: str = ""
+    partitions: list[Page] | None = None
 
 
 def key_query(table: str, key: bytes, *, since_ms: int = 0, until_ms: int = TIME_MAX_MS) -> Query:
@@ -202,12 +207,27 @@ def scan_rows(
         ):
             yield at, None if found is None else _window_row(node, at, found)
         return
+    if query.keys is not None:
+        yield from _rows_of_keys(store, node, query.keys)
+        return
     head = node.stored_key(b"")
     end = prefix_end(head) if query.to_key is None else node.stored_key(query.to_key)
     begin = max(query.begin, node.stored_key(query.from_key))
     for at, stored in store.scan(begin, end):
         timestamp_ms, value = node.stored_value(stored)
         yield at, Row(at, at[len(head) :], value, timestamp_ms)
+
+
+def _rows_of_keys(
+    store: StoreReader, node: StoreNode, keys: list[bytes]
+) -> Iterator[tuple[bytes, Row | None]]:
+    for key in keys:
+        at = node.stored_key(key)
+        if (stored := store.get(at)) is None:
+            yield at, None
+        else:
+            timestamp_ms, value = node.stored_value(stored)
+            yield at, Row(at, key, value, timestamp_ms)
 
 
 def _find_indexed_rows(

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from itertools import islice
@@ -16,9 +18,10 @@ from flowlog.base.logs import RARELY
 from flowlog.errors import ConfigError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.errors import StateError
+from flowlog.streams.errors import NotHereError, StateError
 from flowlog.streams.queries.in_step import is_in_step
 from flowlog.streams.queries.local import WAIT_S, QueryService, ReadOptions
+from flowlog.streams.queries.lookups import look_up, look_up_alone, page_of_key
 from flowlog.streams.queries.paging import Cursor, Rows
 from flowlog.streams.queries.query import Page, Query, Row, key_query, key_range_query
 from flowlog.streams.queries.retention import incomplete_text
@@ -156,6 +159,27 @@ class Reader(Generic[K, V]):
         since_ms, until_ms = time_span(since, until, self.queries.now_ms())
         return replace(query, since_ms=since_ms, until_ms=until_ms)
 
+    async def look_up(self, key: K, options: ReadOptions) -> Page:
+        """The page with the key's row, or with none, in a table without windows."""
+        table = self.node.name
+        encoded = encode_key(self.node, key)
+        with suppress(NotHereError):
+            return page_of_key(self.queries.find_at_once(key_query(table, encoded)))
+        from flowlog.base.awaiting import result_of  # Declaring an app must not load asyncio.
+
+        started_s = time.monotonic()
+        if page := await result_of(self.queries.ask_owner(table, encoded, options)):
+            return page
+        return await in_thread(
+            lambda: look_up_alone(self.queries, table, encoded, options, started_s)
+        )
+
+    def values(self, keys: Iterable[K], options: ReadOptions) -> list[V | None]:
+        """The value of each key, or None, in a table without windows. Blocks."""
+        encoded = [encode_key(self.node, key) for key in keys]
+        pages = look_up(self.queries, self.node.name, encoded, options)
+        return [self.value(page.rows[0]) if page.rows else None for page in pages]
+
     async def find(
         self, query: Query, options: ReadOptions, limit: int | None = None
     ) -> tuple[list[Row], Page, int | None]:
@@ -240,6 +264,13 @@ def encode_key(node: StoreNode | DeclaredSink, key: Any) -> bytes:
     return encoded
 
 
+def listed_keys(keys: Iterable[K]) -> list[K]:
+    """The keys of a `get_many`. Reject a single text, whose letters would be looked up."""
+    if isinstance(keys, str | bytes):
+        raise ConfigError(f"get_many takes several keys, not {keys!r}", hint=f"pass [{keys!r}]")
+    return list(keys)
+
+
 @cache
 def _warn_of_query_in_step(table: str) -> None:
     log.warning(
@@ -298,6 +329,10 @@ class LocalView(Generic[K, V]):
         reader = self._new_reader()
         row = next(reader.queries.find_here(reader.query(key)), None)
         return default if row is None else reader.value(row)
+
+    def get_many(self, keys: Iterable[K]) -> list[V | None]:
+        """The value of each key, or None, in the order of the keys."""
+        return [self.get(key) for key in listed_keys(keys)]
 
     def scan(
         self, prefix: str | bytes = "", *, from_key: K | None = None, to_key: K | None = None

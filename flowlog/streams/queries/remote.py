@@ -6,6 +6,9 @@ While tasks move, a partition may have no owner; the query is then retried until
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
+from concurrent.futures import Future
+from contextlib import suppress
 from functools import cache, partial
 from typing import Final, Protocol
 
@@ -32,7 +35,8 @@ from .index_entries import INDEX_FAILED, index_failure
 from .local import LocalTables, Read, ReadOptions, TaskHost, position_of_store
 from .owners import Owners
 from .paging import Cursor, Rows
-from .query import Page, Query, read_page
+from .query import Page, Query, key_query, read_page, window_of
+from .shared_requests import Places, Route, SharedRequests
 
 PAUSE_S: Final = 0.1
 ATTEMPT_MIN_S: Final = 1.0
@@ -49,6 +53,7 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
     stale_ok: whether a standby may serve the query.
     partition_count: how many partitions the sender believes the table to have; 0 in earlier releases.
     types, retired: the `row_types` and `retired_types` of the sender's code.
+    keys: by partition, the keys to look up in the query's table, instead of the query itself.
     """
 
     app: str
@@ -59,6 +64,7 @@ class Forwarded(msgspec.Struct, frozen=True, omit_defaults=True):
     partition_count: int = 0
     types: frozenset[tuple[str, str]] = frozenset()
     retired: frozenset[tuple[str, str]] = frozenset()
+    keys: dict[int, list[bytes]] = {}
 
 
 class QueryHost(TaskHost, Protocol):
@@ -99,6 +105,7 @@ class RoutedTables(LocalTables):
         super().__init__(worker)
         self._worker = worker
         self._types_of = cache(lambda node: (row_types(node), retired_types(node)))
+        self._shared_requests = SharedRequests(self._send_keys)
 
     @property
     def bootstrap(self) -> str:
@@ -126,6 +133,8 @@ class RoutedTables(LocalTables):
         if request.types & retired or request.retired & types or (retired and not request.types):
             older = "worker" if request.retired & types else "client"
             raise NotHereError(f"{node.name} is migrated: restart the {older} with the new code")
+        if request.keys:
+            return Page([], partitions=self._read_keys(request.query.table, request.keys))
         try:
             return self._read_own(request.query, request.partition, stale_ok=request.stale_ok)
         except NotHereError:
@@ -140,6 +149,50 @@ class RoutedTables(LocalTables):
                 raise
             return Page([], index_failure=str(error))
 
+    def _read_keys(self, table: str, keys: Mapping[int, list[bytes]]) -> list[Page]:
+        """A page for each of these partitions that can be read here."""
+        pages = []
+        for partition, own_keys in keys.items():
+            # The sender then asks for each of these keys alone, and so gets each key's own error.
+            with suppress(Exception):
+                pages.append(self._read_own(Query(table, keys=own_keys), partition, stale_ok=False))
+        return pages
+
+    def ask_owner(self, table: str, key: bytes, options: ReadOptions) -> Future[Page | None]:
+        return self._shared_requests.start(key, self._places_of(table, key, options))
+
+    def _places_of(self, table: str, key: bytes, options: ReadOptions) -> Places:
+        """Where to ask for a key. Whatever this process may read itself is left to `find`."""
+        sub_topology, node = self.node(table)
+        if window_of(node):
+            return
+        worker = self._worker
+        partition_count = worker.partition_count(sub_topology)
+        for partition in self._partitions_of(table, key):
+            task_id = TaskId(sub_topology.number, partition)
+            owner = worker.owners.get(task_id)
+            is_here = task_id in worker.running() or owner == worker.own_address
+            if not owner or is_here or (options.stale_ok and worker.standby_of(table, partition)):
+                yield partition, None
+            else:
+                yield partition, Route(owner, table, partition_count)
+
+    def _send_keys(self, route: Route, keys: dict[int, list[bytes]]) -> list[Page] | None:
+        """See `SendKeys`."""
+        sub_topology, node = self.node(route.table)
+        request = Forwarded(
+            self._worker.topology.app,
+            self._topic_id(sub_topology),
+            min(keys),
+            key_query(route.table, b""),  # It costs little if an earlier release answers it.
+            False,
+            route.partition_count,
+            *self._types_of(node),
+            keys=keys,
+        )
+        found = query_worker(self._worker.access, route.address, request, ATTEMPT_MIN_S)
+        return found.partitions if isinstance(found, Page) else None
+
     def find(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
         before = self._partitions(query.table)
         try:
@@ -153,13 +206,15 @@ class RoutedTables(LocalTables):
         return partial(self._read_anywhere, options, len(self._partitions(table)))
 
     def find_at_once(self, query: Query) -> Rows:
+        if not self._worker.running():
+            raise NotHereError("no task runs here")
         return self._find(query, partial(self._read_own, stale_ok=False, may_ask=False))
 
     def _read_anywhere(
         self, options: ReadOptions, partition_count: int, query: Query, partition: int
     ) -> Page:
         """Raises `TableMovingError` if no worker responds in time, `AccessError` if one refuses."""
-        deadline_s = time.monotonic() + options.wait_s
+        deadline_s = time.monotonic() + options.wait_s - options.waited_s
         owners, has_refreshed = self._worker.owners, False
         while True:
             if len(self._partitions(query.table)) != partition_count:
@@ -312,7 +367,13 @@ def query_worker(
     """Query another worker once; return its page or the reason for failure."""
     try:
         with open_request(
-            access, address, "POST", PATH, _encode(request), timeout_s=timeout_s
+            access,
+            address,
+            "POST",
+            PATH,
+            _encode(request),
+            timeout_s=timeout_s,
+            keeps_connection=True,
         ) as response:
             body = response.read()
         if response.status == 200:

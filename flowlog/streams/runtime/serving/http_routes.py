@@ -4,6 +4,7 @@
     GET /v1/tables/{table}          the rows of a table, from all workers
     GET /v1/tables/{table}/{key}    a key's value, or its windows
     GET /v1/tables/{table}/changes  server-sent events, given `snapshot=` or `Accept: text/event-stream`
+    POST /v1/lookups/{table}        the rows of several keys, in a table without windows
     GET /v1/aggregates/{table}/events/{key}  a key's events, after the version `after=`; also takes `limit=`
     GET /v1/aggregates/{table}/state/{key}   its state after `version=` events, or `at=` a time
     GET /v1/indexes/{table}/{index}             the rows that an index finds
@@ -46,6 +47,9 @@ Rankings accept `wait`, `stale_ok` and:
 
     group=              the group; once for each field in the ranking's `per`
     at=                 a time in the window to rank; by default the latest window
+
+A lookup accepts `wait` and `stale_ok`. Its body is `{"keys": ["ada", "bob"]}`, with up to 1,000 keys, each written as a
+row's `key` shows it. Its `entries` are in the same order: a row, null for a key without one, or an `error` for a key of the wrong type.
 
 A table's `changes` sends a message with the row for each committed change; its `value` is null for a delete. With
 `snapshot=true` the event `reset` and all rows come first. The event `ready` precedes the changes.
@@ -104,7 +108,8 @@ def build_asgi(
     routes, status = TableRoutes(worker, tables, events), StatusRoutes(worker)
     of_app, of_table, of_events = status.app_rule, routes.table_rule, routes.events_rule
     return Starlette(
-        routes=[
+        routes=[  # They are tried in this order, so the busiest comes first.
+            GatedRoute(PATH, routes.serve_forwarded, filtered, ["POST"]),
             GatedRoute("/v1/tables", routes.list_tables, filtered),
             GatedRoute("/v1/tables/{table}", routes.scan, of_table),
             GatedRoute("/v1/tables/{table}/{key:flowlog_key}", routes.get, of_table),
@@ -120,7 +125,7 @@ def build_asgi(
             GatedRoute("/healthz", status.health, any_login),
             GatedRoute("/readyz", status.ready, any_login),
             GatedRoute("/v1/batches/{table}", routes.batches, of_table, ["POST"]),
-            GatedRoute(PATH, routes.serve_forwarded, filtered, ["POST"]),
+            GatedRoute("/v1/lookups/{table}", routes.get_many, of_table, ["POST"]),
         ],
         exception_handlers={ClientError: _refuse_caller},
     )

@@ -51,6 +51,7 @@ from .http_requests import (
 )
 from .index_answers import index_query_of_texts, ranking_events, ranking_reader
 from .json_answers import json_answer, refusing
+from .lookup_answers import lookup_entries
 from .row_answers import caveats, entries_answer, row_entry, row_fields, take_rows
 from .served_worker import ServedWorker
 
@@ -125,6 +126,19 @@ class TableRoutes:
         """A key's value, or its windows."""
         handle = self._changes if asks_for_changes(request) else self._get
         return await self._client_threads.run(lambda: refusing(handle, request))
+
+    async def get_many(self, request: Request) -> Response:
+        """The rows of several keys."""
+        return await self._answer_with_body(request, self._get_many)
+
+    def _get_many(self, body: bytes, request: Request) -> Response:
+        node = self._table(request)
+        parameters = QueryParameters(request, ["wait", "stale_ok"])
+        entries = lookup_entries(self._tables, node, body, parameters.options())
+        answer: dict[str, Any] = {"table": node.name, "entries": entries}
+        if parameters.warnings:
+            answer["warnings"] = parameters.warnings
+        return json_answer(answer)
 
     async def events(self, request: Request) -> Response:
         """A key's events."""
@@ -280,10 +294,14 @@ class TableRoutes:
 
     async def batches(self, request: Request) -> Response:
         """Rows for SQL."""
+        return await self._answer_with_body(request, self._batches)
+
+    async def _answer_with_body(
+        self, request: Request, handle: Callable[[bytes, Request], Response]
+    ) -> Response:
         if (body := await body_of(request)) is None:
             return json_answer({"error": TOO_LONG.format(BODY_BYTES_MAX)}, 400)
-        handle = partial(self._batches, body)
-        return await self._client_threads.run(lambda: refusing(handle, request))
+        return await self._client_threads.run(lambda: refusing(partial(handle, body), request))
 
     def _batches(self, body: bytes, request: Request) -> Response:
         node = self._table(request)

@@ -5,8 +5,8 @@ import threading
 import anyio
 import pytest
 
+from flowlog.base.awaiting import result_of
 from flowlog.base.background import new_future
-from flowlog.streams.connection.waiting import result_of
 
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])

@@ -1,0 +1,57 @@
+"""Looks up keys in a table without windows: in a shared request if it can, and else one by one.
+
+The answer for a key is a page with its row, or with none.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from .local import QueryService, ReadOptions
+from .paging import Rows
+from .query import PAGE_ROWS, Page, key_query
+
+
+def look_up(
+    queries: QueryService, table: str, keys: Sequence[bytes], options: ReadOptions
+) -> Iterator[Page]:
+    """Yield the page of each key, in the order of the keys. Blocks, and raises as `find`."""
+    for start in range(0, len(keys), PAGE_ROWS):
+        yield from _look_up_together(queries, table, keys[start : start + PAGE_ROWS], options)
+
+
+def _look_up_together(
+    queries: QueryService, table: str, keys: Sequence[bytes], options: ReadOptions
+) -> Iterator[Page]:
+    started_s = time.monotonic()
+    answers = [queries.ask_owner(table, key, options) for key in keys]
+    has_asked_again = False
+    for index, key in enumerate(keys):
+        if (page := answers[index].result()) is not None:
+            yield page
+            continue
+        yield look_up_alone(queries, table, key, options, started_s)
+        started_s = time.monotonic()
+        if not has_asked_again:  # That query has found the owners, if they were not known.
+            has_asked_again = True
+            for later in range(index + 1, len(keys)):
+                if answers[later].result() is None:
+                    answers[later] = queries.ask_owner(table, keys[later], options)
+
+
+def look_up_alone(
+    queries: QueryService, table: str, key: bytes, options: ReadOptions, started_s: float
+) -> Page:
+    """The page of a key that `ask_owner` has left open. Its wait counts from `started_s`."""
+    options = ReadOptions(options.wait_s, options.stale_ok, time.monotonic() - started_s)
+    return page_of_key(queries.find(key_query(table, key), options))
+
+
+def page_of_key(found: Rows) -> Page:
+    """The result of a query for one key, as one page."""
+    rows = list(found)
+    [page] = found.pages.values()
+    return replace(page, rows=rows)
