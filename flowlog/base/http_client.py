@@ -11,7 +11,10 @@ import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
+from typing import Any, Final
 from urllib.parse import SplitResult
+
+SMALL_BODY_BYTES: Final = 16 << 10
 
 
 class HttpResponse(HTTPResponse):
@@ -22,6 +25,24 @@ class HttpResponse(HTTPResponse):
         while 101 < self.status < 200:
             self.headers = None  # type: ignore[assignment]
             super().begin()
+
+
+class _Connection(HTTPConnection):
+    """Sends a small body in one packet with its head, so that the server wakes only once."""
+
+    _small_body = b""
+
+    def endheaders(self, message_body: Any = None, *, encode_chunked: bool = False) -> None:
+        if message_body and len(message_body) <= SMALL_BODY_BYTES:
+            self._small_body = message_body
+            message_body = None
+        super().endheaders(message_body, encode_chunked=encode_chunked)
+
+    def send(self, data: Any) -> None:
+        if self._small_body:
+            data += self._small_body
+            self._small_body = b""
+        super().send(data)
 
 
 class HttpClient:
@@ -43,9 +64,7 @@ class HttpClient:
         self._tls, self._server_name = tls, server_name or url.hostname
         default_port = 443 if tls else 80
         try:
-            self._connection = HTTPConnection(
-                url.hostname or "", url.port or default_port, timeout_s
-            )
+            self._connection = _Connection(url.hostname or "", url.port or default_port, timeout_s)
         except (HTTPException, ValueError):
             raise ConnectionError("it is not HOST:PORT") from None
         self._connection.default_port = default_port  # The Host header leaves it out.

@@ -597,14 +597,15 @@ class AppCore:
     def _queries(self) -> QueryService:
         if self._query_service is not None:
             return self._query_service
-        if find_connection(self) is None:
+        if (connection := find_connection(self)) is None:
             raise ConfigError(
                 f"{self.name} does not run in this process",
                 hint="tables can be queried inside a worker, in app.connect(), app.running() and"
                 " app.test(), and after app.start(). After app.run_once(), use table.rows() or"
                 " table.to_pandas()",
             )
-        return self._connection().queries
+        connection.check_open()
+        return connection.queries
 
     def _declared(self, source: str | Topic[Any, Any], key: Any, value: Any) -> Topic[Any, Any]:
         """The topic of a table; declare it if necessary."""

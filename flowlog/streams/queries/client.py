@@ -29,8 +29,8 @@ class QueryClient:
         self.owners = Owners(admin_of(cluster), topology.app, topology)
         self.access = cluster.settings.http
         self._cluster = cluster
-        self._counts: dict[int, Mapping[str, int]] = {}
-        """By the number of the app's placement."""
+        self._counts: dict[int, Mapping[int, int]] = {}
+        """By the number of the app's placement, how many tasks each sub-topology has."""
 
     @property
     def global_rows(self) -> GlobalTables:
@@ -53,8 +53,10 @@ class QueryClient:
 
     def partition_count(self, sub_topology: SubTopology) -> int:
         if (number := self.owners.placement_number) not in self._counts:
-            self._counts[number] = self._fetch_counts()
-        return sub_topology.task_count(self._counts[number])
+            counts = self._fetch_counts()
+            parts = self.topology.sub_topologies
+            self._counts[number] = {part.number: part.task_count(counts) for part in parts}
+        return self._counts[number][sub_topology.number]
 
     def topic_id(self, topic: str) -> str:
         return self._topic_ids.get(topic, "")

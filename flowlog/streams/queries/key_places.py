@@ -40,6 +40,8 @@ class KeyPlaces:
 
     def find(self, key: bytes) -> list[int]:
         """The likeliest partition first; all of them until it is known how keys are placed."""
+        if self._is_known and len(self._partitioners) == 1:
+            return [self._partitioners[0](key, self.partition_count)]
         likely = [place(key, self.partition_count) for place in self._partitioners]
         others = () if self._is_known and likely else range(self.partition_count)
         return list(dict.fromkeys([*likely, *others]))

@@ -30,6 +30,8 @@ PAGE_ROWS: Final = 1000
 PAGE_BYTES: Final = 256 << 10
 SCANNED_MAX: Final = 50_000
 """The most entries scanned per page, so that no query occupies a worker for long."""
+KEYS_AT_A_TIME: Final = 64
+"""Rows may be large, so a page does not read all its keys before it finds that it is full."""
 
 
 class Query(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -152,6 +154,8 @@ def window_of(node: StoreNode) -> WindowKind | None:
 
 def read_page(store: Store, node: StoreNode, query: Query) -> Page:
     """The next rows of a store. The query has no index."""
+    if query.keys is not None and window_of(node) is None:
+        return _page_of(_rows_of_keys(store, node, query.keys), store, node, query)
     if node.panes is None:
         return _page_of(scan_rows(store, node, query), store, node, query)
     with closing(store.snapshot()) as snapshot:
@@ -207,9 +211,6 @@ def scan_rows(
         ):
             yield at, None if found is None else _window_row(node, at, found)
         return
-    if query.keys is not None:
-        yield from _rows_of_keys(store, node, query.keys)
-        return
     head = node.stored_key(b"")
     end = prefix_end(head) if query.to_key is None else node.stored_key(query.to_key)
     begin = max(query.begin, node.stored_key(query.from_key))
@@ -219,15 +220,18 @@ def scan_rows(
 
 
 def _rows_of_keys(
-    store: StoreReader, node: StoreNode, keys: list[bytes]
+    store: Store, node: StoreNode, keys: list[bytes]
 ) -> Iterator[tuple[bytes, Row | None]]:
-    for key in keys:
-        at = node.stored_key(key)
-        if (stored := store.get(at)) is None:
-            yield at, None
-        else:
-            timestamp_ms, value = node.stored_value(stored)
-            yield at, Row(at, key, value, timestamp_ms)
+    """Like `scan_rows`. Of RocksDB's reads, only `get_many` lets other threads run meanwhile."""
+    for start in range(0, len(keys), KEYS_AT_A_TIME):
+        wanted = keys[start : start + KEYS_AT_A_TIME]
+        store_keys = [node.stored_key(key) for key in wanted]
+        for key, at, stored in zip(wanted, store_keys, store.get_many(store_keys), strict=True):
+            if stored is None:
+                yield at, None
+            else:
+                timestamp_ms, value = node.stored_value(stored)
+                yield at, Row(at, key, value, timestamp_ms)
 
 
 def _find_indexed_rows(

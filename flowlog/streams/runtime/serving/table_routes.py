@@ -6,8 +6,6 @@ from collections.abc import Callable, Mapping
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
-import anyio
-import anyio.to_thread
 import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
@@ -52,6 +50,7 @@ from .http_requests import (
 from .index_answers import index_query_of_texts, ranking_events, ranking_reader
 from .json_answers import json_answer, refusing
 from .lookup_answers import lookup_entries
+from .query_threads import QueryThreads
 from .row_answers import caveats, entries_answer, row_entry, row_fields, take_rows
 from .served_worker import ServedWorker
 
@@ -63,20 +62,6 @@ WORKERS: Final = 8
 """Limits on concurrent queries from users and workers. User queries may wait for other workers."""
 
 
-class _Threads:
-    """A thread pool for one kind of query, so that one kind cannot starve another."""
-
-    def __init__(self, count: int) -> None:
-        self._count = count
-        self._limiter: anyio.CapacityLimiter | None = None
-
-    async def run(self, handle: Callable[[], Response]) -> Response:
-        """Run the handler once a thread is free."""
-        if self._limiter is None:
-            self._limiter = anyio.CapacityLimiter(self._count)
-        return await anyio.to_thread.run_sync(handle, limiter=self._limiter)
-
-
 class TableRoutes:
     def __init__(
         self, worker: ServedWorker, tables: RoutedTables, events: ChangeEvents | None
@@ -84,8 +69,8 @@ class TableRoutes:
         self._events = events
         self._worker = worker
         self._tables = tables
-        self._client_threads = _Threads(CLIENT_THREADS)
-        self._workers = _Threads(WORKERS)
+        self._client_threads = QueryThreads(CLIENT_THREADS)
+        self._workers = QueryThreads(WORKERS)
         self._history_of = cache(partial(HistoryAnswers, worker, tables))
 
     def table_rule(self, given: Mapping[str, Any]) -> NeededRight:
