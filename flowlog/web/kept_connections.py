@@ -7,7 +7,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Hashable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from flowlog.base.http_client import HttpClient
@@ -64,7 +64,9 @@ class KeptConnections:
     def _keep(self, server: Hashable, client: HttpClient) -> None:
         with self._lock:
             self._idle.setdefault(server, {})[client] = time.monotonic()
-            if not self._is_sweeping:
+            if self._is_sweeping:
+                return
+            with suppress(RuntimeError):  # Python starts no thread while it exits.
                 threading.Thread(target=self._sweep, name="flowlog-idle-http", daemon=True).start()
                 self._is_sweeping = True
 

@@ -224,6 +224,7 @@ class DeclaredApp(TableMethods, JoinMethods):
         `wait`. The default of ten seconds does not count against the timeout.
         It first waits until each `fl.io.files` source has read the files that this process sees,
         and until the tables have written the rows that a resync has asked for.
+        Input that keeps coming does not hold it up, so call it to read your own `send` or `execute`.
 
         Args:
             sinks: also wait until the sinks have written it, which may take a batch's time.

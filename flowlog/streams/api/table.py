@@ -280,7 +280,7 @@ class Table(_TableBase[K, V], Indexable[K, V, V], KeyedRows[K, K, V]):
     ) -> Answer[V | None]:
         """Like `get`, but also report where the value comes from and how stale it is."""
         reader = self._reader()
-        page = await reader.look_up(key, read_options(wait, stale_ok))
+        page = await reader.look_up(key, stale_ok=stale_ok, wait=wait)
         value = reader.value(page.rows[0]) if page.rows else None
         return Answer(value, page.partition, page.position, page.lag)
 

@@ -1,7 +1,8 @@
 """`app.caught_up`: waits until the app's commits have passed the ends of its topics.
 
 It works in rounds. Once the input is committed, its results are in the repartition topics and in the
-app's own inputs, so their ends are the next round's. A loop ends when a round finds nothing new.
+app's own inputs, so their ends are the next round's. A loop ends when a round finds nothing new,
+or only the results of later input; see `loops`.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ from flowlog.streams.transports.direct.transport import admin_of
 
 from .following import Cursor, Offsets
 from .kafka import KafkaConnection
+from .loops import LoopWatch
 from .settling import Settling, timed_topics
 
 log: Final = logging.getLogger("flowlog.streams.connection")
@@ -77,7 +79,7 @@ class CatchUp:
         closes_windows: bool = True,
         follows_loops: bool = True,
     ) -> None:
-        """`follows_loops`: until they find nothing new, which steady input may prevent."""
+        """`follows_loops`: until the earlier input has left them, which it may never do."""
         self._follows_loops = follows_loops
         self.cancelled = threading.Event()
         self.waits_for = "the cluster to respond"
@@ -143,6 +145,9 @@ class CatchUp:
         topics, passed = set(writes), Offsets()
         commands = {one.commands for one in self._topology.aggregate_topics()}
         rounds_left = inf if self._follows_loops else len(writes)
+        loops = LoopWatch(
+            self._connection, self._view, self._topology, writes, self.cancelled.is_set
+        )
         while topics and rounds_left and not self.cancelled.is_set():
             rounds_left -= 1
             grown = self._pass_ends(topics, passed)
@@ -158,6 +163,8 @@ class CatchUp:
             topics = {written for topic in grown for written in writes[topic]}
             if self._closes_windows and (others := timed - topics):
                 topics |= {part.topic for part in self._new_ends(others, passed)}
+            if topics and self._follows_loops and loops.has_only_later_input(passed):
+                break
         self._until(self._backfill)  # The tasks behind a repartition topic end theirs later.
         if any(node.failing_steps for _, node in self._topology.stores()):
             self._until(partial(self._unreported, self._view.positions(self._topology.app)))

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar
 
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.operators.event_sourcing.command_records import is_replayed
+from flowlog.streams.operators.event_sourcing.command_records import ORIGIN, is_replayed, origin_in
 from flowlog.streams.operators.steps.state_maps import StateMaps
 from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.records import (
@@ -177,6 +177,7 @@ class Ctx:
         if not is_replayed(self._message):
             due_ms = self._message.due_ms if isinstance(self._message, TimerCause) else 0
             at_ms = max(self.timestamp, due_ms)  # A wall-clock timer is ahead of stream time.
+            headers = [*headers, (ORIGIN, b"%d" % (origin_in(self.headers) or at_ms))]
             self.send(topic, command, key=key, timestamp=at_ms, headers=headers)
             if self._ids is not None:
                 self._ids.note_command(self._message)

@@ -159,7 +159,7 @@ class Reader(Generic[K, V]):
         since_ms, until_ms = time_span(since, until, self.queries.now_ms())
         return replace(query, since_ms=since_ms, until_ms=until_ms)
 
-    async def look_up(self, key: K, options: ReadOptions) -> Page:
+    async def look_up(self, key: K, *, stale_ok: bool, wait: Duration) -> Page:
         """The page with the key's row, or with none, in a table without windows."""
         table = self.node.name
         encoded = encode_key(self.node, key)
@@ -167,6 +167,7 @@ class Reader(Generic[K, V]):
             return page_of_key(self.queries.find_at_once(key_query(table, encoded)))
         from flowlog.base.awaiting import result_of  # Declaring an app must not load asyncio.
 
+        options = read_options(wait, stale_ok)
         started_s = time.monotonic()
         if page := await result_of(self.queries.ask_owner(table, encoded, options)):
             return page

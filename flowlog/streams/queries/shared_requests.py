@@ -83,9 +83,12 @@ class SharedRequests:
         if route is None:
             lookup.answer.set_result(None)
             return
-        with self._lock:
-            queue = self._queues.get(route) or self._open_queue(route)
-            queue.put(lookup)
+        try:
+            with self._lock:
+                queue = self._queues.get(route) or self._open_queue(route)
+                queue.put(lookup)
+        except RuntimeError:  # Python starts no thread while it exits.
+            lookup.answer.set_result(None)
 
     def _open_queue(self, route: Route) -> SimpleQueue[_Lookup]:
         queue: SimpleQueue[_Lookup] = SimpleQueue()

@@ -184,6 +184,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     is_idle: its input is silent, so downstream tasks do not wait for it.
     silent: those of its inputs that are silent, unless it is idle.
     reads_joint_marks: the task has repartition topics, and its worker understands a joint mark.
+    passes_origins: the task has an aggregate, and its worker writes `command_records.ORIGIN`.
     walks: those that are not complete.
     due: the steps that owe results, and those that wait for them.
     unreported: its failed rows that wait for their report are of this commit or later; 0 if it has none.
@@ -233,6 +234,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
     is_idle: bool = msgspec.field(default=False, name="z")
     silent: tuple[str, ...] = msgspec.field(default=(), name="sl")
     reads_joint_marks: bool = msgspec.field(default=False, name="jm")
+    passes_origins: bool = msgspec.field(default=False, name="po")
     resync: ResyncProgress = msgspec.field(default=NO_RESYNC, name="rs")
     walks: tuple[RowWalk, ...] = msgspec.field(default=(), name="rw")
     due: tuple[DueResults, ...] = msgspec.field(default=(), name="du")

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from flowlog.base.logs import shortened
-from flowlog.streams.operators.event_sourcing.command_records import COMMAND_OFFSET
+from flowlog.streams.operators.event_sourcing.command_records import COMMAND_OFFSET, ORIGIN
 from flowlog.streams.queries.query import Query
 from flowlog.streams.records import Windowed
 from flowlog.streams.serdes.serde import STR, Serde
@@ -156,9 +156,10 @@ def results_of(simulation: WorkerSimulation, topology: Topology) -> Results:
 def _value_of(message: Message, serde: Serde[Any]) -> Value:
     """A dead letter's time, offset and stack trace say when it failed; only its step counts.
 
-    A command's offset depends on the transaction markers before it.
+    A command's offset depends on the transaction markers before it, and its origin on the clock.
     """
-    headers = tuple(one for one in message.headers() or () if one[0] != COMMAND_OFFSET)
+    varying = COMMAND_OFFSET, ORIGIN
+    headers = tuple(header for header in message.headers() or () if header[0] not in varying)
     kept = tuple(one for one in headers if one[0] == _FAILED_STEP or not one[0].startswith(PREFIX))
     return Value(message.value(), serde, message.timestamp()[1] if kept == headers else None, kept)
 

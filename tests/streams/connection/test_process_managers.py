@@ -210,3 +210,72 @@ def test_a_step_cannot_wait_for_an_outcome(app, seats, flowlog_broker, tmp_path)
 
     with pytest.raises(ProcessingError, match=r"a step cannot call seats\.execute"):
         asyncio.run(asyncio.wait_for(program(), 60))
+
+
+@dataclass
+class Pass:
+    chain: str
+    left: int
+
+
+@dataclass
+class Passed:
+    chain: str
+    left: int
+
+
+def declare_relay(app):
+    """Each command leads to `left` more. Returns the aggregate, and the count of each chain's events."""
+    relay = app.aggregate("relay", state=int)
+
+    @relay.command
+    def decide(count: int, command: Pass) -> Passed:
+        return Passed(command.chain, command.left)
+
+    @relay.event
+    def apply(count: int, event: Passed) -> int:
+        return count + 1
+
+    @app.stream(relay.events)
+    def pass_on(event: Passed, ctx: fl.Ctx) -> None:
+        if event.left:
+            ctx.execute(relay, f"runner-{event.left}", Pass(event.chain, event.left - 1))
+
+    @app.table(relay.events, by=lambda event: event.chain, key=str)
+    def lengths(length: int, event: Passed) -> int:
+        return length + 1
+
+    return relay, lengths
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("traffic", ["execute", "commands", "input"])
+def test_a_caller_reads_its_own_write_under_steady_traffic(app, flowlog_broker, tmp_path, traffic):
+    relay, lengths = declare_relay(app)
+    starts = app.topic(f"{app.name}-starts", value=Pass)
+
+    @app.stream(starts)
+    def start(command: Pass, ctx: fl.Ctx) -> None:
+        ctx.execute(relay, "first", command)
+
+    write = {
+        "execute": lambda command: relay.execute("first", command),
+        "commands": lambda command: relay.commands.send(command, key="first"),
+        "input": starts.send,
+    }[traffic]
+
+    async def keep_writing():
+        while True:
+            await write(Pass("others", 5))
+            await asyncio.sleep(0.02)  # The rate of the traffic.
+
+    async def program():
+        async with app.running(flowlog_broker.bootstrap, state_dir=str(tmp_path), http=None):
+            await relay.execute("first", Pass("ready", 0), timeout="2m")
+            others = asyncio.create_task(keep_writing())
+            await write(Pass("own", 150))
+            await app.caught_up(timeout="2m")
+            assert await lengths.get("own") == 151
+            assert others.cancel()
+
+    asyncio.run(program())

@@ -4,8 +4,8 @@ All have the aggregate's key. Numbers in headers are decimal text.
 
 | topic | value | headers |
 |---|---|---|
-| commands | tagged JSON | optional: `ID`, `EXPECTED_VERSION`, `REPLY` |
-| events | tagged JSON | `VERSION`, `COMMAND_OFFSET`, and `ID` if the command had one |
+| commands | tagged JSON | optional: `ID`, `EXPECTED_VERSION`, `REPLY`, `ORIGIN` |
+| events | tagged JSON | `VERSION`, `COMMAND_OFFSET`, and the command's `ID` and `ORIGIN` |
 | outcomes | `Verdict` as JSON | `COMMAND_OFFSET`, the command's `ID` and `REPLY`, each `EVENT`, `STATE` |
 
 A command in another partition than its key's is copied there, with `COPY_OF`. The events and the
@@ -15,6 +15,7 @@ repartitioning moved its key; their `COMMAND_OFFSET` is -1.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
@@ -25,6 +26,9 @@ ID: Final = "flowlog.command-id"
 EXPECTED_VERSION: Final = "flowlog.expected-version"
 REPLY: Final = "flowlog.reply"
 """Any token. Its presence says that a caller waits for the outcome that carries the same."""
+ORIGIN: Final = "flowlog.origin"
+"""On a step's command, the time of the input that began its chain of commands and events."""
+ORIGIN_DIGITS_MAX: Final = 19
 VERSION: Final = "flowlog.version"
 COMMAND_OFFSET: Final = "flowlog.command-offset"
 COPY_OF: Final = "flowlog.copy-of"
@@ -78,6 +82,14 @@ def command_headers(
             raise ValueError(f"expected_version={expected_version!r}: 0 for a new key, or more")
         headers.append((EXPECTED_VERSION, b"%d" % expected_version))
     return tuple(headers)
+
+
+def origin_in(headers: Iterable[tuple[str, bytes | None]]) -> int | None:
+    """The time in the `ORIGIN` header; None if there is none, or it is no time."""
+    for name, value in headers:
+        if name == ORIGIN and value and value.isdigit() and len(value) <= ORIGIN_DIGITS_MAX:
+            return int(value)
+    return None
 
 
 def is_event(message: Any) -> bool:

@@ -273,8 +273,11 @@ class Decider(KeyedStates):
         origin += [(records.ID, command_id)] if command_id else []
         origin += [(records.SENT_TO, copy_of)] if copy_of else []
         origin += [(sealed.ERA, b"%d" % self._keyring.era_of(key))] if self._keyring else []
+        origin_ms = records.origin_in(headers.items())
         for at, event in enumerate(events):
             tags = [(records.VERSION, b"%d" % (before.version + 1 + at)), *origin]
+            if origin_ms is not None:
+                tags.append((records.ORIGIN, b"%d" % origin_ms))
             stored = self._sealed(key, before.version + 1 + at, outcome.events[at], message)
             send(topics.events, key, stored, time_ms, tags, message)
             yield event, EventMessage(message, outcome.events[at], tags)

@@ -297,6 +297,7 @@ class Task:
             producer=producer,
             member=member,
             reads_joint_marks=self._has_repartitions,
+            passes_origins=any(node.events for node in self.sub_topology.stores),
             **self.progress.position_fields(),
             **self.shares.position_fields(),
         )

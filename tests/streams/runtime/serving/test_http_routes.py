@@ -13,7 +13,7 @@ import pytest
 import flowlog as fl
 from flowlog.cli.main import main
 from flowlog.client.resolving import resolve_settings
-from flowlog.streams.runtime.serving import http_requests, table_routes
+from flowlog.streams.runtime.serving import http_requests, lookup_answers, table_routes
 from flowlog.streams.runtime.serving.http_server import HttpServer
 from flowlog.web.guard import URL_BYTES_MAX
 from flowlog.web.server import ALLOW_HOSTS
@@ -114,6 +114,40 @@ def test_a_forwarded_query_has_limits(http, monkeypatch):
     for module in http_requests, table_routes:
         monkeypatch.setattr(module, "BODY_BYTES_MAX", 10)
     assert request(http, "/v1/partitions", body=b"x" * 11)[1].endswith("longer than 10 bytes")
+
+
+def lookups(address, name, keys):
+    status, text = request(address, f"/v1/lookups/{name}", body=json.dumps({"keys": keys}))
+    return status, json.loads(text)
+
+
+def test_a_lookup_has_an_entry_for_each_key(http):
+    _, answer = lookups(http, "last", ["b,c", "nobody", "a", "b,c"])
+    assert [entry and entry["key"] for entry in answer["entries"]] == ["b,c", None, "a", "b,c"]
+    assert answer["entries"][2]["value"] == [1, 205]
+
+
+def test_a_key_of_the_wrong_type_fails_only_its_own_entry(http):
+    status, answer = lookups(http, "seats", ["aisle", "[1,2]"])
+    wrong, missing = answer["entries"]
+    assert (status, missing) == (200, None)
+    assert "not a valid key" in wrong["error"]
+
+
+@pytest.mark.parametrize(
+    ("name", "keys", "message"),
+    [
+        ("n", ["a"], "has windows"),
+        ("last", "a", "cannot be read"),
+        ("last", ["x"] * 1001, "more than 1000 keys"),
+        ("last", ["a"] * 20, "more than 100 bytes"),
+    ],
+)
+def test_a_lookup_that_cannot_be_answered_gets_a_clear_400(http, monkeypatch, name, keys, message):
+    monkeypatch.setattr(lookup_answers, "ANSWER_BYTES", 100)
+    status, answer = lookups(http, name, keys)
+    assert status == 400
+    assert message in answer["error"]
 
 
 def test_any_limit_is_accepted_and_next_leads_to_the_rest(http, monkeypatch):
