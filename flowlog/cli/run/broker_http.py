@@ -34,8 +34,8 @@ from flowlog.base.logs import configure_logging
 from flowlog.base.ports import is_loopback
 from flowlog.broker.durations import BOUNDS_S
 from flowlog.broker.metrics import catalogue, channel
+from flowlog.client.access.logins import ClusterLogins
 from flowlog.client.cluster import Cluster
-from flowlog.client.logins import ClusterLogins
 from flowlog.client.resolving import resolve_settings
 from flowlog.client.settings import ClientSettings
 from flowlog.config.file import FILE_NAME, PROFILE_VARIABLE
@@ -130,7 +130,10 @@ class BrokerRoutes(Collector):
         return app
 
     def status(self) -> channel.Status:
-        """Raises OSError if a broker that has started does not answer."""
+        """Ask the broker for its status.
+
+        Raises OSError if a broker that has started does not answer.
+        """
         timeout_s = STATUS_WAIT_S if self.bootstrap else STARTING_WAIT_S
         try:
             status = channel.ask(self._broker, channel.STATUS, channel.Status, timeout_s=timeout_s)
@@ -142,7 +145,7 @@ class BrokerRoutes(Collector):
         return status
 
     def collect(self) -> Iterator[Metric]:
-        """Raises OSError if the broker does not answer."""
+        """Ask the broker for its metrics. Raises OSError if the broker does not answer."""
         snapshot = channel.ask(
             self._broker, channel.METRICS, catalogue.Snapshot, timeout_s=METRICS_WAIT_S
         )

@@ -95,8 +95,11 @@ def command(
     has_cluster = uses_cluster(chosen.given_bootstrap(), data_dir, chosen.config())
     chosen.data_dir, chosen.has_own_broker = data_dir or "", not has_cluster  # For the hints.
     set_data_option(chosen.data_option())
-    again = ["flowlog", "run", app, *(("--data", data_dir) if data_dir else ())]
-    again += ("-b", chosen.bootstrap) if has_cluster and chosen.bootstrap else ()
+    again = ["flowlog", "run", app]
+    if data_dir:
+        again += ["--data", data_dir]
+    if has_cluster and chosen.bootstrap:
+        again += ["-b", chosen.bootstrap]
     with closing(ReadFiles()) as files:
         with files.importing() if data_dir else nullcontext():
             loaded = load_app(app)
@@ -126,13 +129,15 @@ def _print(chosen: options.Options, summary: RunSummary, *, has_windows: bool) -
             shown = preview(table, is_whole=summary.has_closed_windows)
             document.setdefault("tables", {})[table.node.name] = shown
             sections.append(preview_section(chosen, table, shown))
-        lines = [f"Lost: {one}." for one in summary.losses]
+        lines = [f"Lost: {loss}." for loss in summary.losses]
         if summary.recomputed:
             lines.append(f"Recomputed the results, because {summary.recomputed}.")
-        lines += [f"Replaced the rows of an earlier run in {one}." for one in summary.replaced]
         lines += [
-            f"The records of stream {one} are not kept: give it a sink, or run without --data and a cluster."
-            for one in summary.tables.unkept
+            f"Replaced the rows of an earlier run in {target}." for target in summary.replaced
+        ]
+        lines += [
+            f"The records of stream {stream} are not kept: give it a sink, or run without --data and a cluster."
+            for stream in summary.tables.unkept
         ]
         if not summary.is_complete:
             lines.append("The results lack some of the input; the warnings above say why.")

@@ -16,9 +16,9 @@ from math import inf
 from typing import Any, Final
 
 from flowlog.client.cluster import Cluster, check_bootstrap
-from flowlog.client.consuming import ConsumerLog
 from flowlog.client.errors import NOT_ALLOWED, client_error, code_of, reading_error
 from flowlog.client.fallback.watched_consumer import WatchedConsumer
+from flowlog.client.reading.consuming import ConsumerLog
 from flowlog.client.settings import new_client
 from flowlog.streams.errors import StateError
 from flowlog.streams.ports import (
@@ -29,11 +29,12 @@ from flowlog.streams.ports import (
     Polled,
     TopicPart,
 )
+from flowlog.streams.transports.shared.group_input import POLL_INTERVAL_MS, ClusterInput
+from flowlog.streams.transports.shared.group_protocol import GroupProtocol, protocol_lost
+from flowlog.streams.transports.shared.producer_rules import SILENT_BROKER_MS
 
-from .group_input import POLL_INTERVAL_MS, ClusterInput
-from .group_protocol import GroupProtocol, protocol_lost
 from .leader_watch import LeaderWatch
-from .sender import SILENT_BROKER_MS, end_transaction_of
+from .sender import end_transaction_of
 
 log: Final = logging.getLogger("flowlog.streams.group")
 
@@ -111,7 +112,7 @@ class GroupReader(ClusterInput):
         return self._split(messages)
 
     def gather(self, wait_s: float, *, limit: int) -> Polled:
-        """The client fetches in the background meanwhile."""
+        """Wait, and then poll. The client fetches in the background meanwhile."""
         self._stop.wait(wait_s)
         return self.poll(0.0, limit=limit)
 
@@ -201,15 +202,18 @@ class GroupReader(ClusterInput):
             return []
         action = "read the committed offsets"
         try:
-            found = self.consumer.committed(
+            entries = self.consumer.committed(
                 _topic_partitions(parts), timeout=self._committed_timeout_s
             )
         except KafkaException as error:
             raise client_error(error.args[0], action) from None
-        for part in found:
+        for part in entries:
             if part.error is not None:
                 raise client_error(part.error, action)
-        return [Committed(one.topic, one.partition, one.offset, one.metadata) for one in found]
+        return [
+            Committed(entry.topic, entry.partition, entry.offset, entry.metadata)
+            for entry in entries
+        ]
 
     def close(self) -> None:
         """Leave the group.
@@ -278,7 +282,7 @@ class GroupReader(ClusterInput):
 
     @contextmanager
     def _in_callback(self) -> Iterator[None]:
-        """An exception must not get into librdkafka's callback; `poll` raises it afterwards."""
+        """Keep an exception out of librdkafka's callback, for `poll` to raise afterwards."""
         self._is_in_callback = True
         try:
             with self.consumer.in_callback():
