@@ -130,8 +130,9 @@ class GuardedShop:
         return {"args": command, "cwd": self.folder, "env": os.environ | self.variables | variables}
 
     def _start(self, *arguments, **variables):
+        options = self._command(arguments, variables)
         with (self.folder / "log").open("a") as log:
-            process = Process(**self._command(arguments, variables), stdout=log, stderr=log)
+            process = Process(options.pop("args"), **options, stdout=log, stderr=log)
         self._processes.append(process)
         self._stack.callback(process.wait)
         self._stack.callback(process.kill)

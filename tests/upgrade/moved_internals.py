@@ -14,6 +14,7 @@ MODULES = r"flowlog\.streams\.(?:control|runtime|topology|serdes|operators|state
 MOVED = {
     **{name: f"base.{name}" for name in ("clock", "logs", "ports")},
     "io.columns": "io.writing.columns",
+    "streams.connection.waiting": "base.awaiting",
     "streams.reading": "streams.queries.reading",
     "streams.runtime.tasks.stored_rows": "streams.runtime.jobs.scans",
     "streams.operators.state_maps": "streams.operators.steps.state_maps",
