@@ -105,3 +105,25 @@ def test_a_step_that_is_asked_to_pause_sends_no_further_requests(flowlog_broker,
     asyncio.run(send_all())
     assert len(read_committed(flowlog_broker.bootstrap, f"{name}-out")) == 60
     assert 60 < len(requests_s) <= 64
+
+
+def test_caught_up_waits_for_the_records_that_a_commit_has_passed(flowlog_broker, tmp_path):
+    app = fl.App(f"app-{uuid4().hex[:8]}", partitions=1)
+    numbers = app.topic(app.name, key=str, value=int)
+
+    @app.stream(numbers)
+    async def total(number: int, state: fl.State[int]) -> int:
+        await asyncio.sleep(0.4)
+        state.value = (state.value or 0) + number
+        return state.value
+
+    totals = total.to_table(name="totals")
+
+    async def send_and_read():
+        async with app.running(flowlog_broker.bootstrap, state_dir=tmp_path):
+            for number in 1, 2, 3:
+                await numbers.send(number, key="a")
+            await app.caught_up()
+            return await totals.get("a")
+
+    assert asyncio.run(send_and_read()) == 6

@@ -43,9 +43,9 @@ class Settling:
         timed = timed_topics(topology).intersection(topics)
         found = admin.positions(topology.app) if timed else {}
         self.goals_ms = {
-            part: one.seen_ms
+            part: max(one.seen_ms, one.stream_time_ms)
             for part, one in found.items()
-            if part[0] in timed and one.seen_ms > one.stream_time_ms
+            if part[0] in timed and max(one.seen_ms, one.stream_time_ms) > one.settled_ms
         }
         """For the tasks whose time is behind some of their input, the time of that input."""
 
@@ -53,8 +53,10 @@ class Settling:
         """What a task still waits for. A partition that has new records may never fall silent."""
         positions = self._admin.positions(self._topology.app)
         for part, goal_ms in self.goals_ms.items():
-            if (task := positions.get(part)) is None or task.stream_time_ms >= goal_ms:
+            if (task := positions.get(part)) is None or task.settled_ms >= goal_ms:
                 continue
+            if task.stream_time_ms >= goal_ms:
+                return f"the calls of {min(task.calls)}"
             has_new_records = False
             for (topic, number), one in self._inputs_of(part, positions):
                 if one.offset > self._passed.get((topic, number), 0):

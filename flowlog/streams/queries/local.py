@@ -327,8 +327,12 @@ class Read(Protocol):
 
 
 def position_of(task: QueriedTask) -> dict[str, int]:
-    """The committed input of a task, as `{"clicks-3": 9120}`."""
-    return {f"{topic}-{task.partition}": at for topic, at in task.committed_offsets.items()}
+    """By partition, the committed offset below which all input shows in the task's tables."""
+    offsets, position = task.committed_offsets, task.committed_position
+    return {
+        f"{topic}-{task.partition}": position.settled_offset(topic, offset)
+        for topic, offset in offsets.items()
+    }
 
 
 def position_of_store(store: Store, partition: int) -> dict[str, int]:

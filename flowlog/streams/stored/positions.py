@@ -278,6 +278,12 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
         """The `calls` that belong to the task which reads these topics now."""
         return {step: calls for step, calls in self.calls.items() if calls.topic in topics}
 
+    @property
+    def settled_ms(self) -> int:
+        """The stream time that all its steps have, also those behind a call."""
+        held_ms = (calls.time_ms for calls in self.calls.values() if calls.has_records)
+        return min([self.stream_time_ms, *held_ms])
+
     def settled_offset(self, topic: str, committed_offset: int) -> int:
         """The offset below which no record of a topic waits for a call."""
         return min(committed_offset, self.settled.get(topic, committed_offset))

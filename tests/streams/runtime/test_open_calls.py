@@ -9,6 +9,7 @@ from flowlog.client.offsets import Partition
 from flowlog.streams.control.planning.change_plan import problems
 from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.losses import noted_losses
+from flowlog.streams.progress.marks import BUSY, IDLE
 from flowlog.streams.runtime.steps import call_queue
 
 from .test_async_steps import IN, OTHER, SHAPES, Bench, after_state, after_table, direct
@@ -213,3 +214,33 @@ def test_an_independent_batch_takes_records_of_all_partitions(monkeypatch, is_in
     bench.send(3, 4, part=OTHER)
     bench.run(2)
     assert bench.called == sizes
+
+
+def test_a_task_is_not_idle_for_its_readers_while_a_record_waits(monkeypatch):
+    def build(bench, app, source):
+        results = app.stream(source, independent=True)(bench.call)
+        results.by(str, name="texts", key=str).count(name="counts", window=fl.tumbling("1s"))
+
+    bench = Bench(monkeypatch, build, parts=(IN,))
+    bench.send(20)
+    bench.run(19)
+    assert bench.marks()[-1] == BUSY
+    bench.run(3)
+    assert bench.marks()[-1] == IDLE
+
+
+def test_a_join_behind_a_call_sees_its_table_as_of_the_record(monkeypatch):
+    def build(bench, app, source):
+        rates = app.table("rates", key=str, value=int)
+
+        @app.join(app.stream(source, independent=True)(bench.call), rates, to=bench.out)
+        def priced(seconds: int, rate: int) -> int:
+            return rate
+
+    bench = Bench(monkeypatch, build, parts=(IN, ("rates", 0)))
+    bench.write(("rates", 0), row=(b"k5", b"100", 1, None, None))
+    bench.send(5)
+    bench.run(2)
+    bench.write(("rates", 0), row=(b"k5", b"200", 9, None, None))
+    bench.run(6)
+    assert bench.results() == [100]

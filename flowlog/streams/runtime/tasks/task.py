@@ -310,8 +310,8 @@ class Task:
     def written(self, position: TaskPosition, now_s: float = 0.0) -> None:
         """The commit with this position is durable: write the stores."""
         self.pipeline.written(self._inputs_read(), self._stamp.number)
+        self.committed_position = position  # First, because queries read the offsets first.
         self.committed_offsets = dict(self.next_offsets)
-        self.committed_position = position
         self.shares.written()
         self._stamp.number += 1
         self._is_dirty = False
