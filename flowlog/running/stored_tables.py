@@ -43,6 +43,7 @@ from flowlog.streams.state.rocks_folders import StoreFolders
 from flowlog.streams.state.store import Store, StorePosition, prefix_end
 from flowlog.streams.stored.changelog import INPUTS_KEY
 from flowlog.streams.stored.commit_link import link_in
+from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.graph.indexes import IndexPart, TableIndex
 from flowlog.streams.topology.graph.names import changelog_topic
 from flowlog.streams.topology.graph.nodes import StoreNode
@@ -204,6 +205,10 @@ class _StoredTask:
     def stores(self) -> dict[str, Store]:
         name = self.sub_topology.stores[0].name
         return {name: self.app.stores_of(name)[self.partition]}
+
+    @property
+    def committed_position(self) -> TaskPosition:
+        return TaskPosition()
 
     @property
     def committed_offsets(self) -> dict[str, int]:
