@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import flowlog as fl
 from flowlog.cli.processes.several_brokers import (
     check_folders,
     plan_brokers,
@@ -114,3 +115,12 @@ def test_dev_runs_three_brokers_and_starts_one_again_that_was_killed(tmp_path: P
     finally:
         dev.process.send_signal(signal.SIGTERM)
         assert dev.process.wait(60) == 0
+
+
+def test_a_broker_in_a_data_folder_names_the_folder_that_has_its_topics(tmp_path, capsys):
+    with fl.Broker(data_dir=tmp_path / "broker"):
+        pass
+    warn_if_started_alone({"log.dirs": str(tmp_path)})
+    advised = capsys.readouterr().err.split("--data-dir ")[1].strip()
+    warn_if_started_alone({"log.dirs": advised})
+    assert (advised, capsys.readouterr().err) == (str(tmp_path / "broker"), "")

@@ -34,7 +34,7 @@ def test_commits_of_both_released_formats_are_read():
     ],
 )
 def test_a_later_format_is_refused(read, data):
-    with pytest.raises(NewerFormatError, match=r"has format [37]"):
+    with pytest.raises(NewerFormatError, match=r"has format [38]"):
         read(data)
 
 

@@ -125,7 +125,13 @@ def check_folders(count: int, settings: Mapping[str, str]) -> None:
 
 
 def warn_if_started_alone(settings: Mapping[str, str]) -> None:
-    """Warn if a broker of a --processes cluster is started alone."""
+    """Warn if a broker of a --processes cluster is started alone, or one beside that of `flowlog dev`."""
+    inner = f"{settings.get('log.dirs') or DEFAULT_DIR}/broker"
+    if "," not in inner and _cluster_id({"log.dirs": inner}, 0):
+        say(
+            f"warning: the topics of flowlog dev or flowlog run in {inner} are not served. To go on"
+            f" with them, start it with --data-dir {inner}"
+        )
     own = None if any(settings.get(name) for name in QUORUM) else _cluster_id(settings, 0)
     count = 1
     while own is not None and _cluster_id(settings, count) == own:

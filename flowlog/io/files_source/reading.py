@@ -505,9 +505,10 @@ class FolderReader:
         else:
             raise ConnectorError(
                 f"{file.name} has changed within the {known.rows:,} rows that were read",
-                hint="restore it, or move it away, and put corrected rows into a new file. If it is a"
-                ' new delivery under an old name, pass on_change="read_again". Without on_change and'
-                " --keep-state, flowlog dev and flowlog run --data recompute the results instead",
+                hint="restore it, or move it away. The rows that were read still count, so a new file"
+                " must have only the differences. If it is a new delivery under an old name, pass"
+                ' on_change="read_again". Without on_change and --keep-state, flowlog dev and flowlog'
+                " run --data recompute the results instead",
             )
 
     def _is_deferred(

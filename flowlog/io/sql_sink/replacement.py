@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection
+from typing import Final
 
 import sqlalchemy as sa
 
+from flowlog.base.text_values import plural
 from flowlog.streams.connectors.protocols import ConnectorError
 
 from .altering import TableAlteration
@@ -14,7 +17,9 @@ from .offsets import CHECKSUM_OF, FORMAT_MARK, StoredOffsets
 from .own_tables import exists, keys_table, postponed_table
 from .stale_rows import StaleRows, find_stale_rows
 from .table_checks import check_key
-from .target_rows import count_rows, delete_rows, has_rows, table_of
+from .target_rows import count_rows, delete_rows, has_rows, primary_key, table_of
+
+log: Final = logging.getLogger("flowlog.io")
 
 
 class Replacement:
@@ -77,10 +82,22 @@ class Replacement:
         """Delete the rows that the sinks have not written again."""
         if self.stale is None:
             return
-        self.stale.delete()
+        if deleted_count := self.stale.delete():
+            self._warn_of_other_columns(connection, deleted_count)
         offsets = StoredOffsets(connection, self.target, "")
         if exists(connection, offsets.table) and offsets.row_count() is not None:
             offsets.set_row_count(count_rows(connection, self.target))
+
+    def _warn_of_other_columns(self, connection: sa.Connection, deleted_count: int) -> None:
+        own_names = {*self.target.names, *primary_key(connection, self.target)}
+        names = [c.name for c in self._dialect.columns(connection) if c.name not in own_names]
+        if names:
+            log.warning(
+                "table %s loses %s that the results no longer have, with their values in %s",
+                self.target.quoted,
+                plural(deleted_count, "row"),
+                ", ".join(names),
+            )
 
     def _forget_sinks(self, connection: sa.Connection, *, is_filled: bool) -> None:
         """Delete what the sinks have noted about the earlier rows."""

@@ -42,9 +42,11 @@ class StaleRows(ABC):
                 undo()
         self._undo.clear()
 
-    def delete(self) -> None:
-        """Delete the rows that are stale now."""
-        self._delete(self._unmark(self._stale))
+    def delete(self) -> int:
+        """Delete the rows that are stale now; return how many."""
+        identities = self._unmark(self._stale)
+        self._delete(identities)
+        return len(identities)
 
     def _unmark(self, identities: Collection[Row]) -> list[Row]:
         """Return those of them that were stale."""

@@ -172,12 +172,15 @@ class MarkWriter:
             return -1, BUSY, -1  # Readers keep the time that they have.
         if topic in self.backfilled:
             return sent.time_ms, BUSY, sent.time_ms
+        sent_ms = self._sent_ms(sent.time_ms)
         if hold := self.call_holds.get(topic):
+            latest_ms = stream_time_ms if self._time is None else self._time.latest_ms
+            sent_ms = min(sent_ms, hold.time_ms + max(0, sent.time_ms - latest_ms))
             stream_time_ms = min(stream_time_ms, hold.time_ms)
         if loop:
             time_ms = loop.now_ms - written.delay_ms * written.has_own_clock
         elif self._is_direct(written):
-            time_ms = self._sent_ms(sent.time_ms, hold) - written.delay_ms
+            time_ms = sent_ms - written.delay_ms
         else:
             time_ms = stream_time_ms - written.delay_ms
         time_ms = processed_ms = max(-1, time_ms)
@@ -204,12 +207,11 @@ class MarkWriter:
         """Whether its records go from the app's input to the topic at once."""
         return not (self._plan.reads or written.holders)
 
-    def _sent_ms(self, sent_ms: int, hold: CallHold | None) -> int:
+    def _sent_ms(self, sent_ms: int) -> int:
         """Of several streams, one may have yet to reach the latest time that the task has sent."""
         if (time := self._time) is None:
             return sent_ms
-        now_ms = time.now_ms if hold is None else min(time.now_ms, hold.time_ms)
-        return min(sent_ms, now_ms + max(0, sent_ms - time.latest_ms))
+        return min(sent_ms, time.now_ms + max(0, sent_ms - time.latest_ms))
 
     def _state(self, written: WrittenTopic, stream_time_ms: int) -> int:
         """Input that has led to no record for the whole `wait` holds time back less, or not at all."""

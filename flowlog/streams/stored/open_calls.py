@@ -2,7 +2,7 @@
 
 They lie in one compacted topic for the whole app, and the commit's `OpenCalls` say where:
 
-    prefix of the step and task | "/" | number, as text  ->  a `StoredCall`, in MessagePack
+    step/input topic/partition/commit number/number  ->  a `StoredCall`, in MessagePack
 
 The number is the record's place in its step's queue. For the result of a message that the task has not
 taken yet, it is that message's offset. docs/decisions/0260-calls.md says why this is not a store.
@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from flowlog.streams.errors import StateError
 from flowlog.streams.operators.steps.parked_records import ParkedMessage
 from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.records import UNSET, Rec, Tombstone
@@ -79,8 +80,12 @@ class StoredRecord(msgspec.Struct, array_like=True):
 
 
 class StoredCall(msgspec.Struct, array_like=True):
-    """One row of the topic. `record` is None if the task will read the message again."""
+    """One row of the topic. `record` is None if the task will read the message again.
 
+    code: a checksum of the step's function. Other code makes the call for such a message again.
+    """
+
+    code: int
     timestamp_ms: int
     results: list[tuple[StoredResult, StoredTimerResult | None]]
     sends: list[StoredSend]
@@ -130,3 +135,13 @@ def decode_result(stored: StoredResult, keys: Serde[Any], values: Serde[Any]) ->
     value = None if stored.value is None else values.decode(stored.value)
     headers: Any = stored.headers
     return Rec(value, key, stored.timestamp_ms, headers)
+
+
+def stranded(message: str) -> StateError:
+    """The error for code that could not finish the records that wait."""
+    return StateError(
+        message,
+        code="STEP_CHANGED",
+        hint="run the earlier code until it has caught up, and stop it with SIGTERM. To drop the"
+        " records, let the step's function return at once for that run",
+    )

@@ -88,7 +88,7 @@ def test_rows_with_values_of_every_kind_are_recognized(db, is_table):
     assert db.sql("SELECT key_0, note FROM t") == [("50%", "mine")]
 
 
-def test_the_unchanged_rows_of_a_stream_keep_their_ids_and_notes(db):
+def test_the_unchanged_rows_of_a_stream_keep_their_ids_and_notes(db, caplog):
     create_with_id(db, "key text, value bigint CHECK (value > 0)")
     run(db, ("a", 9), ("b", 1), ("b", 1), ("b", 1), is_table=False)
     db.sql("UPDATE t SET note = 'mine'")
@@ -98,6 +98,9 @@ def test_the_unchanged_rows_of_a_stream_keep_their_ids_and_notes(db):
         write(writer, ("a", 90), ("b", 1), ("b", 1))
     assert db.sql("SELECT value FROM t ORDER BY id") == [(1,), (1,), (90,)]
     assert db.sql("SELECT id FROM t WHERE note = 'mine' ORDER BY id") == [(2,), (3,)]
+    [warning] = [message for message in caplog.messages if "no longer have" in message]
+    assert "loses 2 rows" in warning
+    assert warning.endswith("in note")
     assert added_count(db) == 0
 
 

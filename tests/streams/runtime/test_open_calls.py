@@ -244,3 +244,31 @@ def test_a_join_behind_a_call_sees_its_table_as_of_the_record(monkeypatch):
     bench.write(("rates", 0), row=(b"k5", b"200", 9, None, None))
     bench.run(6)
     assert bench.results() == [100]
+
+
+def test_a_tables_update_that_has_not_been_called_gives_way_to_the_next(monkeypatch):
+    def build(bench, app, source):
+        @app.stream(source.count(name="counts"), batch=100, within="5s")
+        async def report(counts: fl.Batch[int]) -> None:
+            batches.append(list(counts))
+            await bench.call(0)
+
+    batches = []
+    bench = Bench(monkeypatch, build)
+    for _ in range(4):
+        bench.send(1)
+        bench.run(1)
+    bench.run(3)
+    assert batches == [[4]]
+
+
+def test_a_slow_cron_skips_the_ticks_that_its_call_takes(monkeypatch):
+    def build(bench, app, source):
+        @app.cron("* * * * *")
+        async def report() -> None:
+            await bench.call(300)
+
+    bench = Bench(monkeypatch, build, parts=(("app-report-cron", 0),))
+    for _ in range(200):
+        bench.step(after_s=2)
+    assert bench.called == [300, 300]

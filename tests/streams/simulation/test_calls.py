@@ -99,3 +99,25 @@ def test_a_reset_reads_the_waiting_records_again_and_only_once(busy):
     busy.start_workers(1)
     busy.settle()
     assert counts(busy) == dict.fromkeys(USERS, COUNT)
+
+
+def test_waiting_records_outlast_the_loss_of_the_apps_offsets(busy):
+    kill_all(busy)
+    busy.cluster.group("chats").offsets.clear()
+    busy.start_workers(1)
+    busy.settle()
+    assert replies(busy) == sorted([*range(1, COUNT + 1)] * len(USERS))
+
+
+def test_code_whose_type_does_not_take_a_waiting_record_stops(busy):
+    app = fl.App("chats", partitions=1)
+
+    @app.stream(app.topic("messages", key=str, value=list[int]), to="replies")
+    async def chat(message: list[int], count: fl.State[int]) -> int:
+        return 0
+
+    kill_all(busy)
+    busy.deploy(app)
+    busy.start_workers(1)
+    with pytest.raises(StateError, match="waits in chat does not fit its type"):
+        busy.settle()

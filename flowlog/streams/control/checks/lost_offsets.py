@@ -18,6 +18,7 @@ from flowlog.client.errors import GROUP_NOT_EMPTY, ClientError
 from flowlog.client.offsets import OffsetRange, Partition
 from flowlog.client.topics import ids_differ
 from flowlog.streams import formats
+from flowlog.streams.control.checks.open_calls import with_waiting_records
 from flowlog.streams.control.checks.start_checks import next_definition
 from flowlog.streams.control.logs.app_logs import record_definition
 from flowlog.streams.control.resources.changelog_reading import changelog_messages
@@ -75,6 +76,7 @@ def recover_offsets(
             positions |= found
     if not positions:
         return
+    positions = with_waiting_records(admin, topology, positions)
     offsets = {part: position.offset for part, position in positions.items()}
     definition = next_definition(topology, inventory, inventory.topic_ids)
     record_definition(admin, topology.app, definition, inventory.definitions)
@@ -106,7 +108,7 @@ def _encoded(position: TaskPosition) -> str:
     position = replace(position, reads=formats.NEWEST_FORMAT)
     if len(plain := encode_position(position)) < PLAIN_BYTES_MAX:
         return plain
-    return encode_position(replace(position, format=formats.BLOCK_FORMAT))
+    return encode_position(replace(position, format=max(position.format, formats.BLOCK_FORMAT)))
 
 
 def may_resume(sub_topology: SubTopology) -> bool:

@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
+from flowlog.client.bounded import BoundedReader, stable_ranges
 from flowlog.client.errors import ClientError, is_transient
+from flowlog.client.offsets import Partition
 from flowlog.streams.control.creating import create
 from flowlog.streams.control.segment_sizes import fit_segment_sizes
 from flowlog.streams.errors import StateError
+from flowlog.streams.formats import CALLS_FORMAT
 from flowlog.streams.ports import Admin, TopicPart
+from flowlog.streams.stored.open_calls import decode_call, stranded
 from flowlog.streams.stored.positions import OpenCalls, TaskPosition
 from flowlog.streams.topology.graph.names import calls_topic
 from flowlog.streams.topology.graph.walks import steps_from
@@ -42,6 +49,40 @@ def prepare_calls_topic(admin: Admin, topology: Topology) -> bool:
     return True
 
 
+def with_waiting_records(
+    admin: Admin, topology: Topology, positions: Mapping[Partition, TaskPosition]
+) -> dict[Partition, TaskPosition]:
+    """Complete positions that were recovered from changelogs with the records that the topic still has."""
+    completed = dict(positions)
+    for prefix, holds_ms in _waiting_records(admin, topology.app).items():
+        step, topic, partition, commit_number = prefix.decode().split("/")
+        if not holds_ms or Partition(topic, int(partition)) not in positions:
+            continue
+        calls = OpenCalls(topic, int(commit_number), 0, len(holds_ms), True, min(holds_ms.values()))
+        topics = topology.sub_topology_of(topic).topics
+        for part in positions.keys() & {Partition(name, int(partition)) for name in topics}:
+            completed[part] = replace(
+                completed[part],
+                calls={**completed[part].calls, step: calls},
+                settled=dict.fromkeys(topics, 0),
+                format=CALLS_FORMAT,
+            )
+    return completed
+
+
+def _waiting_records(admin: Admin, app: str) -> dict[bytes, dict[bytes, int]]:
+    """By prefix and number, the stream time that each stored record holds."""
+    holds_ms: dict[bytes, dict[bytes, int]] = defaultdict(dict)
+    part = Partition(calls_topic(app), 0)
+    if part.topic in admin.partition_counts():
+        for message in BoundedReader(admin, stable_ranges(admin, [part])):
+            prefix, _, number = message.key().rpartition(b"/")
+            holds_ms[prefix].pop(number, None)
+            if message.value() and (record := decode_call(message.value()).record):
+                holds_ms[prefix][number] = record.hold_ms
+    return holds_ms
+
+
 def stranded_records(
     topology: Topology, positions: Mapping[TopicPart, TaskPosition], migrated: Collection[str]
 ) -> Iterator[tuple[str, StateError]]:
@@ -63,20 +104,11 @@ def stranded_records(
                 message = (
                     f"records wait for the calls of {name}, and a migration would not reach them"
                 )
-                yield name, _refusal(message)
+                yield name, stranded(message)
 
 
 def records_without_step(step: str, stored: OpenCalls) -> StateError:
-    return _refusal(
+    return stranded(
         f"records wait for the calls of {step}, and this code has no async step of that name"
         f" behind {stored.topic}"
-    )
-
-
-def _refusal(message: str) -> StateError:
-    return StateError(
-        message,
-        code="STEP_CHANGED",
-        hint="run the earlier code until it has caught up, and stop it with SIGTERM. To drop the"
-        " records, let the step's function return at once for that run",
     )

@@ -69,6 +69,10 @@ class Attempts:
         self._function = pool.resources.bind(node.function)
         self._pool = pool
         self._may_pause = may_pause
+        self._keeps_originals = bool(
+            node.options.retry or node.options.independent or node.has_store
+        )
+        """Whether even the first attempt gets copies. Otherwise it gets the very objects of the earlier step."""
         timeout_ms = node.options.timeout_ms
         self._timeout_s = None if timeout_ms is None else timeout_ms / 1000
 
@@ -76,8 +80,11 @@ class Attempts:
         """The function's result; a list for a generator or a batch. Raises as the last attempt."""
         retry = self._options.retry if may_retry else None
         failed_count = pause_count = 0
+        spare: list[Sequence[Any]] = [item.values for item in items]
         while True:
-            values = [_copies(item.values) if self._may_pause else item.values for item in items]
+            values, spare = spare, list(map(copies_of, spare)) if self._may_pause else spare
+            if self._keeps_originals:
+                values, spare = spare, values
             try:
                 return self._checked(await self._attempt(items, values), items)
             except Exception as error:
@@ -101,11 +108,13 @@ class Attempts:
         """Like `run`, and faster, for an `async def` that has no options and takes only values."""
         pause_count = 0
         while True:
+            spare = copies_of(values)
             try:
-                return await self._function(*_copies(values))
+                return await self._function(*values)
             except Exception as error:
                 if not self._begin_pause(error, pause_count):
                     raise
+            values = spare
             pause_count += 1
             await self._pool.wait_for_turn(self._node)
 
@@ -219,12 +228,12 @@ class Attempts:
         return results
 
 
-def _copies(values: Sequence[Any]) -> Sequence[Any]:
-    """Another attempt may follow, or a commit may store the values, and neither must see a change."""
+def copies_of(values: Sequence[Any]) -> tuple[Any, ...]:
+    """A call's arguments for a later attempt, or for a commit: neither must see what the call changes."""
     try:
-        return [*map(copy_value, values)]
+        return tuple(map(copy_value, values))
     except Exception:  # Such as an open file, which an earlier step has returned.
-        return values
+        return tuple(values)
 
 
 def _call_plain(function: Callable[..., Any], form: Form, arguments: Sequence[Any]) -> Any:

@@ -56,8 +56,7 @@ class Batcher:
         calls = []
         for at in range(0, len(members), self._size):
             own = members[at : at + self._size]
-            items = tuple(one.arguments[0] for one in own)
-            self._last = Call(self._caller, self._lane, items, members=own)
+            self._last = Call(self._caller, self._lane, (), members=own)
             calls.append(self._last)
             for one in own:
                 one.batch = self._last

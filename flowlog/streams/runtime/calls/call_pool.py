@@ -74,6 +74,14 @@ class Call:
     is_cancelled: bool = False
     reports_end: bool = False
 
+    def start(self, now_s: float) -> None:
+        """Its arguments do not change from now on."""
+        self.started_s = now_s
+        if self.members:
+            self.arguments = tuple(member.arguments[0] for member in self.members)
+            for member in self.members:
+                member.started_s = now_s
+
     def end(self) -> None:
         """Let the task thread see the result."""
         members, self.members = self.members, ()
@@ -144,6 +152,7 @@ class CallPool:
         self._exit: BaseException | None = None
         """Why a resource failed, or what `sys.exit` raised in an asyncio task that a step started."""
         self._numbers = count()
+        self._starting = threading.Lock()
         self._places: dict[CallingNode, _Places] = {}
         self._workers: set[asyncio.Task[None]] = set()
         self._running: dict[Call, asyncio.Task[Any]] = {}
@@ -203,6 +212,13 @@ class CallPool:
             self.cancel(unwanted)
         if calls and self._loop is not None:
             self._loop.call_soon_threadsafe(self._cancel_running, calls)
+
+    def replace_arguments(self, call: Call, arguments: tuple[Any, ...]) -> bool:
+        """Give a call other arguments. Returns False if it has started already."""
+        with self._starting:
+            if call.started_s is None:
+                call.arguments = arguments
+            return call.started_s is None
 
     def let_calls_run(self) -> None:
         """Give the pool's thread a moment, in which quick calls end."""
@@ -329,9 +345,8 @@ class CallPool:
                 try:
                     if call.caller.has_rate or self.pauses:
                         await self.wait_for_turn(call.caller.step)
-                    call.started_s = self._clock.monotonic_s()
-                    for member in call.members:
-                        member.started_s = call.started_s
+                    with self._starting:
+                        call.start(self._clock.monotonic_s())
                     call.result = await call.caller.function(*call.arguments)
                 except BaseException as error:  # The stage applies `on_error=` to it, or raises it.
                     call.result = as_result(error)

@@ -49,7 +49,12 @@ class HistoryHold(Share):
 
     def processed(self) -> list[str]:
         """The histories whose last records the task has processed."""
-        offset_of = self.task.progress.processed_offset
+        task = self.task
+
+        def offset_of(topic: str) -> int:
+            processed = {topic: task.progress.processed_offset(topic)}
+            return task.calls.settled_offsets(list(task.calls.queues), processed)[topic]
+
         return [
             name
             for name, ends in self.ends.items()

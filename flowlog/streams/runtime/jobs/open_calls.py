@@ -205,7 +205,8 @@ class OpenCallsJob(Job[CallsShare]):
         return [share for share in shares if share.holds_input]
 
     def need(self, share: CallsShare) -> Need:
-        return Need.NOTHING
+        """Its calls start once it is loaded, so it waits as input does for the tables that they may query."""
+        return Need.TURN
 
     def run(self, shares: Sequence[CallsShare], is_over: IsOver) -> bool:
         has_worked = False

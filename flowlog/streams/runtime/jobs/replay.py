@@ -113,7 +113,9 @@ class ReplayJob(Job[ReplayShare]):
         return [one for one in shares if one.due]
 
     def need(self, share: ReplayShare) -> Need | None:
-        return Need.TURN if share.task.is_loaded else None
+        """A letter's task waits for all its calls, so it first works off those that have no place yet."""
+        has_backlog = any(len(q.records) > q.node.concurrency for q in share.task.calls.stages)
+        return Need.TURN if share.task.is_loaded and not has_backlog else None
 
     def step(self, share: ReplayShare, is_over: IsOver) -> bool:
         task = share.task

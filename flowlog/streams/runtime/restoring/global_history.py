@@ -131,6 +131,9 @@ class DecodedRows(Mapping[Any, Any]):
     def __init__(self, rows: Mapping[bytes, bytes], keys: Serde[Any], values: Serde[Any]) -> None:
         self._rows, self._keys, self._values = rows, keys, values
 
+    def __deepcopy__(self, memo: object) -> DecodedRows:
+        return self
+
     def __getitem__(self, key: Any) -> Any:
         if (row := self._rows.get(self._keys.encode(key))) is None:
             raise KeyError(key)

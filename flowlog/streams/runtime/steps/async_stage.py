@@ -11,11 +11,12 @@ from typing import Any, Final
 from flowlog.base.logs import RARELY
 from flowlog.streams.functions.signatures import Form
 from flowlog.streams.operators.rows import Record
-from flowlog.streams.runtime.calls.attempts import Attempts, Item
+from flowlog.streams.runtime.calls.attempts import Attempts, Item, copies_of
 from flowlog.streams.runtime.calls.batching import Batcher
 from flowlog.streams.runtime.calls.call_pool import AsyncFunction, Call, as_result
 from flowlog.streams.runtime.results.outputs import PreparedSend
 from flowlog.streams.stored.open_calls import decode_call
+from flowlog.streams.topology.analysis.calls import gets_table_updates
 from flowlog.streams.topology.graph.nodes import MapNode
 
 from .call_log import OpenRecord
@@ -78,6 +79,9 @@ class AsyncStage(CallQueue):
         """By offset, the stored results of messages that the task has not taken."""
         self._gives_many = function.form is Form.GENERATOR and options.batch is None
         self._ordered = node.ordered
+        self._gets_updates = gets_table_updates(node)
+        self._update_calls: dict[bytes | None, Call] = {}
+        """If so, by key, the last call that has not ended."""
         self._pulse = pulse
 
     def process(self, stream_time_ms: int) -> None:
@@ -113,8 +117,31 @@ class AsyncStage(CallQueue):
             ended = [self._call_at_once(row) for row in rows]
         if ended:
             self._emit_at_once(zip(rows, ended, strict=False))
-        if len(rows) > len(ended):
-            self._start(self._add(rows[len(ended) :], stream_time_ms))
+        rows = rows[len(ended) :]
+        if self._update_calls:
+            rows = [row for row in rows if not self._replace_update(row)]
+        if rows:
+            self._start(self._add(rows, stream_time_ms))
+
+    def _replace_update(self, row: Record) -> bool:
+        """Put a table's update in the place of an earlier commit's, if that has not been called yet.
+
+        Otherwise the queue would fill with outdated values of a busy key.
+        """
+        call = self._update_calls.get(row[0])
+        if (
+            row[3] is not None
+            or call is None
+            or call not in self._running
+            or not self._running[call].is_stored
+        ):
+            return False
+        record, id_number = self._running[call], self._tools.ids.next_number(None)
+        kept = row[0], copies_of(row[1]), *row[2:]
+        if not self._pool.replace_arguments(call, self.new_call(*row[:4], id_number).arguments):
+            return False
+        record.row, record.id_number, record.id, record.is_stored = kept, id_number, "", False
+        return True
 
     # Calls
 
@@ -153,17 +180,22 @@ class AsyncStage(CallQueue):
             if record.is_called:
                 record.is_done = True
             elif self._may_start:
-                key, values, timestamp_ms, message, _, _ = record.row
+                key, values, timestamp_ms, message, time_ms, headers = record.row
+                record.row = key, copies_of(values), timestamp_ms, message, time_ms, headers
                 call = self.new_call(key, values, timestamp_ms, message, record.id_number)
                 call.reports_end = True
                 if record.id and not self._is_bare:
                     call.arguments[0].id = record.id
                 self._running[call] = record
+                if self._gets_updates and message is None:
+                    self._update_calls[key] = call
                 calls.append(call)
         self.start(calls)
 
     def _take_end(self, call: Call, record: OpenRecord) -> None:
         record.is_called = record.is_done = True
+        if self._update_calls.get(record.row[0]) is call:
+            del self._update_calls[record.row[0]]
         if isinstance(call.result, BaseException):
             self._fail(call.result, record.row, record.id_number)
         else:
@@ -237,8 +269,11 @@ class AsyncStage(CallQueue):
 
     def forget_results_below(self, offset: int) -> None:
         for taken in [kept for kept in self._kept if kept < offset]:
-            del self._kept[taken]
-            self.log.delete(taken)
+            self._forget_result(taken)
+
+    def _forget_result(self, offset: int) -> None:
+        del self._kept[offset]
+        self.log.delete(offset)
 
     def _load_results(self, offset: int, row: bytes) -> None:
         if self.is_ahead:
@@ -251,7 +286,8 @@ class AsyncStage(CallQueue):
         if not self._kept or message.offset() not in self._kept:
             return
         kept = decode_call(self._kept[message.offset()])
-        if kept.timestamp_ms != message.timestamp()[1]:  # The topic has been replaced.
+        if kept.timestamp_ms != message.timestamp()[1] or kept.code != self.log.code:
+            self._forget_result(message.offset())  # The topic or the function has been replaced.
             return
         try:
             results = self.log.results_of(kept)

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
+from zlib import crc32
 
 from flowlog.streams.operators.rows import Record
 from flowlog.streams.operators.steps.parked_records import ParkedMessage
@@ -26,6 +27,7 @@ from flowlog.streams.stored.open_calls import (
 )
 from flowlog.streams.topology.code.time_code import AheadMark
 from flowlog.streams.topology.graph.nodes import CallingNode
+from flowlog.streams.topology.identity.checksums import code_text
 
 
 @dataclass(eq=False, slots=True)
@@ -136,7 +138,7 @@ class CallLog:
         sends: Sequence[PreparedSend],
         record: StoredRecord | None,
     ) -> bytes:
-        call = StoredCall(timestamp_ms, [], [], record)
+        call = StoredCall(self.code, timestamp_ms, [], [], record)
         for _, result, result_ms, result_cause, stream_time_ms, _ in results:
             timer = None
             if result_cause is not cause:
@@ -152,12 +154,11 @@ class CallLog:
     # Reading. These methods raise anything for a value whose type has changed.
 
     def record_of(self, number: int, call: StoredCall, offsets: Mapping[str, int]) -> OpenRecord:
-        """A stored record, without its values and results, which `decode` adds."""
         stored = call.record
         assert stored is not None, "the commit counts it as a record"
         cause = stored.message or stored.timer
         time_ms = AheadMark(stored.stream_time_ms) if stored.is_ahead else stored.stream_time_ms
-        return OpenRecord(
+        record = OpenRecord(
             (
                 stored.key,
                 stored.values or (None,),
@@ -177,8 +178,10 @@ class CallLog:
             wall_ms=stored.wall_ms,
             sends=self.sends_of(call, cause),
         )
+        self._decode_values(record, call)
+        return record
 
-    def decode(self, record: OpenRecord, call: StoredCall) -> None:
+    def _decode_values(self, record: OpenRecord, call: StoredCall) -> None:
         key, encoded = record.row[:2]
         results: list[Record] = []
         for result, (_, timer) in zip(self.results_of(call), call.results, strict=True):
@@ -207,7 +210,12 @@ class CallLog:
             sends.append(PreparedSend(send.topic, send.partition, row))
         return sends
 
-    # Serdes
+    # What follows from the step's code
+
+    @cached_property
+    def code(self) -> int:
+        """See `StoredCall`."""
+        return crc32(code_text(getattr(self._node.function.call, "__code__", None)).encode())
 
     @cached_property
     def _argument_serdes(self) -> list[Serde[Any]]:

@@ -33,7 +33,7 @@ from flowlog.streams.runtime.results.counters import Outcome
 from flowlog.streams.runtime.results.outputs import PreparedSend
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.stored.dead_letters import LetterMessage
-from flowlog.streams.stored.open_calls import decode_call
+from flowlog.streams.stored.open_calls import decode_call, stranded
 from flowlog.streams.topology.graph.nodes import CallingNode
 from flowlog.streams.topology.topology import TaskId
 
@@ -124,7 +124,6 @@ class CallQueue(ABC):
         self._running: dict[Call, OpenRecord] = {}
         self._answered: list[OpenRecord] = []
         """The records that have got results, or are done, since the last emission."""
-        self._unreadable: list[tuple[OpenRecord, Exception]] = []
         self._next_number = self._size_bytes = 0
         self._may_start = True
         self._moved_s = -inf
@@ -325,21 +324,24 @@ class CallQueue(ABC):
         return True
 
     def load(self, rows: Mapping[int, bytes], offsets: Mapping[str, int]) -> None:
-        """Take what the last commit has stored. The calls start in the step's next turn."""
+        """Take what the last commit has stored. The calls start in the step's next turn.
+
+        Raises:
+            StateError: the step's types have changed, and do not take a stored value.
+        """
         for number in sorted(rows):
             call = decode_call(rows[number])
             self._next_number = number + 1
             if call.record is None:
                 self._load_results(number, rows[number])
                 continue
-            record = self.records[number] = self.log.record_of(number, call, offsets)
+            try:
+                record = self.records[number] = self.log.record_of(number, call, offsets)
+            except Exception as error:  # A serde may raise anything.
+                message = f"a record or result that waits in {self.node.name} does not fit its type"
+                raise stranded(f"{message}: {error}") from error
             record.size_bytes, record.is_stored = len(rows[number]), True
             self._size_bytes += record.size_bytes
-            try:
-                self.log.decode(record, call)
-            except Exception as error:  # The type has changed since the record came.
-                self._unreadable.append((record, error))
-                record.is_called = True
             self._answered.append(record)
         self._needs_start = bool(self.records)
 
@@ -349,10 +351,6 @@ class CallQueue(ABC):
 
     def _start_again(self) -> None:
         """After a `load`, or after `cancel`."""
-        while self._unreadable:
-            record, error = self._unreadable.pop(0)
-            self._note_answer(record)
-            self._fail(error, record.row, record.id_number)
         self._needs_start = False
         self._start([record for record in self.records.values() if not record.is_done])
 

@@ -12,6 +12,7 @@ from flowlog.streams.losses import note_loss
 from flowlog.streams.operators.blocks import record_count
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.progress.waits import Lateness, Silence
+from flowlog.streams.time_units import YEAR_MS
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -51,6 +52,8 @@ class LateRecords:
         why, grace = self._why(time_ms), f'grace="{_rounded_up(self._most_ms / 1000)}"'
         if why == "forced":
             return "The last one came after idle_close had closed its window, so set a longer one"
+        if not isinstance(why, Silence) and self._most_ms > YEAR_MS:
+            return "One is over a year behind its partition: check the clock of its producer"
         if not isinstance(why, Silence):
             return (
                 f"The last one came after a record of its own partition that is at least"

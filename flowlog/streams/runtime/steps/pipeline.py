@@ -355,7 +355,8 @@ class Pipeline:
 
     def _add_flushed(self, name: str, flushed: Flushed, inputs: InputsRead, number: int) -> None:
         self._flushed[name] = flushed
-        if flushed.changelog:
+        # If its commits are lost, a task goes on from its changelogs, and must not read waiting records again.
+        if flushed.changelog or (self.calls.has_records and name in self.stores and self.may_run):
             self._written_changelogs.add(name)
             topic, partition = self.changelog_of(name), self.id.partition
             rewrite = self._around.rewrites.get((name, partition))

@@ -17,8 +17,13 @@ def may_go_past(topology: Topology, sub_topology: SubTopology, step: Node) -> bo
     """Whether the task may take more input while the step's calls are open.
 
     It may not if the results meet something that would be further along by then: a table, another
-    branch, the wall clock, or the records of a loop.
+    branch, the wall clock, or the records of a loop. Nor may it behind a cron or wall-clock timers, which
+    skip the periods that a slow call takes.
     """
+    for stage in sub_topology.stages:
+        is_clock = stage.node.time.has_wall_timers and not stage.node.concurrency
+        if is_clock and step in steps_behind(sub_topology, stage.node):
+            return False
     if not sub_topology.independent_from(step):
         return False
     if any(topology.is_in_loop(written.topic.name) for written in sub_topology.writes):
@@ -36,3 +41,14 @@ def needs_input_order(step: Node) -> bool:
         later.time.affects_results or later.needs_order or later.tables_read or later.history_read
         for later in steps_from(*step.children)
     )
+
+
+def gets_table_updates(step: Node) -> bool:
+    """Whether each of its records is a table's update, which a later one of the same key outdates."""
+    if len(step.parents) != 1:
+        return False
+    [parent] = step.parents
+    if parent.emits_updates:
+        return True
+    is_plain = parent.passes_on and not (parent.changes_key or parent.buffers)
+    return is_plain and gets_table_updates(parent)

@@ -212,7 +212,7 @@ def progress_of(
         if part in offsets and position is not None:
             if position.due or any(one.partition >= 0 for one in position.backfills):
                 return VersionProgress()  # Its offsets do not show what it has yet to do.
-            offsets[part] = entry.offset
+            offsets[part] = position.settled_offset(entry.topic, entry.offset)
             finished[part] = 0 if position.unreported else position.finished
             times[part] = position.stream_time_ms
             own.update(position.sent)
