@@ -30,6 +30,7 @@ from flowlog.streams.functions.signatures import Form, Function, caller_locals, 
 from flowlog.streams.on_error import STOP, OnError
 from flowlog.streams.operators.steps.state_maps import ENTRY_KEYS
 from flowlog.streams.records import UNSET, Rec, Tombstone
+from flowlog.streams.serdes.further_classes import factory_of
 from flowlog.streams.serdes.resolve import key_serde_for, serde_for
 from flowlog.streams.serdes.serde import BYTES, INT, STR, Converted, Serde
 from flowlog.streams.serdes.typed_json import type_name
@@ -713,14 +714,14 @@ def first_state(step: str, state_type: Any, init: Callable[[], Any] | None) -> C
                 hint="create a new one in each call, as init=lambda: [] does",
             )
         return init
+    make: Callable[[], Any] = factory_of(state_type)
     try:
-        state_type()
+        make()
     except TypeError as error:
         raise ConfigError(
             f"{step}: a new key cannot start from {state_type}(): {error}",
             hint="give its fields defaults, or pass init=",
         ) from None
-    make: Callable[[], Any] = state_type
     return make
 
 

@@ -25,6 +25,7 @@ from typing import Any, Final
 from flowlog.errors import ConfigError
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.resolve import without_none
+from flowlog.streams.serdes.serde import serdes_in
 
 from .context import Batch, Ctx, ResourceParameter, State, StateMap
 
@@ -183,11 +184,21 @@ def read_function(
 def annotations_of(
     function: Callable[..., Any], locals_: Mapping[str, Any] | None = None
 ) -> dict[str, Any]:
-    """The annotations as types; none where a name in them cannot be found."""
+    """The annotations as types; none where a name in them cannot be found.
+
+    Only one that names a serde keeps its `Annotated`.
+    """
     try:
-        return typing.get_type_hints(_without_undefined(function), localns=dict(locals_ or {}))
+        read = functools.partial(
+            typing.get_type_hints, _without_undefined(function), localns=dict(locals_ or {})
+        )
+        hints = read()
+        for name, hint in read(include_extras=True).items():
+            if any(serdes_in(hint)):
+                hints[name] = hint
     except (NameError, TypeError, AttributeError):
         return {}
+    return hints
 
 
 def _without_undefined(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -16,6 +16,7 @@ from flowlog.base.text_values import parse_time
 from flowlog.errors import ConfigError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.durations import to_ms
+from flowlog.streams.serdes.arrays import with_readable_arrays
 from flowlog.streams.serdes.serde import BYTES, STR, Converted, Serde
 from flowlog.streams.windows.stored import TIME_MAX_MS
 
@@ -69,7 +70,7 @@ def value_field(name: str, serde: Serde[Any], data: bytes) -> dict[str, Any]:
         return _text_field(name, data)
     try:
         if serde.format == "json":
-            return {name: _as_json(data.removeprefix(codecs.BOM_UTF8))}
+            return {name: _as_json(with_readable_arrays(data.removeprefix(codecs.BOM_UTF8)))}
         if isinstance(serde, Converted):
             return value_field(name, serde.plain, serde.plain.encode(serde.decode(data)))
         value = serde.decode(data)

@@ -5,6 +5,7 @@ Encoding and decoding would not do: a value between two steps need not survive t
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from copy import deepcopy
 from datetime import date, datetime, timedelta
@@ -36,13 +37,28 @@ def _copier_of(kind: type) -> Callable[[Any], Any]:
         return _copy_dict
     if kind in (list, tuple, set):
         return lambda items: kind([v if type(v) in _ATOMS else copy_value(v) for v in items])
+    if kind is deque:
+        return lambda items: deque(map(copy_value, items), items.maxlen)
     if kind is Rec:
         return lambda rec: Rec(copy_value(rec.value), rec.key, rec.timestamp_ms, rec.headers)
     if issubclass(kind, Struct):
         return _copy_struct
     if hasattr(kind, "__dataclass_fields__") and not hasattr(kind, "__slots__"):
         return _copy_dataclass
+    if getattr(getattr(kind, "__deepcopy__", None), "__module__", "") == "pydantic.main":
+        return _copy_model
     return deepcopy
+
+
+def _copy_model(value: Any) -> Any:
+    has_only_fields = value.__pydantic_extra__ is None and value.__pydantic_private__ is None
+    if not (has_only_fields and _ATOMS.issuperset(map(type, value.__dict__.values()))):
+        return deepcopy(value)  # Its parts may refer to each other.
+    copied = _copy_dataclass(value)
+    object.__setattr__(copied, "__pydantic_fields_set__", set(value.__pydantic_fields_set__))
+    object.__setattr__(copied, "__pydantic_extra__", None)
+    object.__setattr__(copied, "__pydantic_private__", None)
+    return copied
 
 
 def _copy_dict(value: dict[Any, Any]) -> dict[Any, Any]:

@@ -110,7 +110,7 @@ def fast_encoder(value_type: Any, fallback: Encode, *, only_exact: bool = False)
     encode = msgspec.json.Encoder().encode
 
     def encoder_of(kind: Any) -> Callable[[Any], bytes | None]:
-        is_exact = proof_for(kind)
+        is_exact = proof_for(kind, in_json=True)
         return (lambda value: encode(value) if is_exact(value) else None) if only_exact else encode
 
     whole = _describe(value_type, encoder_of, only_fields=only_exact)
@@ -198,6 +198,8 @@ def _has_no_objects(kind: Any) -> bool:
     origin, arguments = typing.get_origin(kind), typing.get_args(kind)
     if origin is typing.Annotated:
         return _has_no_objects(arguments[0])
+    if isinstance(kind, typing.NewType):
+        return _has_no_objects(kind.__supertype__)
     if origin in (*_UNIONS, *_CONTAINERS):
         return bool(arguments) and all(one is ... or _has_no_objects(one) for one in arguments)
     return origin is typing.Literal or kind in (datetime, time) or atoms_of(kind) is not None

@@ -1,6 +1,7 @@
 """A quick proof that a value will be read back unchanged: it has exactly its declared types.
 
 It spares most values the decoding and comparing of `round_trip`. False means only "not proven".
+A class that runs code when it is read, as a pydantic model may, is never proven.
 """
 
 from __future__ import annotations
@@ -8,103 +9,262 @@ from __future__ import annotations
 import dataclasses
 import types
 import typing
+from collections import defaultdict, deque
 from collections.abc import Callable
-from datetime import UTC, date, datetime, timedelta
+from datetime import MAXYEAR, MINYEAR, UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import EnumType
-from operator import attrgetter
-from typing import Any, Final
+from functools import lru_cache, partial
+from keyword import iskeyword
+from typing import Any, Final, NamedTuple
 from uuid import UUID
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import msgspec
+
+from .arrays import is_array_class
+from .further_classes import COLLECTIONS, default_factory_of, plain_type_of
+from .serde import noted_serde
 
 Proof = Callable[[Any], bool]
 
 _PLAIN: Final = frozenset((types.NoneType, str, int, float, bool))
 _ATOMS: Final = _PLAIN | {bytes, date, timedelta, Decimal, UUID}
+_UNIONS: Final = (typing.Union, types.UnionType)
+_UNPROVEN: Final = "False"
 
 
-def proof_for(value_type: Any, *around: Any) -> Proof:
-    """The proof for values of a type; `around` holds the enclosing types."""
-    if (atoms := atoms_of(value_type)) is not None:
-        return lambda value: type(value) in atoms
-    origin, arguments = typing.get_origin(value_type) or value_type, typing.get_args(value_type)
-    if value_type is Any:
-        return _is_plain
-    if value_type is datetime:
-        return lambda value: type(value) is datetime and value.tzinfo in (None, UTC)
-    if origin in (typing.Union, types.UnionType):
-        others = [one for one in arguments if one is not types.NoneType]
-        inner = proof_for(others[0], *around) if len(others) == 1 else _unproven
-        return lambda value: value is None or inner(value)
-    if origin is list or (origin in (set, frozenset) and arguments):
-        items = _proof_for_all(arguments[0] if arguments else Any, around)
-        return lambda value: type(value) is origin and items(value)
-    if origin is dict:
-        key_type, item_type = arguments or (Any, Any)
-        keys = _proof_for_all(key_type if key_type is int else str, around)
-        items = _proof_for_all(item_type, around) if key_type in (int, str, Any) else _unproven
-        return lambda value: type(value) is dict and keys(value) and items(value.values())
-    if origin is tuple and arguments and Ellipsis not in arguments:
-        parts = _proof_for_each(arguments, around)
-        return lambda value: type(value) is tuple and len(value) == len(arguments) and parts(value)
-    return _unproven if value_type in around else _proof_for_class(value_type, around)
+def proof_for(value_type: Any, *, in_json: bool = False) -> Proof:
+    """The proof for values of a type.
+
+    `in_json`: they are stored as msgspec's JSON. That keeps more than other formats do, such as the
+    offset of a time.
+    """
+    return _ProofWriter(in_json=in_json).proof(value_type)
 
 
-def _proof_for_class(kind: Any, around: tuple[Any, ...]) -> Proof:
-    if not isinstance(kind, type) or hasattr(kind, "__post_init__"):
-        return _unproven
-    if issubclass(kind, msgspec.Struct) and not kind.__struct_config__.dict:
-        kinds = [one.type for one in msgspec.structs.fields(kind)]
-        scope: dict[str, Any] = {"kind": kind, "astuple": msgspec.structs.astuple}
-        test = _test_of_each("v", kinds, scope, (kind, *around))
-        proof: Proof = eval(
-            f"lambda s: type(s) is kind and (v := astuple(s)) is not None and {test}", scope
-        )
+class ShapedProof(NamedTuple):
+    """A proof that a value will be read back from its JSON and the `shapes.shape_of_fields`."""
+
+    holds: Proof
+    fields: list[str]
+
+
+def proof_with_shapes(value_type: Any) -> ShapedProof | None:
+    """A proof that allows a `ZoneInfo` or a `maxlen` in the value itself, or in its own fields.
+
+    None if the type has no place for them.
+    """
+    writer = _ProofWriter(in_json=True, shaped_type=value_type)
+    holds = writer.proof(value_type)
+    return ShapedProof(holds, writer.shaped_fields) if writer.shaped_fields else None
+
+
+class _ProofWriter:
+    """Writes a proof as Python code, because it runs for each record.
+
+    Its methods take a type and the expression of a value, and return the expression of a test.
+    """
+
+    def __init__(self, *, in_json: bool, shaped_type: Any = None) -> None:
+        self._in_json = in_json
+        self._constants: dict[str, Any] = {}
+        self._enclosing: list[Any] = []
+        self._shaped_places: dict[str, str] = {}
+        """The names of the fields that may have a shape, by their expressions."""
+        self.shaped_fields: list[str] = []
+        if shaped_type is not None:
+            names = _field_types(shaped_type) or ()
+            self._shaped_places = {"value": ""} | {f"value.{name}": name for name in names}
+
+    def proof(self, kind: Any) -> Proof:
+        proof: Proof = eval(f"lambda value: {self._test(kind, 'value')}", self._constants)
         return proof
+
+    def _name(self, constant: Any) -> str:
+        name = f"constant_{len(self._constants)}"
+        self._constants[name] = constant
+        return name
+
+    def _is_of(self, value: str, *classes: Any) -> str:
+        if len(classes) == 1:
+            return f"type({value}) is {self._name(classes[0])}"
+        return f"type({value}) in {self._name(frozenset(classes))}"
+
+    def _test(self, kind: Any, value: str) -> str:
+        origin = typing.get_origin(kind) or kind
+        arguments = typing.get_args(kind)
+        if (atoms := atoms_of(kind)) is not None:
+            return self._is_of(value, *atoms)
+        if kind is Any:
+            return f"{self._name(_is_plain)}({value})"
+        if kind is datetime:
+            return self._time(value)
+        if origin in _UNIONS:
+            return self._union(arguments, value)
+        if origin in (list, dict) or (origin in (set, frozenset) and arguments):
+            return f"{self._is_of(value, origin)} and {self._contents(kind, value)}"
+        if origin is tuple and arguments and Ellipsis not in arguments:
+            tests = [f"type({value}) is tuple and len({value}) == {len(arguments)}"]
+            tests += [self._test(part, f"{value}[{at}]") for at, part in enumerate(arguments)]
+            return " and ".join(tests)
+        if (fields := _field_types(kind)) is not None:
+            return self._object(kind, fields, value)
+        return self._test_for_json(kind, value) if self._in_json else _UNPROVEN
+
+    def _test_for_json(self, kind: Any, value: str) -> str:
+        origin = typing.get_origin(kind) or kind
+        arguments = typing.get_args(kind)
+        if origin is typing.Literal:
+            is_listed = f"{value} in {self._name(frozenset(arguments))}"
+            classes = {str, int, types.NoneType}.intersection(map(type, arguments))
+            has_bools = bool in map(type, arguments)  # 1 == True
+            return _UNPROVEN if has_bools else f"{self._is_of(value, *classes)} and {is_listed}"
+        if origin is typing.Annotated:
+            return self._annotated(kind, value)
+        if isinstance(kind, typing.NewType):
+            return self._test(kind.__supertype__, value)
+        if origin is tuple and arguments:
+            return f"type({value}) is tuple and {self._all(arguments[0], value)}"
+        if origin in COLLECTIONS:
+            return self._collection(kind, value)
+        if is_array_class(origin):
+            return self._is_of(value, origin)
+        return _UNPROVEN
+
+    def _may_have_shape(self, value: str) -> bool:
+        name = self._shaped_places.get(value)
+        if name is not None and name not in self.shaped_fields:
+            self.shaped_fields.append(name)
+        return name is not None
+
+    def _time(self, value: str) -> str:
+        test = f"{value}.tzinfo is {self._name(UTC)} or {value}.tzinfo is None"
+        if self._may_have_shape(value):
+            test += f" or {self._name(_has_named_zone)}({value})"
+        if self._in_json:
+            test += f" or {self._name(_has_fixed_offset)}({value})"
+        return f"{self._is_of(value, datetime)} and ({test})"
+
+    def _union(self, members: tuple[Any, ...], value: str) -> str:
+        """msgspec refuses a union whose members it could confuse, except if one of them is `Any`."""
+        others = [member for member in members if member is not types.NoneType]
+        if len(others) > 1 and not (self._in_json and all(map(_is_distinct, others))):
+            members = (types.NoneType,) if types.NoneType in members else ()
+        return f"({' or '.join(self._test(member, value) for member in members) or _UNPROVEN})"
+
+    def _annotated(self, kind: Any, value: str) -> str:
+        inner_type, *notes = typing.get_args(kind)
+        if noted_serde(kind) is not None:
+            return _UNPROVEN
+        test = self._test(inner_type, value)
+        if not any(isinstance(note, msgspec.Meta) for note in notes):
+            return test
+        is_accepted = partial(_is_accepted, msgspec.json.Decoder(kind).decode)
+        return f"{test} and {self._name(is_accepted)}({value})"
+
+    def _collection(self, kind: Any, value: str) -> str:
+        origin = typing.get_origin(kind) or kind
+        plain_type = plain_type_of(kind)
+        try:
+            msgspec.json.Decoder(plain_type)  # It has not looked into a class that it lacks.
+        except TypeError:
+            return _UNPROVEN
+        tests = [self._is_of(value, origin)]
+        if origin is deque and not self._may_have_shape(value):
+            tests.append(f"{value}.maxlen is None")
+        if origin is defaultdict:
+            tests.append(f"{value}.default_factory is {self._name(default_factory_of(kind))}")
+        return " and ".join([*tests, self._contents(plain_type, value)])
+
+    def _contents(self, kind: Any, value: str) -> str:
+        arguments = typing.get_args(kind)
+        if (typing.get_origin(kind) or kind) is not dict:
+            return self._all(arguments[0] if arguments else Any, value)
+        key_type, item_type = arguments or (Any, Any)
+        if key_type not in (int, str, Any):
+            return _UNPROVEN
+        keys = self._all(int if key_type is int else str, value)
+        return f"{keys} and {self._all(item_type, f'{value}.values()')}"
+
+    def _all(self, kind: Any, items: str) -> str:
+        if (atoms := atoms_of(kind)) is not None:
+            return f"{self._name(atoms.issuperset)}(map(type, {items}))"
+        lines = [
+            "def test_all(items):",
+            "    for item in items:",
+            f"        if not ({self._test(kind, 'item')}):",
+            "            return False",
+            "    return True",
+        ]
+        defined: dict[str, Any] = {}
+        exec("\n".join(lines), self._constants, defined)
+        return f"{self._name(defined['test_all'])}({items})"
+
+    def _object(self, kind: Any, fields: dict[str, Any], value: str) -> str:
+        if kind in self._enclosing:
+            return _UNPROVEN
+        tests = [self._is_of(value, kind)]
+        if kind.__dictoffset__:
+            tests.append(f"len({value}.__dict__) <= {len(fields)}")
+        self._enclosing.append(kind)
+        for name, field_type in fields.items():
+            is_plain_name = name.isascii() and name.isidentifier() and not iskeyword(name)
+            field = f"{value}.{name}" if is_plain_name else f"getattr({value}, {name!r})"
+            tests.append(self._test(field_type, field))
+        self._enclosing.pop()
+        return " and ".join(tests)
+
+
+def _field_types(kind: Any) -> dict[str, Any] | None:
+    """The fields of a Struct or a dataclass that runs no code when it is read; else None."""
+    if not isinstance(kind, type) or hasattr(kind, "__post_init__"):
+        return None
+    if issubclass(kind, msgspec.Struct) and not kind.__struct_config__.dict:
+        return {field.name: field.type for field in msgspec.structs.fields(kind)}
     if not dataclasses.is_dataclass(kind) or hasattr(kind, "__pydantic_validator__"):
-        return _unproven
-    hints, names = typing.get_type_hints(kind, include_extras=True), _field_names(kind)
-    fields = _proof_for_each([hints[name] for name in names], (kind, *around))
-    read, count = attrgetter(*names, "__class__", "__class__"), len(names)
-    return lambda value: (
-        type(value) is kind and len(getattr(value, "__dict__", ())) <= count and fields(read(value))
-    )
+        return None
+    hints = typing.get_type_hints(kind, include_extras=True)
+    return {field.name: hints[field.name] for field in dataclasses.fields(kind)}
 
 
-def _field_names(kind: Any) -> list[str]:
-    return [field.name for field in dataclasses.fields(kind)]
+def _is_distinct(member: Any) -> bool:
+    """Whether a member of a union surely takes only its own kind of JSON."""
+    origin = typing.get_origin(member) or member
+    return origin in (*_PLAIN, list, dict) or _field_types(member) is not None
 
 
-def _proof_for_each(kinds: typing.Sequence[Any], around: tuple[Any, ...]) -> Proof:
-    """For a sequence that begins with values of these types. One expression, as it runs per record."""
-    names: dict[str, Any] = {}
-    proof: Proof = eval(f"lambda v: {_test_of_each('v', kinds, names, around)}", names)
-    return proof
+def _is_accepted(decode: Callable[[bytes], Any], value: Any) -> bool:
+    """Whether a value is within the limits of its `msgspec.Meta`."""
+    try:
+        decode(msgspec.json.encode(value))
+    except (msgspec.MsgspecError, TypeError, ValueError):
+        return False
+    return True
 
 
-def _test_of_each(
-    items: str, kinds: typing.Sequence[Any], names: dict[str, Any], around: tuple[Any, ...]
-) -> str:
-    """The expression that tests `items`. What it refers to is added to `names`."""
-    tests = ["True"]
-    for at, kind in enumerate(kinds):
-        item, name, parts = f"{items}[{at}]", f"c{len(names)}", typing.get_args(kind)
-        if typing.get_origin(kind) is tuple and parts and Ellipsis not in parts:
-            tests.append(f"type({item}) is tuple and len({item}) == {len(parts)}")
-            tests.append(_test_of_each(item, parts, names, around))
-            continue
-        atoms = atoms_of(kind)
-        names[name] = atoms or proof_for(kind, *around)
-        tests.append(f"type({item}) in {name}" if atoms else f"{name}({item})")
-    return " and ".join(tests)
+def _has_fixed_offset(time: datetime) -> bool:
+    """Whether a time's zone is only an offset. `TzInfo` is pydantic's class for that."""
+    zone_class = type(time.tzinfo)
+    return (zone_class is timezone or zone_class.__name__ == "TzInfo") and _keeps_offset(time)
 
 
-def _proof_for_all(kind: Any, around: tuple[Any, ...]) -> Proof:
-    if (atoms := atoms_of(kind)) is not None:
-        return lambda items: atoms.issuperset(map(type, items))
-    proof = proof_for(kind, *around)
-    return lambda items: all(map(proof, items))
+def _has_named_zone(time: datetime) -> bool:
+    zone = time.tzinfo
+    return type(zone) is ZoneInfo and _is_found_by_name(zone) and _keeps_offset(time)
+
+
+@lru_cache(1024)
+def _is_found_by_name(zone: ZoneInfo) -> bool:
+    try:
+        return bool(zone.key) and ZoneInfo(zone.key) is zone
+    except (ZoneInfoNotFoundError, ValueError):
+        return False
+
+
+def _keeps_offset(time: Any) -> bool:
+    """JSON has an offset in whole minutes. In the first and the last year, UTC may be out of range."""
+    return MINYEAR < time.year < MAXYEAR and time.utcoffset().total_seconds() % 60 == 0
 
 
 def atoms_of(kind: Any) -> frozenset[type] | None:
@@ -125,7 +285,3 @@ def _is_plain(value: Any) -> bool:
     if kind is dict:
         return all(type(key) is str for key in value) and all(map(_is_plain, value.values()))
     return kind in _PLAIN
-
-
-def _unproven(_: Any) -> bool:
-    return False

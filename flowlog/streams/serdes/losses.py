@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterator
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator
 from dataclasses import fields, is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import cached_property
+from functools import cache, cached_property
+from types import NoneType
 from typing import Any, Final
 from uuid import UUID
 
@@ -16,6 +17,55 @@ import msgspec
 
 _ATOMS: Final = str | int | float | Decimal | list | set | None
 _TYPED_ATOMS: Final = bytes | date | time | timedelta | UUID | Enum | frozenset
+_COMPARABLE: Final = _ATOMS | _TYPED_ATOMS
+SCALARS: Final = frozenset((NoneType, str, int, float, bool, bytes, Decimal, date, timedelta, UUID))
+"""Values of exactly these classes have no parts, and `==` compares all of them."""
+
+
+def is_unchanged(before: Any, after: Any) -> bool:
+    """A quick test that the decoded `after` lacks nothing. If it fails, `losses` may still find none."""
+    kind: type = type(before)
+    if kind is not type(after):
+        return False
+    if kind is list or kind is tuple:
+        if SCALARS.issuperset(map(type, before)):
+            return bool(before == after)
+        return len(before) == len(after) and all(map(is_unchanged, before, after))
+    read_parts = _parts_reader(kind)
+    if read_parts is None:
+        if isinstance(before, datetime):
+            is_same_time = before == after and before.utcoffset() == after.utcoffset()
+            return is_same_time and zone_name(before) == zone_name(after)
+        return not isinstance(after, _COMPARABLE) or bool(before == after)
+    if isinstance(before, defaultdict) and before.default_factory is not after.default_factory:
+        return False
+    old = read_parts(before)
+    new = read_parts(after)
+    for name, part in old.items():
+        if name not in new:
+            return False
+        if type(part) in SCALARS:
+            if part != new[name]:
+                return False
+        elif not is_unchanged(part, new[name]):
+            return False
+    return len(old) == len(new)
+
+
+def zone_name(moment: datetime) -> str | None:
+    """The name of a time's `ZoneInfo`, if it has one."""
+    return getattr(moment.tzinfo, "key", None)
+
+
+def defaults_of(before: Any, after: Any) -> tuple[Any, Any] | None:
+    """What two `defaultdict`s give for a missing key, if they have different factories."""
+    if not (isinstance(before, defaultdict) and isinstance(after, defaultdict)):
+        return None
+    if before.default_factory is None or before.default_factory is after.default_factory:
+        return None
+    if after.default_factory is None:
+        return before.default_factory(), KeyError()
+    return before.default_factory(), after.default_factory()
 
 
 def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
@@ -28,6 +78,7 @@ def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
         is_state = path.startswith("state")
         is_comparable = isinstance(after, _ATOMS) or (is_state and isinstance(after, _TYPED_ATOMS))
         is_comparable |= is_state and isinstance(before, set) and isinstance(after, tuple)
+        is_comparable |= hasattr(before, "ndim") and isinstance(after, dict) and "$array" in after
         if is_comparable and not _is_same(before, after):
             yield f"{path} is {before!r:.60} and would be read back as {after!r:.60}"
         return
@@ -35,6 +86,11 @@ def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
     is_sequence = isinstance(before, list if is_strict else list | tuple)
     if not is_sequence and _class_of(before) != _class_of(after):
         yield f"{path} is a {_class_of(before)} and would be read back as a {_class_of(after)}"
+    if (defaults := defaults_of(before, after)) and not _is_same_default(*defaults):
+        yield (
+            f"{path} has the default {defaults[0]!r:.60}, and would be read back with"
+            f" {defaults[1]!r:.60}, which its annotation gives; use a dict and setdefault"
+        )
     for name, part in old.items():
         if name in new:
             yield from losses(part, new[name], f"{path}[{name!r}]")
@@ -42,6 +98,12 @@ def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
             yield f"the key {name!r} of {path} would be read back as text; annotate the key type"
         elif not _is_derived(before, name):
             yield f"{path}[{name!r}] would not be read back"
+
+
+def _is_same_default(before: Any, after: Any) -> bool:
+    if type(before) in SCALARS:
+        return _is_same(before, after)
+    return type(before) is type(after) and not any(losses(before, after))
 
 
 def _is_same(before: Any, after: Any) -> bool:
@@ -66,21 +128,34 @@ def _class_of(value: Any) -> str:
 
 def parts_of(value: Any) -> dict[Any, Any] | None:
     """The items or fields of a value, by key, index or name; None if it has none."""
-    if isinstance(value, dict):
-        return value
-    if isinstance(value, list | tuple):
-        return dict(enumerate(value))
-    if isinstance(value, msgspec.Struct):
-        return msgspec.structs.asdict(value)
-    if isinstance(value, deque):
-        return {**dict(enumerate(value)), "maxlen": value.maxlen}
-    if hasattr(value, "get_secret_value"):
-        return {"secret": hash(repr(value.get_secret_value()))}
-    if hasattr(value, "__pydantic_private__"):
-        return {**vars(value), **(value.__pydantic_private__ or {}), **(value.model_extra or {})}
-    declared = fields(value) if is_dataclass(value) else getattr(value, "__attrs_attrs__", None)
+    kind: type = type(value)
+    read_parts = _parts_reader(kind)
+    return None if read_parts is None else read_parts(value)
+
+
+@cache
+def _parts_reader(kind: type) -> Callable[[Any], dict[Any, Any]] | None:
+    if issubclass(kind, dict):
+        return lambda value: value
+    if issubclass(kind, list | tuple):
+        return lambda items: dict(enumerate(items))
+    if issubclass(kind, msgspec.Struct):
+        return msgspec.structs.asdict
+    if issubclass(kind, deque):
+        return lambda items: {**dict(enumerate(items)), "maxlen": items.maxlen}
+    if hasattr(kind, "get_secret_value"):
+        return lambda secret: {"secret": hash(repr(secret.get_secret_value()))}
+    if hasattr(kind, "__pydantic_private__"):
+        return _parts_of_model
+    declared = fields(kind) if is_dataclass(kind) else getattr(kind, "__attrs_attrs__", None)
     if declared is None:
         return None
-    return getattr(
-        value, "__dict__", {one.name: getattr(value, one.name, None) for one in declared}
-    )
+    if kind.__dictoffset__:
+        return vars
+    return lambda value: {field.name: getattr(value, field.name, None) for field in declared}
+
+
+def _parts_of_model(model: Any) -> dict[str, Any]:
+    private = model.__pydantic_private__ or {}
+    extra = model.__pydantic_extra__ or {}
+    return {**model.__dict__, **private, **extra}

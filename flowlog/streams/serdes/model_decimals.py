@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import logging
-import re
 from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final
@@ -21,7 +20,7 @@ from .shapes import with_parts
 
 log: Final = logging.getLogger("flowlog.streams")
 
-_MAY_BE_ROUNDED: Final = re.compile(rb"[0-9.]{16}|[0-9][eE]-[0-9]{3}")
+_TO_PATTERN: Final = bytes.maketrans(b"123456789.E", b"0000000000e")
 
 
 class _Spelled(float):
@@ -42,7 +41,7 @@ def with_exact_decimals(validate_json: Any, validate_python: Any) -> Callable[[b
 
     def validate(data: bytes) -> Any:
         value = validate_json(data)
-        if not _MAY_BE_ROUNDED.search(data):
+        if not _may_be_rounded(data):
             return value
         try:
             exact = _exact_value(validate_python, data, shortens_floats=False)
@@ -52,6 +51,12 @@ def with_exact_decimals(validate_json: Any, validate_python: Any) -> Callable[[b
         return _with_decimals_of(exact, value)
 
     return validate
+
+
+def _may_be_rounded(data: bytes) -> bool:
+    """Whether the JSON may have a long or a tiny number. A regular expression takes longer than parsing."""
+    pattern = data.translate(_TO_PATTERN)
+    return pattern.find(b"0" * 16) >= 0 or pattern.find(b"0e-000") >= 0
 
 
 def _exact_value(validate_python: Any, data: bytes, *, shortens_floats: bool) -> Any:

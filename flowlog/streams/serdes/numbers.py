@@ -29,25 +29,32 @@ def plain_number(value: Any) -> Any:
     raise TypeError(f"a value of type {type(value).__name__} cannot be encoded")
 
 
-_to_json: Final = msgspec.json.Encoder(enc_hook=plain_number).encode
-_to_msgpack: Final = msgspec.msgpack.Encoder(enc_hook=plain_number).encode
+def json_encoder(enc_hook: Callable[[Any], Any]) -> Callable[[Any], bytes]:
+    """Like `msgspec.json.Encoder(enc_hook=enc_hook).encode`."""
+    to_json = msgspec.json.Encoder(enc_hook=enc_hook).encode
+    to_msgpack = msgspec.msgpack.Encoder(enc_hook=enc_hook).encode
 
-
-def encode_json(value: Any) -> bytes:
-    """Like `msgspec.json.encode`."""
-    encoded = _to_json(value)
-    if encoded.find(b"null") < 0:  # `in` takes twice as long.
-        return encoded
-    with suppress(OverflowError):  # an integer beyond 64 bits
-        if not _NOT_FINITE.search(_to_msgpack(value)):
+    def encode(value: Any) -> bytes:
+        encoded = to_json(value)
+        if encoded.find(b"null") < 0:  # `in` takes twice as long.
             return encoded
-    return keep_not_finite(
-        msgspec.to_builtins(value, str_keys=True, enc_hook=plain_number), encoded
-    )
+        with suppress(OverflowError):  # an integer beyond 64 bits
+            if not _NOT_FINITE.search(to_msgpack(value)):
+                return encoded
+        plain = msgspec.to_builtins(value, str_keys=True, enc_hook=enc_hook)
+        return keep_not_finite(plain, encoded)
+
+    return encode
+
+
+encode_json: Final = json_encoder(plain_number)
 
 
 def keep_not_finite(plain: Any, encoded: bytes) -> bytes:
     """The JSON of lists, dicts and atoms if they hold such a number; else `encoded`."""
+    with suppress(OverflowError, TypeError):  # This tells it of most values, and far faster.
+        if not _NOT_FINITE.search(msgspec.msgpack.encode(plain)):
+            return encoded
     try:
         json.dumps(plain, allow_nan=False)
     except ValueError:
@@ -55,9 +62,11 @@ def keep_not_finite(plain: Any, encoded: bytes) -> bytes:
     return encoded
 
 
-def json_decoder(value_type: Any, *, has_decimals: bool = False) -> Callable[[bytes], Any]:
+def json_decoder(
+    value_type: Any, *, has_decimals: bool = False, enc_hook: Any = None, dec_hook: Any = None
+) -> Callable[[bytes], Any]:
     """Like `msgspec.json.Decoder(value_type).decode`; it also skips a byte order mark."""
-    strict = msgspec.json.Decoder(value_type).decode
+    strict = msgspec.json.Decoder(value_type, dec_hook=dec_hook).decode
 
     def decode(data: bytes) -> Any:
         try:
@@ -70,8 +79,9 @@ def json_decoder(value_type: Any, *, has_decimals: bool = False) -> Callable[[by
         plain = json.loads(data)
         if has_decimals:
             finite = _NOT_FINITE_TEXT.sub(lambda found: found[1] or b"1", data)
-            plain = _with_decimals(plain, msgspec.to_builtins(strict(finite), str_keys=True))
-        return msgspec.convert(plain, value_type, str_keys=True)
+            exact = msgspec.to_builtins(strict(finite), str_keys=True, enc_hook=enc_hook)
+            plain = _with_decimals(plain, exact)
+        return msgspec.convert(plain, value_type, str_keys=True, dec_hook=dec_hook)
 
     vars(decode)["strict"] = strict  # See `typed_json.strict_form`.
     return decode

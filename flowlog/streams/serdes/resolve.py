@@ -12,11 +12,13 @@ from flowlog.errors import ConfigError
 from flowlog.schema.annotations import is_message
 from flowlog.streams.records import Windowed
 
+from .arrays import is_array_class
 from .first_keys import with_first_spelling
+from .further_classes import COLLECTIONS
 from .key_fields import with_field_check
 from .messages import message_serde
 from .round_trip import checked_keys
-from .serde import BYTES, FLOAT, INT, STR, Serde
+from .serde import BYTES, FLOAT, INT, STR, Serde, noted_serde
 from .text_keys import text_serde
 from .typed_json import json_serde, type_name, types_in
 from .windowed import windowed_serde
@@ -33,6 +35,8 @@ def serde_for(value_type: Any) -> Serde[Any]:
     if isinstance(value_type, Serde):
         return value_type
     value_type = without_none(value_type)
+    if (own := noted_serde(value_type)) is not None:
+        return own
     if value_type in _BASIC:
         return _BASIC[value_type]
     if typing.get_origin(value_type) is Windowed:
@@ -59,6 +63,8 @@ def key_serde_for(key_type: Any) -> Serde[Any]:
         )
     if isinstance(key_type, Serde):
         return key_type
+    if (origin := typing.get_origin(key_type) or key_type) in COLLECTIONS or is_array_class(origin):
+        raise ConfigError(f"{type_name(key_type)} cannot be a key", hint="use a tuple")
     return with_first_spelling(without_none(key_type), _key_serde)
 
 

@@ -5,19 +5,28 @@ A loss would otherwise show only after a restart, or behind a repartition topic.
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, get_origin
 
 import msgspec
 
 from flowlog.streams.errors import StateError
 
 from .dataclass_json import fast_decoder, fast_encoder, is_native
-from .exact import proof_for
-from .losses import losses
-from .serde import Serde
-from .shapes import reshape, shape_in_padding, shape_of, split_shape, with_padding, with_shape
-from .typed_json import may_hold_datetimes, strict_form, type_name
+from .exact import proof_for, proof_with_shapes
+from .losses import is_unchanged, losses
+from .serde import Serde, own_serde_hint
+from .shapes import (
+    reshape,
+    shape_of,
+    shape_of_fields,
+    split_padding,
+    split_shape,
+    with_padding,
+    with_shape,
+)
+from .typed_json import may_hold_datetimes, strict_form, type_name, types_in
 
 ENCODING_ERRORS: Final = (
     TypeError,
@@ -28,7 +37,8 @@ ENCODING_ERRORS: Final = (
 )
 _HINT: Final = (
     "make the value and its annotation agree. Use a dataclass with a typed field for every value, and"
-    " no subclasses: dict(counter) instead of a Counter. Validators run on every read"
+    " name its exact class: Counter[str] for a Counter. Validators run on every read. A class that"
+    f" JSON cannot hold takes a serde: {own_serde_hint('Model')}"
 )
 
 
@@ -48,26 +58,40 @@ def with_round_trips(
     Args:
         what: "state" or "value".
         keeps_shapes: see `shapes`; for stores, whose bytes no other program reads. Without it the
-            bytes stay JSON, and keep only zones.
+            bytes stay JSON, and keep no tuples.
     """
     if not serde.needs_check:
         return serde
-    encode = (serde.encode_in_flight if what == "value" else None) or serde.encode
-    is_exact, decode = proof_for(serde.type), serde.decode
+    encode = serde.encode_compactly or serde.encode
+    if what == "value" and serde.encode_in_flight is not None:
+        encode = serde.encode_in_flight
+    decode = serde.decode
     is_json = serde.format == "json"
     keeps_shapes = keeps_shapes and is_json
-    keeps_zones = is_json and not keeps_shapes and may_hold_datetimes(serde.type)
+    has_padding = is_json and not keeps_shapes and _may_need_padding(serde.type, what)
+    add_shape = with_shape if keeps_shapes else with_padding
+    has_shapes = keeps_shapes or has_padding
+    # Only a type that pydantic writes has `encode_in_flight`, and its rules are not msgspec's.
+    is_msgspec = is_json and serde.encode_in_flight is None
+    is_exact = proof_for(serde.type, in_json=is_msgspec)
+    shaped = proof_with_shapes(serde.type) if is_msgspec and has_shapes else None
 
     def encode_and_check(value: Any) -> bytes:
         try:
             encoded = encode(value)
             if is_exact(value):
                 return encoded
+            if shaped is not None and shaped.holds(value):
+                shape = shape_of_fields(value, shaped.fields)
+                return encoded if shape is None else add_shape(encoded, shape)
             after = decode(encoded)
-            if keeps_shapes and (shape := shape_of(value, after)):
-                encoded, after = with_shape(encoded, shape), reshape(after, shape)
-            elif keeps_zones and (shape := shape_of(value, after, with_tuples=False)):
-                encoded, after = with_padding(encoded, shape), reshape(after, shape)
+            if is_unchanged(value, after):
+                return encoded
+            if has_shapes and (shape := shape_of(value, after, with_tuples=keeps_shapes)):
+                encoded = add_shape(encoded, shape)
+                after = reshape(after, shape)
+                if is_unchanged(value, after):
+                    return encoded
             loss: object = next(losses(value, after, what), None)
         except ENCODING_ERRORS as error:
             loss = error
@@ -82,14 +106,21 @@ def with_round_trips(
         return decode(encoded) if shape is None else reshape(decode(encoded), shape)
 
     def decode_padded(data: bytes) -> Any:
-        shape = shape_in_padding(data) if data[-1:] == b"\t" else None
-        return decode(data) if shape is None else reshape(decode(data), shape)
+        if data[-1:] != b"\t":
+            return decode(data)
+        encoded, shape = split_padding(data)
+        return decode(data) if shape is None else reshape(decode(encoded), shape)
 
-    read = decode_shaped if keeps_shapes else decode_padded if keeps_zones else decode
+    read = decode_shaped if keeps_shapes else decode_padded if has_padding else decode
     if is_native(encode) and is_native(decode):
         write = fast_encoder(serde.type, encode_and_check, only_exact=True)
         return replace(serde, encode=write, decode=fast_decoder(serde.type, read))
-    return replace(serde, encode=encode_and_check, decode=read)
+    return replace(serde, encode=encode_and_check, decode=read, encode_compactly=None)
+
+
+def _may_need_padding(value_type: Any, what: str) -> bool:
+    classes = (get_origin(part) or part for part in types_in(value_type))
+    return may_hold_datetimes(value_type) or (what == "value" and deque in classes)
 
 
 def checked_keys(serde: Serde[Any]) -> Serde[Any]:

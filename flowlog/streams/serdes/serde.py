@@ -6,9 +6,9 @@ A serde is two functions and a name; serdes with the same name are equal.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, Generic, Literal, TypeVar
+from typing import Any, Final, Generic, Literal, TypeVar, get_args, get_origin
 
 from flowlog.schema.annotations import describe
 from flowlog.schema.model import DataType, refined
@@ -42,6 +42,8 @@ class Serde(Generic[T]):
     """Whether values are immutable, and so can be shared with a function without copying."""
     encode_in_flight: Callable[[T], bytes] | None = None
     """For values that only the app reads back, if `encode` loses something that a step could see."""
+    encode_compactly: Callable[[T], bytes] | None = None
+    """For a type with NumPy arrays: it writes them in their stored form; see `arrays`."""
     row_type: Any = None
     """What is known beyond `type`, such as a TypedDict for a plain dict. It does not change the bytes.
 
@@ -84,6 +86,29 @@ class Converted(Serde[T]):
     def from_plain(self, data: bytes) -> bytes:
         """The topic's bytes for plain ones."""
         return self.encode(self.plain.decode(data))
+
+
+def noted_serde(annotation: Any) -> Serde[Any] | None:
+    """The serde in an annotation `Annotated[Model, fl.serde(...)]`."""
+    for note in getattr(annotation, "__metadata__", ()):
+        if isinstance(note, Serde) and note.format == "other":
+            return note
+    return None
+
+
+def serdes_in(annotation: Any) -> Iterator[tuple[type, Serde[Any]]]:
+    """Each `noted_serde` of an annotation and its arguments, with the class that it is for."""
+    arguments = get_args(annotation)
+    if (serde := noted_serde(annotation)) is not None:
+        yield get_origin(arguments[0]) or arguments[0], serde
+    else:
+        for argument in arguments:
+            yield from serdes_in(argument)
+
+
+def own_serde_hint(class_name: str) -> str:
+    """How to give a class its own serde."""
+    return f"Annotated[{class_name}, fl.serde({class_name}, encode=to_bytes, decode=from_bytes)]"
 
 
 def plain_of(serde: MaybeSerde) -> MaybeSerde:

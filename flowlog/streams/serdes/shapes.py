@@ -1,11 +1,11 @@
-"""What a stored value has beyond its JSON: which lists were tuples, and the zones of its times.
+"""What a stored value has beyond its JSON: which lists were tuples, its zones, and each deque's `maxlen`.
 
 Few values need it. It follows their JSON after a zero byte, which JSON never holds, and only the app
 reads it: queries and topics get the JSON alone.
 
     JSON … | 0 | MessagePack: [what the part is, [[name of an inner part, its shape], …]]
 
-A value in a repartition topic keeps only its zones. Its bytes must stay JSON, because workers of an
+A value in a repartition topic keeps no tuples. Its bytes must stay JSON, because workers of an
 earlier release read them, and dead letters copy them. So the shape is white space, a character a bit:
 
     JSON … | the same MessagePack, with a space for 0 and a tab for 1 | tab
@@ -13,18 +13,25 @@ earlier release read them, and dead letters copy them. So the shape is white spa
 
 from __future__ import annotations
 
+from collections import defaultdict, deque
+from collections.abc import Sequence
 from datetime import datetime
+from functools import cache, lru_cache, partial
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 import msgspec
 
-from .losses import parts_of
+from .losses import SCALARS, defaults_of, parts_of, zone_name
 
-Shape = tuple[str, list[tuple[Any, Any]]]
+Shape = tuple[str, Sequence[tuple[Any, Any]]]
 
 _END: Final = b"\0"
 _TUPLE: Final = "()"
+_MAXLEN: Final = "maxlen="
+_DEFAULT: Final = None
+"""The name of the part that a `defaultdict` gives for a missing key."""
+_CACHED_PADDING_MAX_BYTES: Final = 2_000
 _TO_SPACE: Final = bytes.maketrans(b"01", b" \t")
 _FROM_SPACE: Final = bytes.maketrans(b" \t", b"01")
 
@@ -32,17 +39,43 @@ _FROM_SPACE: Final = bytes.maketrans(b" \t", b"01")
 def shape_of(before: Any, after: Any, *, with_tuples: bool = True) -> Shape | None:
     """What the decoded `after` lacks of `before`; None if nothing that a shape can hold."""
     if isinstance(before, datetime) and isinstance(after, datetime):
-        return (key, []) if (key := getattr(before.tzinfo, "key", None)) else None
+        return (zone, ()) if (zone := zone_name(before)) else None
     old, new = parts_of(before), parts_of(after)
     if old is None or new is None:
         return None
-    inner = [
-        (_text(name), shape)
-        for name, part in new.items()
-        if name in old and (shape := shape_of(old[name], part, with_tuples=with_tuples))
-    ]
-    kind = _TUPLE if with_tuples and type(before) is tuple and type(after) is list else ""
+    inner: list[tuple[Any, Shape]] = []
+    for name, part in new.items():
+        if type(part) in SCALARS or name not in old:
+            continue
+        if shape := shape_of(old[name], part, with_tuples=with_tuples):
+            inner.append((_text(name), shape))
+    if (defaults := defaults_of(before, after)) and (shape := shape_of(*defaults)):
+        inner.append((_DEFAULT, shape))
+    kind = ""
+    if with_tuples and type(before) is tuple and type(after) is list:
+        kind = _TUPLE
+    elif type(before) is type(after) is deque and before.maxlen != after.maxlen:
+        kind = _kind_of(before)
     return (kind, inner) if kind or inner else None
+
+
+def shape_of_fields(value: Any, names: Sequence[str]) -> Shape | None:
+    """Like `shape_of`, if only these fields may be a time or a deque. "" is the value itself."""
+    inner = []
+    for name in names:
+        if not name:
+            return (kind, ()) if (kind := _kind_of(value)) else None
+        if kind := _kind_of(getattr(value, name)):
+            inner.append((name, (kind, ())))
+    return ("", inner) if inner else None
+
+
+def _kind_of(value: Any) -> str:
+    if type(value) is datetime:
+        return zone_name(value) or ""
+    if type(value) is deque and value.maxlen is not None:
+        return f"{_MAXLEN}{value.maxlen}"
+    return ""
 
 
 def with_shape(encoded: bytes, shape: Shape) -> bytes:
@@ -63,13 +96,26 @@ def split_shape(stored: bytes) -> tuple[bytes, Shape | None]:
 
 def with_padding(encoded: bytes, shape: Shape) -> bytes:
     """The JSON, with the shape as white space after it."""
-    bits = f"{int.from_bytes(msgspec.msgpack.encode(shape)):b}1"  # A shape's first bit is 1.
-    return encoded + bits.encode().translate(_TO_SPACE)
+    packed = msgspec.msgpack.encode(shape)
+    is_short = 8 * len(packed) < _CACHED_PADDING_MAX_BYTES
+    return encoded + (_cached_padding(packed) if is_short else _padding(packed))
 
 
-def shape_in_padding(padded: bytes) -> Shape | None:
-    """The reverse of `with_padding`; None for white space that a producer wrote."""
-    bits = padded[len(padded.rstrip(b" \t")) : -1].translate(_FROM_SPACE)
+def split_padding(padded: bytes) -> tuple[bytes, Shape | None]:
+    """The reverse of `with_padding`. White space that a producer wrote is no shape."""
+    encoded = padded.rstrip()
+    padding = padded[len(encoded) :]
+    is_short = len(padding) < _CACHED_PADDING_MAX_BYTES
+    return encoded, _cached_shape(padding) if is_short else _shape_in(padding)
+
+
+def _padding(packed: bytes) -> bytes:
+    bits = f"{int.from_bytes(packed):b}1"  # A shape's first bit is 1.
+    return bits.encode().translate(_TO_SPACE)
+
+
+def _shape_in(padding: bytes) -> Shape | None:
+    bits = padding[:-1].translate(_FROM_SPACE)
     try:
         packed = int(bits, 2).to_bytes(len(bits) // 8)
         return msgspec.msgpack.decode(packed, type=tuple[str, list[tuple[Any, Any]]])
@@ -77,9 +123,16 @@ def shape_in_padding(padded: bytes) -> Shape | None:
         return None
 
 
+# The values of a topic mostly have the same few shapes.
+_cached_padding: Final = lru_cache(512)(_padding)
+_cached_shape: Final = lru_cache(512)(_shape_in)
+
+
 def in_zone(time: datetime, zone: str) -> datetime:
     """The same time with a `ZoneInfo`. One that the zone's clocks skip keeps its hour."""
     moved = time.astimezone(ZoneInfo(zone))
+    if moved.utcoffset() == time.utcoffset():
+        return moved
     as_written = (time.replace(tzinfo=moved.tzinfo, fold=fold) for fold in (0, 1))
     return next((one for one in as_written if one.utcoffset() == time.utcoffset()), moved)
 
@@ -88,12 +141,34 @@ def reshape(value: Any, shape: Shape) -> Any:
     """Give a decoded value its shape. Parts that its type has lost since are left out."""
     kind, inner = shape
     if isinstance(value, datetime):
-        return in_zone(value, kind) if kind not in ("", _TUPLE) else value
+        is_zone = kind not in ("", _TUPLE) and not kind.startswith(_MAXLEN)
+        return in_zone(value, kind) if is_zone else value
+    if inner:
+        value = _with_shaped_parts(value, inner)
+    if kind == _TUPLE and type(value) is list:
+        return tuple(value)
+    if type(value) is deque and kind.startswith(_MAXLEN):
+        return deque(value, int(kind.removeprefix(_MAXLEN)))
+    return value
+
+
+def _with_shaped_parts(value: Any, inner: Sequence[tuple[Any, Shape]]) -> Any:
     parts = parts_of(value) or {}
-    by_text = {_text(name): name for name in parts}
-    changed = {by_text[at]: reshape(parts[by_text[at]], one) for at, one in inner if at in by_text}
-    value = with_parts(value, changed)
-    return tuple(value) if kind == _TUPLE and type(value) is list else value
+    by_text = {_text(key): key for key in parts} if isinstance(value, dict) else None
+    changed = {}
+    for text, shape in inner:
+        if text is _DEFAULT:
+            if isinstance(value, defaultdict) and value.default_factory is not None:
+                value.default_factory = partial(_shaped_default, value.default_factory, shape)
+            continue
+        name = text if by_text is None else by_text.get(text, text)
+        if name in parts:
+            changed[name] = reshape(parts[name], shape)
+    return with_parts(value, changed)
+
+
+def _shaped_default(factory: Any, shape: Shape) -> Any:
+    return reshape(factory(), shape)
 
 
 def with_parts(value: Any, changed: dict[Any, Any]) -> Any:
@@ -102,13 +177,19 @@ def with_parts(value: Any, changed: dict[Any, Any]) -> Any:
         items = (dict(enumerate(value)) | changed).values()
         return value._make(items) if hasattr(value, "_make") else tuple(items)
     for name, part in changed.items():
-        if hasattr(value, "__setitem__"):
+        if _has_items(value.__class__):
             value[name] = part
         elif isinstance(value, msgspec.Struct):
             msgspec.structs.force_setattr(value, name, part)
         else:
             object.__setattr__(value, name, part)
     return value
+
+
+@cache
+def _has_items(kind: type) -> bool:
+    """Whether parts are set by `[]`. A pydantic model is slow to say that it lacks an attribute."""
+    return hasattr(kind, "__setitem__")
 
 
 def _text(name: Any) -> int | str:

@@ -14,18 +14,19 @@ import typing
 import uuid
 from collections.abc import Callable, Iterator
 from decimal import Decimal
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 
 from flowlog.errors import ConfigError
 from flowlog.schema.class_fields import writes_aliases
 
-from .serde import Serde
+from .serde import Serde, own_serde_hint
 
 _IMMUTABLE: Final = (
     *(types.NoneType, str, bytes, int, float, bool),
     *(datetime.date, datetime.time, datetime.timedelta, uuid.UUID, enum.Enum),
 )
+_NO_MODELS: Final = frozenset((*_IMMUTABLE, datetime.datetime, Decimal, list, dict))
 
 
 def json_serde(value_type: Any) -> Serde[Any]:
@@ -39,23 +40,42 @@ def json_serde(value_type: Any) -> Serde[Any]:
     import msgspec
     import msgspec.inspect
 
+    from .arrays import is_array_class
     from .dataclass_json import fast_decoder, fast_encoder
-    from .numbers import encode_json, json_decoder, plain_number
+    from .further_classes import COLLECTIONS, FurtherClasses
+    from .numbers import encode_json, json_decoder, json_encoder, plain_number
 
+    further = None
     try:
-        if isinstance(msgspec.inspect.type_info(value_type), msgspec.inspect.CustomType):
+        info = msgspec.inspect.type_info(value_type)
+        if isinstance(info, msgspec.inspect.CustomType) and not (
+            info.cls in COLLECTIONS or is_array_class(info.cls)
+        ):
             raise TypeError("it has no known fields")
-        decode = json_decoder(value_type, has_decimals=Decimal in types_in(value_type))
+        described = repr(info)
+        hooks = {}
+        if "CustomType(" in described:
+            further = FurtherClasses(value_type)
+            hooks = {"enc_hook": further.write, "dec_hook": further.read}
+        decode = json_decoder(value_type, has_decimals=Decimal in types_in(value_type), **hooks)
     except (TypeError, NameError) as error:
-        hint = "use a dataclass, a msgspec.Struct, a TypedDict, or bytes"
+        hint = (
+            "use a dataclass, a msgspec.Struct, a TypedDict, or bytes; or give it a serde, as in"
+            f" {own_serde_hint(type_name(value_type))}"
+        )
         if typing.get_origin(value_type) in (typing.Union, types.UnionType):
             hint = "each type needs a tag: class Paid(msgspec.Struct, tag=True), ..."
         raise ConfigError(
             f"{type_name(value_type)} cannot be written as JSON: {error}", hint=hint
         ) from None
     encode: Callable[[Any], bytes] = msgspec.json.Encoder(enc_hook=plain_number).encode
-    if _may_hold_floats(value_type):
-        encode = encode_json
+    encode_compactly = None
+    if further is not None and further.are_used:
+        encode = json_encoder(further.write)
+        if further.has_arrays:
+            encode_compactly = json_encoder(further.write_compactly)
+    elif "FloatType(" in described or "AnyType(" in described:
+        encode = encode_json  # Only such types pay for NaN, with one more call per value.
     return Serde(
         f"json:{type_name(value_type)}",
         value_type,
@@ -64,6 +84,7 @@ def json_serde(value_type: Any) -> Serde[Any]:
         format="json",
         needs_check=True,
         is_immutable=_is_immutable(value_type),
+        encode_compactly=encode_compactly,
     )
 
 
@@ -81,14 +102,6 @@ def may_hold_datetimes(value_type: Any) -> bool:
         one is datetime.datetime or getattr(one, "__name__", "").endswith("Datetime")
         for one in types_in(value_type)
     )
-
-
-def _may_hold_floats(value_type: Any) -> bool:
-    """Only such types pay for NaN, with one more call per value."""
-    import msgspec.inspect
-
-    described = repr(msgspec.inspect.type_info(value_type))
-    return "FloatType(" in described or "AnyType(" in described
 
 
 def _is_immutable(value_type: Any, *around: Any) -> bool:
@@ -130,9 +143,14 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
             hint="use only pydantic models and dataclasses around a pydantic model",
         ) from None
     by_alias = writes_aliases(models)
-    validate: Any = adapter.validate_json
+    # The adapter's own methods take as long as these, which they call. It lacks them until a model
+    # that names a later class is complete.
+    is_complete = getattr(adapter, "pydantic_complete", False)
+    dump_json: Any = adapter.serializer.to_json if is_complete else adapter.dump_json
+    dump_python: Any = adapter.serializer.to_python if is_complete else adapter.dump_python
+    validate: Any = adapter.validator.validate_json if is_complete else adapter.validate_json
     validate_python: Any = adapter.validate_python
-    if "by_name" in inspect.signature(validate).parameters:  # since pydantic 2.11
+    if "by_name" in inspect.signature(adapter.validate_json).parameters:  # since pydantic 2.11
         validate = partial(validate, by_name=True)
         validate_python = partial(validate_python, by_name=True)
     # Only the schema sees through type aliases.
@@ -143,10 +161,10 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
         return validate(data.removeprefix(codecs.BOM_UTF8))
 
     def encode(value: Any, exclude: Any = None) -> bytes:
-        encoded = adapter.dump_json(value, by_alias=by_alias, exclude=exclude)
-        if b"null" not in encoded:
+        encoded = dump_json(value, by_alias=by_alias, exclude=exclude)
+        if encoded.find(b"null") < 0:
             return encoded
-        plain = adapter.dump_python(value, mode="json", by_alias=by_alias, exclude=exclude)
+        plain = dump_python(value, mode="json", by_alias=by_alias, exclude=exclude)
         return keep_not_finite(plain, encoded)
 
     return Serde(
@@ -162,17 +180,28 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
 
 def _unset_fields(value: Any) -> dict[str, Any] | None:
     """The fields of a model that have their default and were never set: a patch depends on that."""
-    if not hasattr(value, "model_fields_set"):
+    given = getattr(value, "__pydantic_fields_set__", None)
+    if given is None:
+        return None
+    parts = value.__dict__
+    if given.issuperset(parts) and _NO_MODELS.issuperset(map(type, parts.values())):
         return None
     unset: dict[str, Any] = {}
-    for name, field in type(value).model_fields.items():
+    model: type = type(value)
+    for name, default, is_tag in _model_fields(model):
         part = getattr(value, name)
-        is_default = name not in value.model_fields_set and part == field.default
-        if is_default and not _is_tag(field.annotation):
+        if name not in given and part == default and not is_tag:
             unset[name] = True
-        elif inner := _unset_fields(part):
+        elif type(part) not in _NO_MODELS and (inner := _unset_fields(part)):
             unset[name] = inner
     return unset or None
+
+
+@cache
+def _model_fields(model: Any) -> list[tuple[str, Any, bool]]:
+    """For each field of a model: its name, its default, and whether it is a tag."""
+    fields = model.model_fields.items()
+    return [(name, field.default, _is_tag(field.annotation)) for name, field in fields]
 
 
 def _is_tag(field_type: Any) -> bool:

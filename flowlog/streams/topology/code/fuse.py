@@ -23,6 +23,7 @@ from flowlog.streams.operators.blocks import is_block
 from flowlog.streams.operators.event_sourcing.command_records import is_replayed
 from flowlog.streams.progress.marks import with_time
 from flowlog.streams.records import TIMESTAMP_MAX_MS, UNSET, Rec, Tombstone
+from flowlog.streams.serdes.arrays import with_arrays_as_lists
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.serde import BYTES, STR, Converted, Serde, plain_of, rewriter_of
 from flowlog.streams.serdes.stand_ins import partial_decoder
@@ -827,6 +828,8 @@ class Fuser(TimeWriter):
     def _encoded(self, cursor: Cursor, serde: Serde[Any]) -> str:
         """The expression of the value's bytes; None for a tombstone."""
         if cursor.raw is not None and cursor.serde == serde:
+            if serde.encode_compactly is not None:
+                return f"{self._constant('as_lists', with_arrays_as_lists)}({cursor.raw})"
             return cursor.raw
         cursor = self._decode(cursor)
         encode = self._constant("encode", serde.encode)
