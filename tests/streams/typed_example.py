@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, assert_type
+from typing import Annotated, Any, assert_type
 
 import msgspec
 import polars as pl
@@ -380,3 +381,15 @@ assert_type(clicks.to_table(name="latest", by_time=True), fl.Table[int, Click])
 assert_type(clicks.by("page"), fl.Stream[Any, Click])
 assert_type(app.table(clicks, by="page", agg=fl.sum("user"), name="sums"), fl.Table[Any, Any])
 counted: fl.Table[Any, Stats] = app.view("counted", "select count(*) as n from clicks", value=Stats)
+
+
+class Model:
+    weight = 0.0
+
+
+StoredModel = Annotated[Model, fl.serde(Model, encode=pickle.dumps, decode=pickle.loads)]
+
+
+@app.stream(clicks)
+def learn(click: Click, model: fl.State[StoredModel]) -> None:
+    assert_type(model.value, Model | None)

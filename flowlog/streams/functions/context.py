@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequen
 from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar
 
+from flowlog.streams.column_functions import fields_read
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.operators.event_sourcing.command_records import is_replayed
 from flowlog.streams.operators.steps.state_maps import StateMaps
@@ -223,6 +224,12 @@ class Ctx:
                 f'timer "{name}" needs a step with fl.State, and @STEP.on_timer("{name}")'
             )
         return self.timers, self._key
+
+
+def only_reads_record(function: Callable[..., Any], position: int) -> bool:
+    """Whether a function uses its `Ctx` at this position only to read facts of the current record."""
+    used = fields_read(function, position)
+    return used is not None and used <= {"key", "timestamp", "topic", "partition", "offset"}
 
 
 class NumberedCtx(Ctx):

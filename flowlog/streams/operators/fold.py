@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from operator import add
 from types import SimpleNamespace
 from typing import Any, Final
+
+from flowlog.streams.records import UNSET
+from flowlog.streams.state.entry import Entry
+
+from .rows import Row
 
 Bind = Callable[[Any, bytes, int], None]
 """Points the fold's `Ctx` at the current record: message, key bytes, timestamp in ms."""
@@ -28,13 +33,15 @@ class Result:
 class Fold:
     """A function of state and value to the next state.
 
-    needs_guard: a function that raises may leave its state half changed; keep a copy for rollback.
+    needs_guard: a function that raises may leave its state half changed; see `StateGuard`.
     bind: for a function that takes a `Ctx`, or needs the record's time.
     merge: combines the states of an earlier and a later run of records; it may mutate
         the earlier state and must not keep references to mutable parts of the later one.
     merges_exactly: folding records in parts and merging those gives exactly what folding them one
         by one gives, in whatever order.
     folds_rows: the values are changes of a table's rows, each a pair of old and new.
+    may_repeat: the function may be called a second time for a record, to undo a failure.
+    only_reads_values: it can neither change a value, nor keep a part that can be changed.
     """
 
     name: str
@@ -46,6 +53,22 @@ class Fold:
     merges_exactly: bool = False
     result: Result | None = None
     folds_rows: bool = False
+    may_repeat: bool = False
+    only_reads_values: bool = False
+
+    def next_state(self, state: Any, value: Any) -> Any:
+        """The state after a value; the user's function may raise anything."""
+        state = self.function(self.init() if state is UNSET else state, value)
+        if state is None:
+            self.refuse_none()
+        return state
+
+    def next_states(self, entries: Sequence[Entry], row: Row) -> list[Any]:
+        """The states of several windows of a key after a row."""
+        key, value, timestamp_ms, message, _ = row
+        if self.bind is not None and key is not None:
+            self.bind(message, key, timestamp_ms)
+        return [self.next_state(entry.value, value) for entry in entries]
 
     def refuse_none(self) -> None:
         """Report a fold that forgot its `return`.

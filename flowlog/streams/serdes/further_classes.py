@@ -25,6 +25,12 @@ from .serde import Serde, serdes_in
 COLLECTIONS: Final = (deque, Counter, defaultdict)
 
 
+def is_further_class(annotation: Any) -> bool:
+    """Whether a type is one of the `COLLECTIONS`, or an array."""
+    origin = typing.get_origin(annotation) or annotation
+    return origin in COLLECTIONS or is_array_class(origin)
+
+
 def plain_type_of(annotation: Any) -> Any:
     """The type of list or dict that has the same JSON as one of the `COLLECTIONS`."""
     origin = typing.get_origin(annotation) or annotation

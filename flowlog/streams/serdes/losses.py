@@ -15,6 +15,8 @@ from uuid import UUID
 
 import msgspec
 
+from .arrays import is_array_class
+
 _ATOMS: Final = str | int | float | Decimal | list | set | None
 _TYPED_ATOMS: Final = bytes | date | time | timedelta | UUID | Enum | frozenset
 _COMPARABLE: Final = _ATOMS | _TYPED_ATOMS
@@ -34,10 +36,9 @@ def is_unchanged(before: Any, after: Any) -> bool:
     read_parts = _parts_reader(kind)
     if read_parts is None:
         if isinstance(before, datetime):
-            is_same_time = before == after and before.utcoffset() == after.utcoffset()
-            return is_same_time and zone_name(before) == zone_name(after)
+            return _is_same_time(before, after)
         return not isinstance(after, _COMPARABLE) or bool(before == after)
-    if isinstance(before, defaultdict) and before.default_factory is not after.default_factory:
+    if kind is defaultdict and before.default_factory is not after.default_factory:
         return False
     old = read_parts(before)
     new = read_parts(after)
@@ -50,6 +51,14 @@ def is_unchanged(before: Any, after: Any) -> bool:
         elif not is_unchanged(part, new[name]):
             return False
     return len(old) == len(new)
+
+
+def _is_same_time(before: datetime, after: datetime) -> bool:
+    if before != after:
+        return False
+    if before.tzinfo is after.tzinfo:
+        return before.fold == after.fold
+    return before.utcoffset() == after.utcoffset() and zone_name(before) == zone_name(after)
 
 
 def zone_name(moment: datetime) -> str | None:
@@ -68,11 +77,18 @@ def defaults_of(before: Any, after: Any) -> tuple[Any, Any] | None:
     return before.default_factory(), after.default_factory()
 
 
-def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
+def losses(
+    before: Any, after: Any, path: str = "state", *, is_msgspec: bool = False
+) -> Iterator[str]:
     """Describe how the decoded `after` differs from `before`.
 
     A tuple may become a list, except within a state, where it would stay a tuple until a restart.
+    `is_msgspec`: nothing may become a deque or an array, and a record's `defaultdict` must keep its
+    default too. Released programs rely on a pydantic model converting such fields.
     """
+    is_converted = is_msgspec and type(before) is not type(after)
+    if is_converted and (type(after) is deque or is_array_class(type(after))):
+        yield f"{path} is a {_class_of(before)} and would be read back as a {_class_of(after)}"
     old, new = parts_of(before), parts_of(after)
     if old is None or new is None:
         is_state = path.startswith("state")
@@ -86,14 +102,15 @@ def losses(before: Any, after: Any, path: str = "state") -> Iterator[str]:
     is_sequence = isinstance(before, list if is_strict else list | tuple)
     if not is_sequence and _class_of(before) != _class_of(after):
         yield f"{path} is a {_class_of(before)} and would be read back as a {_class_of(after)}"
-    if (defaults := defaults_of(before, after)) and not _is_same_default(*defaults):
+    defaults = defaults_of(before, after) if is_msgspec or path.startswith("state") else None
+    if defaults is not None and not _is_same_default(*defaults):
         yield (
             f"{path} has the default {defaults[0]!r:.60}, and would be read back with"
             f" {defaults[1]!r:.60}, which its annotation gives; use a dict and setdefault"
         )
     for name, part in old.items():
         if name in new:
-            yield from losses(part, new[name], f"{path}[{name!r}]")
+            yield from losses(part, new[name], f"{path}[{name!r}]", is_msgspec=is_msgspec)
         elif str(name) in new:
             yield f"the key {name!r} of {path} would be read back as text; annotate the key type"
         elif not _is_derived(before, name):
@@ -156,6 +173,9 @@ def _parts_reader(kind: type) -> Callable[[Any], dict[Any, Any]] | None:
 
 
 def _parts_of_model(model: Any) -> dict[str, Any]:
-    private = model.__pydantic_private__ or {}
-    extra = model.__pydantic_extra__ or {}
-    return {**model.__dict__, **private, **extra}
+    parts: dict[str, Any] = model.__dict__
+    private = model.__pydantic_private__
+    extra = model.__pydantic_extra__
+    if private or extra:
+        return {**parts, **(private or {}), **(extra or {})}
+    return parts

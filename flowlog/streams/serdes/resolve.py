@@ -12,9 +12,8 @@ from flowlog.errors import ConfigError
 from flowlog.schema.annotations import is_message
 from flowlog.streams.records import Windowed
 
-from .arrays import is_array_class
 from .first_keys import with_first_spelling
-from .further_classes import COLLECTIONS
+from .further_classes import is_further_class
 from .key_fields import with_field_check
 from .messages import message_serde
 from .round_trip import checked_keys
@@ -63,7 +62,7 @@ def key_serde_for(key_type: Any) -> Serde[Any]:
         )
     if isinstance(key_type, Serde):
         return key_type
-    if (origin := typing.get_origin(key_type) or key_type) in COLLECTIONS or is_array_class(origin):
+    if is_further_class(key_type):
         raise ConfigError(f"{type_name(key_type)} cannot be a key", hint="use a tuple")
     return with_first_spelling(without_none(key_type), _key_serde)
 

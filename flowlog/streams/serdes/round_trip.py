@@ -11,6 +11,7 @@ from typing import Any, Final, get_origin
 
 import msgspec
 
+from flowlog.schema.annotations import describe
 from flowlog.streams.errors import StateError
 
 from .dataclass_json import fast_decoder, fast_encoder, is_native
@@ -75,24 +76,34 @@ def with_round_trips(
     is_msgspec = is_json and serde.encode_in_flight is None
     is_exact = proof_for(serde.type, in_json=is_msgspec)
     shaped = proof_with_shapes(serde.type) if is_msgspec and has_shapes else None
+    has_native_codec = is_native(encode) and is_native(decode)
+    # The native codec has tried `is_exact`, and `shaped` holds for all values for which that does.
+    skips_exact = has_native_codec and shaped is not None
+    fields = describe(serde.type).fields if has_shapes else ()
+    time_fields = [field.name for field in fields if field.type.kind == "datetime"]
 
     def encode_and_check(value: Any) -> bytes:
         try:
             encoded = encode(value)
-            if is_exact(value):
+            if not skips_exact and is_exact(value):
                 return encoded
             if shaped is not None and shaped.holds(value):
                 shape = shape_of_fields(value, shaped.fields)
                 return encoded if shape is None else add_shape(encoded, shape)
             after = decode(encoded)
-            if is_unchanged(value, after):
+            if time_fields and (shape := shape_of_fields(value, time_fields)):
+                # Mostly that is the whole shape, which saves the search for it.
+                if is_unchanged(value, reshape(after, shape)):
+                    return add_shape(encoded, shape)
+                after = decode(encoded)
+            elif is_unchanged(value, after):
                 return encoded
             if has_shapes and (shape := shape_of(value, after, with_tuples=keeps_shapes)):
                 encoded = add_shape(encoded, shape)
                 after = reshape(after, shape)
                 if is_unchanged(value, after):
                     return encoded
-            loss: object = next(losses(value, after, what), None)
+            loss: object = next(losses(value, after, what, is_msgspec=is_msgspec), None)
         except ENCODING_ERRORS as error:
             loss = error
         if loss is not None:
@@ -112,7 +123,7 @@ def with_round_trips(
         return decode(data) if shape is None else reshape(decode(encoded), shape)
 
     read = decode_shaped if keeps_shapes else decode_padded if has_padding else decode
-    if is_native(encode) and is_native(decode):
+    if has_native_codec:
         write = fast_encoder(serde.type, encode_and_check, only_exact=True)
         return replace(serde, encode=write, decode=fast_decoder(serde.type, read))
     return replace(serde, encode=encode_and_check, decode=read, encode_compactly=None)

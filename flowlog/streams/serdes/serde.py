@@ -40,6 +40,8 @@ class Serde(Generic[T]):
     """Whether a value may not be read back as it was written; see `round_trip`."""
     is_immutable: bool = False
     """Whether values are immutable, and so can be shared with a function without copying."""
+    is_own: bool = False
+    """Whether its functions are the user's own, from `fl.serde`."""
     encode_in_flight: Callable[[T], bytes] | None = None
     """For values that only the app reads back, if `encode` loses something that a step could see."""
     encode_compactly: Callable[[T], bytes] | None = None
@@ -91,7 +93,7 @@ class Converted(Serde[T]):
 def noted_serde(annotation: Any) -> Serde[Any] | None:
     """The serde in an annotation `Annotated[Model, fl.serde(...)]`."""
     for note in getattr(annotation, "__metadata__", ()):
-        if isinstance(note, Serde) and note.format == "other":
+        if isinstance(note, Serde) and note.is_own:
             return note
     return None
 

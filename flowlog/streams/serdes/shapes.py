@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Sequence
 from datetime import datetime
-from functools import cache, lru_cache, partial
+from functools import lru_cache, partial
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
@@ -65,7 +65,7 @@ def shape_of_fields(value: Any, names: Sequence[str]) -> Shape | None:
     for name in names:
         if not name:
             return (kind, ()) if (kind := _kind_of(value)) else None
-        if kind := _kind_of(getattr(value, name)):
+        if kind := _kind_of(getattr(value, name, None)):
             inner.append((name, (kind, ())))
     return ("", inner) if inner else None
 
@@ -140,11 +140,12 @@ def in_zone(time: datetime, zone: str) -> datetime:
 def reshape(value: Any, shape: Shape) -> Any:
     """Give a decoded value its shape. Parts that its type has lost since are left out."""
     kind, inner = shape
-    if isinstance(value, datetime):
-        is_zone = kind not in ("", _TUPLE) and not kind.startswith(_MAXLEN)
-        return in_zone(value, kind) if is_zone else value
     if inner:
         value = _with_shaped_parts(value, inner)
+    if not kind:
+        return value
+    if isinstance(value, datetime):
+        return value if kind.startswith((_TUPLE, _MAXLEN)) else in_zone(value, kind)
     if kind == _TUPLE and type(value) is list:
         return tuple(value)
     if type(value) is deque and kind.startswith(_MAXLEN):
@@ -154,15 +155,19 @@ def reshape(value: Any, shape: Shape) -> Any:
 
 def _with_shaped_parts(value: Any, inner: Sequence[tuple[Any, Shape]]) -> Any:
     parts = parts_of(value) or {}
-    by_text = {_text(key): key for key in parts} if isinstance(value, dict) else None
+    if parts is getattr(value, "__dict__", None):  # This is the usual case, and needs no search.
+        for name, shape in inner:
+            if name in parts:
+                parts[name] = reshape(parts[name], shape)
+        return value
+    by_text = {_text(key): key for key in parts}
     changed = {}
     for text, shape in inner:
         if text is _DEFAULT:
             if isinstance(value, defaultdict) and value.default_factory is not None:
                 value.default_factory = partial(_shaped_default, value.default_factory, shape)
-            continue
-        name = text if by_text is None else by_text.get(text, text)
-        if name in parts:
+        elif text in by_text:
+            name = by_text[text]
             changed[name] = reshape(parts[name], shape)
     return with_parts(value, changed)
 
@@ -177,19 +182,13 @@ def with_parts(value: Any, changed: dict[Any, Any]) -> Any:
         items = (dict(enumerate(value)) | changed).values()
         return value._make(items) if hasattr(value, "_make") else tuple(items)
     for name, part in changed.items():
-        if _has_items(value.__class__):
+        if hasattr(value, "__setitem__"):
             value[name] = part
         elif isinstance(value, msgspec.Struct):
             msgspec.structs.force_setattr(value, name, part)
         else:
             object.__setattr__(value, name, part)
     return value
-
-
-@cache
-def _has_items(kind: type) -> bool:
-    """Whether parts are set by `[]`. A pydantic model is slow to say that it lacks an attribute."""
-    return hasattr(kind, "__setitem__")
 
 
 def _text(name: Any) -> int | str:

@@ -40,17 +40,14 @@ def json_serde(value_type: Any) -> Serde[Any]:
     import msgspec
     import msgspec.inspect
 
-    from .arrays import is_array_class
     from .dataclass_json import fast_decoder, fast_encoder
-    from .further_classes import COLLECTIONS, FurtherClasses
+    from .further_classes import FurtherClasses, is_further_class
     from .numbers import encode_json, json_decoder, json_encoder, plain_number
 
     further = None
     try:
         info = msgspec.inspect.type_info(value_type)
-        if isinstance(info, msgspec.inspect.CustomType) and not (
-            info.cls in COLLECTIONS or is_array_class(info.cls)
-        ):
+        if isinstance(info, msgspec.inspect.CustomType) and not is_further_class(info.cls):
             raise TypeError("it has no known fields")
         described = repr(info)
         hooks = {}

@@ -31,9 +31,11 @@ class Entry:
     """One key in the cache. `value` is UNSET where the key has none.
 
     `last_sent` is the encoded value that was last emitted, if downstream steps need it.
+    `encoded` is the encoded `value`, if a `StateGuard` has kept it. Whoever else changes such a value
+    must set it to None. It means nothing while the value is UNSET.
     """
 
-    __slots__ = ("is_dirty", "key", "last_sent", "start_ms", "timestamp_ms", "value")
+    __slots__ = ("encoded", "is_dirty", "key", "last_sent", "start_ms", "timestamp_ms", "value")
 
     def __init__(
         self, key: bytes, value: Any = UNSET, timestamp_ms: int = -1, start_ms: int = 0
@@ -44,6 +46,7 @@ class Entry:
         self.start_ms = start_ms
         self.is_dirty = False
         self.last_sent: bytes | None = None
+        self.encoded: bytes | None = None
 
 
 @dataclass(slots=True)

@@ -15,6 +15,7 @@ from typing import Any
 
 from flowlog.streams.operators.fold import Fold
 from flowlog.streams.operators.rows import LEFT, OnFailure, OnRetraction, Row
+from flowlog.streams.operators.state_guard import StateGuard
 from flowlog.streams.operators.tables.keyed_table import KeyedStates
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
@@ -74,6 +75,8 @@ class GroupTable(KeyedStates):
         **options: Any,
     ) -> None:
         super().__init__(store, serde, fold, on_failure=on_failure, **options)
+        if self._fold.needs_guard:
+            self._guard = StateGuard(self._serde)
         self._lists, self._decode_row = lists, decode_row
         self._columns = [(one, b"=%b\0" % one.name.encode()) for one in columns]
         self._drops_empty, self._on_retraction = drops_empty, on_retraction
@@ -115,24 +118,26 @@ class GroupTable(KeyedStates):
     def _apply(self, group: _Group, row: Row, encoded: bytes, weight: int) -> bool:
         """Add or subtract one row. If that fails, it is reported and nothing has changed."""
         _, (_, _, identity, _), time_ms, message, now_ms = row
-        entry, fold, before = group.entry, self._fold, None
+        entry, fold, guard = group.entry, self._fold, self._guard
         key, state, columns = entry.key, entry.value, self._columns
         try:
             value = self._decode_row(encoded)
             found = [one.entry_of(value, identity) for one, _ in columns] if columns else ()
             if state is UNSET:
                 state = fold.init()
-            elif fold.needs_guard:
-                before = self._serde.encode(state)
+            elif guard is not None:
+                guard.save(entry)
             if fold.bind is not None:
                 fold.bind(message, key, time_ms)
             if (
                 state := fold.function(state, (None, value) if weight > 0 else (value, None))
             ) is None:
                 fold.refuse_none()
+            if guard is not None:  # The sorted columns of an aggregate change its state later.
+                entry.encoded = guard.check(state) if fold.result is None else None
         except Exception as error:
-            if before is not None:
-                entry.value = self._serde.decode(before)
+            if guard is not None:
+                guard.undo(entry)
             self._on_failure(error, (key, (None, encoded, identity, 1), time_ms, message, now_ms))
             return False
         entry.value, group.time_ms = UNSET if state is Tombstone else state, time_ms

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from flowlog.streams.operators.fold import Bind, Fold
 from flowlog.streams.operators.rows import LEFT, OnFailure, Record
+from flowlog.streams.operators.state_guard import Folded, StateGuard
 from flowlog.streams.operators.tables.keyed_table import KeyedStates
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
@@ -25,6 +26,25 @@ class StateCell(Protocol):
     value: Any
 
 
+class _StepAsFold:
+    """A step's function in the form that a `StateGuard` can fold ahead."""
+
+    def __init__(self, call: Callable[[Any], Sequence[Any]], state: StateCell) -> None:
+        self._call = call
+        self._state = state
+        self._outcome = Folded()
+
+    def next_state(self, before: Any, value: Any) -> Any:
+        self._state.value = before
+        results = self._call(value)
+        after = self._state.value
+        self._outcome = Folded(results, before is not None or after is not None)
+        return UNSET if after is None else after
+
+    def latest_outcome(self) -> Folded:
+        return self._outcome
+
+
 class StatefulStep(KeyedStates):
     """One partition of a stateful step; its states are stored like a table's."""
 
@@ -37,16 +57,32 @@ class StatefulStep(KeyedStates):
         state: StateCell,
         *,
         bind: Bind | None,
-        needs_guard: bool,
+        guard: StateGuard | None,
         on_failure: OnFailure,
         timers: StreamTimers | None = None,
         parked: ParkedRecords | None = None,
         wall_timers: WallClockTimers | None = None,
         cache_entries: int = CACHE_ENTRIES,
+        may_repeat: bool = False,
+        only_reads_values: bool = False,
     ) -> None:
-        """`call` returns the results for a value; the function that it wraps uses `state`."""
-        fold = Fold(name, lambda state, _: state, lambda: None, needs_guard=needs_guard, bind=bind)
+        """`call` returns the results for a value; the function that it wraps uses `state`.
+
+        `call` must pass the state that it leaves to the `check` of the `guard`, if there is one.
+        For `may_repeat` and `only_reads_values`, see `Fold`.
+        """
+        as_fold = _StepAsFold(call, state)
+        fold = Fold(
+            name,
+            as_fold.next_state,
+            lambda: None,
+            bind=bind,
+            may_repeat=may_repeat,
+            only_reads_values=only_reads_values,
+        )
         super().__init__(store, serde, fold, on_failure=on_failure, cache_entries=cache_entries)
+        self._guard = guard
+        self._latest_outcome = as_fold.latest_outcome
         self._call = call
         self._state = state
         self._timers = timers
@@ -59,6 +95,10 @@ class StatefulStep(KeyedStates):
     def process(self, rows: Iterable[Any], side: int = LEFT) -> list[Record] | None:
         """With timers, records wait for `advance`: its time says which timers fire among them."""
         if self._timers is None:
+            if self._guard is not None:
+                rows = self._guard.folding_ahead(
+                    self._fold, rows, self._entries_for, self._latest_outcome
+                )
             return self._run(rows)
         self._waiting += rows
         return None
@@ -106,22 +146,30 @@ class StatefulStep(KeyedStates):
         """The results; a record whose function raises gives none and changes no state."""
         results: list[Record] = []
         entries, state, call = self._young, self._state, self._call
-        guard, bind = self._fold.needs_guard, self._fold.bind
+        guard, bind = self._guard, self._fold.bind
         for key, value, timestamp_ms, message, stream_time_ms, headers in records:
             if key is None:
                 self.dropped_count += 1
                 continue
             entry = entries.get(key) or self._load(key)
             before = None if entry.value is UNSET else entry.value
-            saved = self._serde.encode(before) if guard and before is not None else None
+            if guard is not None:
+                if type(value) is Folded:
+                    rest = timestamp_ms, message, stream_time_ms, headers
+                    results += [(key, result, *rest) for result in value.results]
+                    if value.has_state:
+                        self._has_changed(entry, timestamp_ms)
+                    continue
+                guard.save(entry)
+                guard.checked = None
             state.value = before
             try:
                 if bind is not None:
                     bind(message, key, timestamp_ms)
                 given = call(value)
             except Exception as error:
-                if saved is not None:
-                    entry.value = self._serde.decode(saved)
+                if guard is not None:
+                    guard.undo(entry)
                 self._on_failure(
                     error, (key, value, timestamp_ms, message, stream_time_ms, headers)
                 )
@@ -130,6 +178,8 @@ class StatefulStep(KeyedStates):
                 (key, result, timestamp_ms, message, stream_time_ms, headers) for result in given
             ]
             self._remember(entry, before, state.value, timestamp_ms)
+            if guard is not None:
+                entry.encoded = guard.checked
         return results
 
     def flush(self) -> Flushed:
@@ -154,7 +204,12 @@ class StatefulStep(KeyedStates):
         if after is before and (after is None or self._serde.is_immutable):
             return
         entry.value = UNSET if after is None else after
-        entry.timestamp_ms = max(entry.timestamp_ms, timestamp_ms)
+        entry.encoded = None
+        self._has_changed(entry, timestamp_ms)
+
+    def _has_changed(self, entry: Entry, timestamp_ms: int) -> None:
+        if timestamp_ms > entry.timestamp_ms:
+            entry.timestamp_ms = timestamp_ms
         if not entry.is_dirty:
             entry.is_dirty = True
             self._dirty.append(entry)

@@ -147,6 +147,19 @@ class ExpiringTable(ExpiringStates, KeyedTable):
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         self._read_ahead(rows)
+        if self._guard is not None:
+            rows = self._guard.folding_ahead(self._fold, rows, self._unexpired_entries_for)
+        super().process(self._after_expiry(rows))
+
+    def _unexpired_entries_for(self, row: Any) -> Sequence[Entry]:
+        """See `state_guard.EntriesOf`."""
+        [entry] = self._entries_for(row)
+        if entry.value is UNSET or entry.timestamp_ms + self._ttl_ms < max(row[2], row[4]):
+            return ()
+        return (entry,)
+
+    def _after_expiry(self, rows: Iterable[Row]) -> Iterator[Row]:
+        """The rows that have a key. Each is folded in before the next is taken."""
         for row in rows:
             if row[0] is None:
                 self.dropped_count += 1
@@ -158,7 +171,7 @@ class ExpiringTable(ExpiringStates, KeyedTable):
                 entry.timestamp_ms = -1  # the new state does not inherit the old timestamp
                 if row[4] - row[2] > self._ttl_ms * LATE_SHARE:
                     self.on_late((row,))
-            super().process((row,))
+            yield row
             if entry.value is UNSET:
                 entry.timestamp_ms = max(gone_ms, entry.timestamp_ms)
 

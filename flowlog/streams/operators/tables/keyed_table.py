@@ -15,6 +15,7 @@ from flowlog.streams.operators.fold import Fold, inlined
 from flowlog.streams.operators.group_fold import GroupUpdate, fold_groups
 from flowlog.streams.operators.operator import Table
 from flowlog.streams.operators.rows import LEFT, OnFailure, Row
+from flowlog.streams.operators.state_guard import StateGuard
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import (
@@ -49,6 +50,8 @@ class KeyedStates(Table):
         self._store = store
         self._serde = serde
         self._fold = fold
+        self._guard: StateGuard | None = None
+        """Set by a subclass that keeps `Entry.encoded` up to date."""
         self._on_failure = on_failure
         self._young: dict[bytes, Entry] = {}
         self._old: dict[bytes, Entry] = {}
@@ -86,6 +89,7 @@ class KeyedStates(Table):
         entry = self._young.get(key) or self._load(key)
         if entry.value is UNSET:
             entry.value, entry.timestamp_ms = self._fold.init(), max(entry.timestamp_ms, 0)
+            entry.encoded = None
             if not entry.is_dirty:
                 entry.is_dirty = True
                 self._dirty.append(entry)
@@ -117,7 +121,8 @@ class KeyedStates(Table):
                 continue
             if key_field:
                 setattr(value, key_field, key)
-            encoded = encode(value)
+                entry.encoded = None
+            encoded = entry.encoded or encode(value)
             changes.append((key, pack_timestamp(timestamp_ms) + encoded))
             changelog.append((key, encoded, timestamp_ms))
             if result is not None:
@@ -148,6 +153,10 @@ class KeyedStates(Table):
             )
             self._ahead = dict(zip(keys, self._store.get_many(keys), strict=True))
 
+    def _entries_for(self, row: Any) -> Sequence[Entry]:
+        """See `state_guard.EntriesOf`."""
+        return (self._young.get(row[0]) or self._load(row[0]),)
+
     def _load(self, key: bytes) -> Entry:
         entry = self._old.pop(key, None)
         if entry is None:
@@ -159,6 +168,8 @@ class KeyedStates(Table):
             if stored is not None:
                 entry.timestamp_ms, encoded = unpack_value(stored)
                 entry.value = self._serde.decode(encoded)
+                if self._guard is not None and self._fold.result is None:
+                    entry.encoded = encoded
                 if self._keeps_old:
                     result = self._fold.result
                     entry.last_sent = result.encode(result.of(entry.value)) if result else encoded
@@ -169,12 +180,20 @@ class KeyedStates(Table):
 class KeyedTable(KeyedStates):
     """A table without windows."""
 
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        """The arguments are those of `KeyedStates`."""
+        super().__init__(*arguments, **options)
+        if self._fold.needs_guard:
+            self._guard = StateGuard(self._serde)
+
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; one whose function raises goes to `on_failure` and changes nothing."""
         self._read_ahead(rows)
         entries, dirty, init = self._young, self._dirty, self._fold.init
         fold, pulse = inlined(self._fold.function)
-        guard, bind = self._fold.needs_guard, self._fold.bind
+        guard, bind = self._guard, self._fold.bind
+        if guard is not None:
+            rows = guard.folding_ahead(self._fold, rows, self._entries_for)
         for row in rows:
             key, value, timestamp_ms, message, _ = row
             if key is None:
@@ -183,19 +202,19 @@ class KeyedTable(KeyedStates):
             entry = entries.get(key)
             if entry is None:
                 entry = self._load(key)
-            state = entry.value
-            before = self._serde.encode(state) if guard and state is not UNSET else None
             try:
-                if bind is not None:
-                    bind(message, key, timestamp_ms)
-                if pulse.is_due:
-                    pulse.beat()
-                state = fold(init() if state is UNSET else state, value)
-                if state is None:
-                    self._fold.refuse_none()
+                if guard is not None:
+                    state = guard.next_state(self._fold, entry, row)
+                else:  # `Fold.next_state`, without the cost of calling it
+                    if bind is not None:
+                        bind(message, key, timestamp_ms)
+                    if pulse.is_due:
+                        pulse.beat()
+                    state = entry.value
+                    state = fold(init() if state is UNSET else state, value)
+                    if state is None:
+                        self._fold.refuse_none()
             except Exception as error:
-                if before is not None:
-                    entry.value = self._serde.decode(before)
                 self._on_failure(error, row)
                 continue
             entry.value = UNSET if state is Tombstone else state

@@ -97,7 +97,7 @@ class MergingSlidingTable(SlidingTable):
         try:
             if self._fold.bind is not None:
                 self._fold.bind(row[3], key, timestamp_ms)
-            state = self._next_state(gathered.states.get(timestamp_ms, UNSET), row[1])
+            state = self._fold.next_state(gathered.states.get(timestamp_ms, UNSET), row[1])
         except Exception as error:
             self._on_failure(error, row)
             return

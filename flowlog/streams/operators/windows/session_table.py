@@ -7,11 +7,12 @@ record starts a new session.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from flowlog.streams.operators.fold import Fold, inlined
 from flowlog.streams.operators.rows import LEFT, Row
+from flowlog.streams.operators.state_guard import EntriesOf
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.store import Store
@@ -44,11 +45,15 @@ class SessionTable(SpanTable):
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
         gap_ms, wait_ms = self._gap_ms, self._wait_ms
-        is_plain = not (self._fold.needs_guard or self._fold.bind or self._notes_changes)
+        guard = self._guard
+        is_plain = not self._notes_changes and (guard is not None or self._fold.bind is None)
+        rows = self._with_near_windows(rows)
+        if guard is not None and is_plain:
+            rows = guard.folding_ahead(self._fold, rows, self._session_finder())
         spans_of = (self._spans if is_plain else {}).get
         fold, pulse = inlined(self._fold.function)
         clock_ms, open_from_ms = 0, -wait_ms
-        for row in self._with_near_windows(rows):
+        for row in rows:
             key, value, timestamp_ms, _, stream_time_ms = row
             if key is None:
                 self.dropped_count += 1
@@ -69,10 +74,13 @@ class SessionTable(SpanTable):
                 self._place(key, row, open_from_ms)
                 continue
             try:
-                if pulse.is_due:
-                    pulse.beat()
-                if (state := fold(last.value, value)) is None:
-                    self._fold.refuse_none()
+                if guard is not None:
+                    state = guard.next_state(self._fold, last, row)
+                else:  # `Fold.next_state`, without the cost of calling it
+                    if pulse.is_due:
+                        pulse.beat()
+                    if (state := fold(last.value, value)) is None:
+                        self._fold.refuse_none()
             except Exception as error:
                 self._on_failure(error, row)
                 continue
@@ -87,6 +95,24 @@ class SessionTable(SpanTable):
                 self._end(last)
             else:
                 last.value = state
+
+    def _session_finder(self) -> EntriesOf:
+        """Finds the rows of one batch that only continue their key's last session, as `process` does."""
+        ends_ms: dict[Span, int] = {}
+
+        def entries_of(row: Any) -> Sequence[Span]:
+            key, _, timestamp_ms, _, stream_time_ms = row
+            if not (spans := self._spans.get(key)):
+                return ()
+            last = spans[-1]
+            end_ms = ends_ms.get(last, last.end_ms)
+            is_near = last.start_ms <= timestamp_ms <= end_ms + self._gap_ms
+            if not is_near or end_ms < stream_time_ms - self._wait_ms or last.value is IN_STORE:
+                return ()
+            ends_ms[last] = max(end_ms, timestamp_ms)
+            return (last,)
+
+        return entries_of
 
     def _near_bounds(self, timestamp_ms: int, open_from_ms: int) -> tuple[int, int]:
         first_end_ms = max(timestamp_ms - self._gap_ms, open_from_ms - self._needed_ms)
@@ -116,7 +142,10 @@ class SessionTable(SpanTable):
         """Merge the sessions near a row, and fold the row into the result."""
         _, value, timestamp_ms, message, stream_time_ms = row
         states = [self._state_of(span) for span in near]
-        before = self._snapshot(near)
+        guard = self._guard
+        if guard is not None:
+            for span in near:
+                guard.save(span)
         try:
             if self._fold.bind is not None:
                 self._fold.bind(message, key, timestamp_ms)
@@ -125,9 +154,13 @@ class SessionTable(SpanTable):
                 state = self._merge(self._copy(state), later)
                 if state is None:
                     raise TypeError(f"the merge function of {self._fold.name} returned None")
-            state = self._next_state(state, value)
+            state = self._fold.next_state(state, value)
+            encoded = None if guard is None else guard.check(state)
         except Exception as error:
-            self._fail(error, row, near, before)
+            if guard is not None:
+                for span in near:
+                    guard.undo(span)
+            self._on_failure(error, row)
             return
         if self._emit.when is When.CHANGE:
             for span in near:
@@ -148,6 +181,7 @@ class SessionTable(SpanTable):
             self._end(session)
         else:
             session.value = state
+            session.encoded = encoded
             if self._emit.when is When.CHANGE:
                 self._note_change(self._readers_key(session), session)
         self._has_changed(session, stream_time_ms)

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
+from dataclasses import replace
+from functools import partial
 from operator import attrgetter
 from typing import Any, Final
 
@@ -36,6 +38,8 @@ class SlidingTable(SpanTable):
     def __init__(
         self, store: Store, serde: Serde[Any], fold: Fold, window: SlidingWindow, **options: Any
     ) -> None:
+        if fold.needs_guard:  # The guard must see the refusal, to undo the call.
+            fold = replace(fold, function=partial(_without_deletes, fold))
         super().__init__(store, serde, fold, window, needed_ms=window.size_ms + 1, **options)
         self._size_ms = window.size_ms
 
@@ -57,7 +61,7 @@ class SlidingTable(SpanTable):
 
     def _add(self, key: bytes, row: Row, open_from_ms: int) -> None:
         """Fold a row into the windows it falls into, including those that it creates."""
-        _, value, timestamp_ms, message, stream_time_ms = row
+        _, _, timestamp_ms, _, stream_time_ms = row
         spans = self._spans.get(key, [])
         first = bisect_left(spans, timestamp_ms - 2 * self._size_ms - 1, key=_START)
         near = spans[first : bisect_right(spans, timestamp_ms + 1, lo=first, key=_START)]
@@ -71,15 +75,11 @@ class SlidingTable(SpanTable):
         ]
         for span in containing:
             self._state_of(span)
-        before = self._snapshot(containing)
         try:
-            if self._fold.bind is not None:
-                self._fold.bind(message, key, timestamp_ms)
-            states = [self._next_state(span.value, value) for span in containing]
-            if any(state is Tombstone for state in states):
-                raise TypeError(f"{self._fold.name}: a sliding window cannot be deleted")
+            states = self._next_states(containing, row)
+            _refuse_deletes(self._fold, states)
         except Exception as error:
-            self._fail(error, row, containing, before)
+            self._on_failure(error, row)
             return
         for span, state in zip(containing, states, strict=True):
             span.value = state
@@ -126,3 +126,15 @@ class SlidingTable(SpanTable):
 
     def _readers_key(self, span: Span) -> bytes:
         return span.key + pack_start(span.start_ms)
+
+
+def _without_deletes(fold: Fold, state: Any, value: Any) -> Any:
+    state = fold.function(state, value)
+    _refuse_deletes(fold, (state,))
+    return state
+
+
+def _refuse_deletes(fold: Fold, states: Iterable[Any]) -> None:
+    for state in states:
+        if state is Tombstone:
+            raise TypeError(f"{fold.name}: a sliding window cannot be deleted")

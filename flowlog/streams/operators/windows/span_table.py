@@ -302,6 +302,7 @@ class SpanTable(WindowedFold):
                 for span in spans:
                     if not span.is_dirty:
                         span.value = IN_STORE
+                        span.encoded = None
         self._expire(stream_time_ms)
 
     def _spill(self) -> None:
@@ -337,7 +338,7 @@ class SpanTable(WindowedFold):
         if span.is_gone:
             span.stored = ()
             return
-        encoded = self._serde.encode(self._state_of(span))
+        encoded = span.encoded or self._serde.encode(self._state_of(span))
         flushed.changes.append((key, pack_value(span.timestamp_ms, encoded)))
         flushed.changelog.append((self._changelog_key_of(key), encoded, span.timestamp_ms))
         span.stored = (key,)

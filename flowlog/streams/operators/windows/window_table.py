@@ -18,6 +18,7 @@ from flowlog.streams.operators.column_batch import Group
 from flowlog.streams.operators.fold import Fold, inlined
 from flowlog.streams.operators.group_fold import GroupUpdate, fold_groups
 from flowlog.streams.operators.rows import LEFT, OnFailure, Row
+from flowlog.streams.operators.state_guard import EntriesOf
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import (
@@ -110,7 +111,9 @@ class WindowTable(WindowedFold):
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
         is_hopping = self._window.every_ms < self._window.size_ms
-        if self._notes_changes or (is_hopping and self._fold.needs_guard):
+        if self._guard is not None and self._emit.when is not When.CHANGE:
+            rows = self._guard.folding_ahead(self._fold, rows, self._entry_finder())
+        if self._notes_changes:
             self._process_each(rows)
             return
         if is_hopping:
@@ -118,7 +121,7 @@ class WindowTable(WindowedFold):
             return
         dirty, init = self._dirty, self._fold.init
         fold, pulse = inlined(self._fold.function)
-        guard, bind = self._fold.needs_guard, self._fold.bind
+        guard, bind = self._guard, self._fold.bind
         size_ms, wait_ms = self._window.size_ms, self._window.wait_ms
         entries: dict[bytes, Entry] = {}
         entries_start_ms: int | None = None
@@ -140,19 +143,19 @@ class WindowTable(WindowedFold):
             entry = entries.get(key)
             if entry is None:
                 entry = self._load(entries, key, start_ms)
-            state = entry.value
-            before = self._serde.encode(state) if guard and state is not UNSET else None
             try:
-                if bind is not None:
-                    bind(message, key, timestamp_ms)
-                if pulse.is_due:
-                    pulse.beat()
-                state = fold(init() if state is UNSET else state, value)
-                if state is None:
-                    self._fold.refuse_none()
+                if guard is not None:
+                    state = guard.next_state(self._fold, entry, row)
+                else:  # `Fold.next_state`, without the cost of calling it
+                    if bind is not None:
+                        bind(message, key, timestamp_ms)
+                    if pulse.is_due:
+                        pulse.beat()
+                    state = entry.value
+                    state = fold(init() if state is UNSET else state, value)
+                    if state is None:
+                        self._fold.refuse_none()
             except Exception as error:
-                if before is not None:
-                    entry.value = self._serde.decode(before)
                 self._on_failure(error, row)
                 continue
             entry.value = UNSET if state is Tombstone else state
@@ -161,6 +164,26 @@ class WindowTable(WindowedFold):
             if not entry.is_dirty:
                 entry.is_dirty = True
                 dirty.append(entry)
+
+    def _entry_finder(self) -> EntriesOf:
+        """Finds the windows of the rows of one batch, unless a row is late for one of them."""
+        part_ms = gcd(self._window.size_ms, self._window.every_ms)
+        wait_ms = self._window.wait_ms
+        found: dict[tuple[bytes, int], list[Entry]] = {}
+
+        def entries_of(row: Any) -> Sequence[Entry]:
+            key, _, timestamp_ms, _, stream_time_ms = row
+            part_start_ms = timestamp_ms - timestamp_ms % part_ms
+            if entries := found.get((key, part_start_ms)):
+                return entries if entries[0].start_ms + wait_ms > stream_time_ms else ()
+            starts = self._starts_over(part_start_ms)
+            if timestamp_ms < 0 or starts.start + wait_ms <= stream_time_ms:
+                return ()
+            entries = [self._entry(key, start_ms) for start_ms in starts]
+            found[key, part_start_ms] = entries
+            return entries
+
+        return entries_of
 
     def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
         keys = defaultdict(list)
@@ -203,18 +226,21 @@ class WindowTable(WindowedFold):
                 entries = part[key] = []
                 for start_ms, window in windows:
                     entries.append(window.get(key) or self._load(window, key, start_ms))
-            states = []
             try:
-                if bind is not None:
-                    bind(message, key, timestamp_ms)
-                for entry in entries:
-                    if pulse.is_due:
-                        pulse.beat()
-                    state = entry.value
-                    state = fold(init() if state is UNSET else state, value)
-                    if state is None:
-                        self._fold.refuse_none()
-                    states.append(state)
+                if self._guard is not None:
+                    states = self._guard.next_states(self._fold, entries, row)
+                else:  # `Fold.next_states`, without the cost of calling it
+                    states = []
+                    if bind is not None:
+                        bind(message, key, timestamp_ms)
+                    for entry in entries:
+                        if pulse.is_due:
+                            pulse.beat()
+                        state = entry.value
+                        state = fold(init() if state is UNSET else state, value)
+                        if state is None:
+                            self._fold.refuse_none()
+                        states.append(state)
             except Exception as error:
                 self._on_failure(error, row)
                 continue
@@ -259,14 +285,11 @@ class WindowTable(WindowedFold):
 
     def _fold_into(self, entries: list[Entry], row: Row) -> None:
         """Fold a row into all of these windows of its key, or into none if the function raises."""
-        _, value, timestamp_ms, message, stream_time_ms = row
-        before = self._snapshot(entries)
+        _, _, timestamp_ms, _, stream_time_ms = row
         try:
-            if self._fold.bind is not None:
-                self._fold.bind(message, entries[0].key, timestamp_ms)
-            states = [self._next_state(entry.value, value) for entry in entries]
+            states = self._next_states(entries, row)
         except Exception as error:
-            self._fail(error, row, entries, before)
+            self._on_failure(error, row)
             return
         for entry, state in zip(entries, states, strict=True):
             entry.value = UNSET if state is Tombstone else state
@@ -337,7 +360,7 @@ class WindowTable(WindowedFold):
         for entry in self._dirty:
             entry.is_dirty = False
             key, start_ms, timestamp_ms = entry.key, entry.start_ms, entry.timestamp_ms
-            encoded = None if entry.value is UNSET else encode(entry.value)
+            encoded = None if entry.value is UNSET else entry.encoded or encode(entry.value)
             stored = None if encoded is None else pack_timestamp(timestamp_ms) + encoded
             if start_ms != affixed_ms:
                 affixed_ms = start_ms
@@ -415,6 +438,8 @@ class WindowTable(WindowedFold):
         if stored is not None:
             entry.timestamp_ms, encoded = unpack_value(stored)
             entry.value = self._serde.decode(encoded)
+            if self._guard is not None:
+                entry.encoded = encoded
         return entry
 
     def _forget(self, start_ms: int) -> None:

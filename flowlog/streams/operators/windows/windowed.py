@@ -10,6 +10,7 @@ from typing import Any, Final, Generic, TypeVar
 from flowlog.streams.operators.fold import Fold
 from flowlog.streams.operators.operator import Operator
 from flowlog.streams.operators.rows import OnFailure, Row
+from flowlog.streams.operators.state_guard import StateGuard
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import Entry, Flushed, Update, pack_value, unpack_value
@@ -38,6 +39,7 @@ class WindowedFold(Operator):
         self._store = store
         self._serde = serde
         self._fold = fold
+        self._guard = StateGuard(serde) if fold.needs_guard else None
         self._emit = emit
         self._on_failure = on_failure
         self._changelog_key_of = changelog_key_of
@@ -62,32 +64,17 @@ class WindowedFold(Operator):
 
     # Folding
 
-    def _next_state(self, state: Any, value: Any) -> Any:
-        """The state after a value; the user's function may raise anything."""
-        fold = self._fold
-        state = fold.function(fold.init() if state is UNSET else state, value)
-        if state is None:
-            fold.refuse_none()
-        return state
+    def _next_states(self, entries: Sequence[Entry], row: Row) -> list[Any]:
+        """The states of a key's windows after a row; the user's function may raise anything."""
+        if self._guard is None:
+            return self._fold.next_states(entries, row)
+        return self._guard.next_states(self._fold, entries, row)
 
     def _copy(self, state: Any) -> Any:
         """A copy of the state, unless it is immutable."""
         if state is UNSET or self._serde.is_immutable:
             return state
         return self._serde.decode(self._serde.encode(state))
-
-    def _snapshot(self, entries: Sequence[Entry]) -> list[Any] | None:
-        """Copy the states for rollback, if a function that raises may leave them half changed."""
-        return [self._copy(entry.value) for entry in entries] if self._fold.needs_guard else None
-
-    def _fail(
-        self, error: Exception, row: Row, entries: Sequence[Entry], before: list[Any] | None
-    ) -> None:
-        """Roll the states back and report the row."""
-        if before is not None:
-            for entry, value in zip(entries, before, strict=True):
-                entry.value = value
-        self._on_failure(error, row)
 
     # Emitting
 
@@ -108,7 +95,7 @@ class WindowedFold(Operator):
         if result is not None:
             value = result.of(state)
             return key, value, timestamp_ms, result.encode(value), None
-        return key, state, timestamp_ms, self._serde.encode(state), None
+        return key, state, timestamp_ms, entry.encoded or self._serde.encode(state), None
 
     def _note_change(self, key: bytes, entry: Entry) -> None:
         """Keep a change for `fl.changes()`; the state may change again before it is emitted."""

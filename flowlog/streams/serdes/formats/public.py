@@ -17,6 +17,7 @@ from flowlog.registry.types import require_library
 from flowlog.schema.annotations import describe, is_message
 from flowlog.schema.avro import Scale
 from flowlog.schema.model import DECIMAL_PRECISION, DataType
+from flowlog.streams.serdes.further_classes import is_further_class
 from flowlog.streams.serdes.numbers import plain_number
 from flowlog.streams.serdes.resolve import serde_for
 from flowlog.streams.serdes.serde import Serde
@@ -56,7 +57,12 @@ def serde(kind: type[T], *, encode: Callable[[T], bytes], decode: Callable[[byte
 
     # Bytes pass unchanged between serdes of one name, so each has its own.
     own = Serde(
-        f"serde {next(_numbers)}:{type_name(kind)}", kind, encode_to_bytes, decode, to_json=_to_json
+        f"serde {next(_numbers)}:{type_name(kind)}",
+        kind,
+        encode_to_bytes,
+        decode,
+        is_own=True,
+        to_json=_to_json,
     )
     return topic_format("serde", kind, lambda _: Codec(encode_to_bytes, decode), own)
 
@@ -208,6 +214,8 @@ def _is_row(described: DataType) -> bool:
 
 def _to_json(value: Any) -> bytes:
     """It raises for a class that JSON cannot hold, and queries then show the bytes."""
+    if is_further_class(type(value)):  # Readers expect the bytes of its own serde.
+        raise TypeError(f"a {type(value).__name__} is shown as its bytes")
     return json_serde(type(value)).encode(value)
 
 

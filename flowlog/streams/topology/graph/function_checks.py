@@ -16,6 +16,7 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.context import Ctx, ResourceParameter, State, StateMap
 from flowlog.streams.functions.signatures import Function, Parameter
 from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.further_classes import is_further_class
 from flowlog.streams.serdes.typed_json import type_name
 
 from .nodes import Node
@@ -51,6 +52,8 @@ def or_none(given: Given) -> Given:
 def fits(given: Any, wanted: Any) -> bool:
     """Whether a value of one type may be passed where another is wanted; true if in doubt."""
     if given is UNSET or wanted is UNSET or given is Any or wanted is Any:
+        return True
+    if is_further_class(given):  # An array does for a list, for example.
         return True
     if _is_union(given):
         return all(fits(part, wanted) for part in typing.get_args(given))

@@ -18,7 +18,7 @@ from flowlog.streams.aggregates.aggregation import NO_COLUMNS, ReadyAggregation
 from flowlog.streams.column_functions import fields_read
 from flowlog.streams.durations import to_text
 from flowlog.streams.errors import TopologyError
-from flowlog.streams.functions.context import Ctx
+from flowlog.streams.functions.context import Ctx, only_reads_record
 from flowlog.streams.operators.blocks import Block, Combiner, read_block, taking_blocks
 from flowlog.streams.operators.fold import Bind, Fold, Result, count
 from flowlog.streams.operators.group_fold import COUNT_GROUPS, GroupFold
@@ -33,6 +33,7 @@ from flowlog.streams.operators.windows.window_rows import ExpiredRows
 from flowlog.streams.records import Tombstone
 from flowlog.streams.serdes.serde import INT, Serde
 from flowlog.streams.serdes.shapes import without_shape
+from flowlog.streams.serdes.stand_ins import are_immutable
 from flowlog.streams.state.layout import StoreLayout, row_per_key
 from flowlog.streams.state.store import Store
 from flowlog.streams.topology.graph import wiring
@@ -239,7 +240,7 @@ class FoldNode(UserStateNode):
 
     def _fold(self, context: StepContext) -> Fold:
         fold = self._unchecked_fold(context)
-        if context.goes_on and self.function is not None:
+        if context.goes_on and self.function is not None and not fold.needs_guard:
             return replace(fold, function=_with_check(fold.function, self.running_serde(context)))
         return fold
 
@@ -280,8 +281,22 @@ class FoldNode(UserStateNode):
             function, bind = _with_context(function, ctx), ctx.bind
         if self.input_value_serde in (None, self.state_serde) and not self.state_serde.is_immutable:
             function = _with_own_state(function, self.running_serde(context))
-        function, guard = context.pulse.before(function), self.needs_guard(context)
-        return Fold(self.name, function, self.init, needs_guard=guard, bind=bind, merge=self.merge)
+        value_serde = self.input_value_serde
+        needs_guard = self.needs_guard(context)
+        return Fold(
+            self.name,
+            context.pulse.before(function),
+            self.init,
+            needs_guard=needs_guard,
+            bind=bind,
+            merge=self.merge,
+            may_repeat=not self.takes_context or only_reads_record(self.function, 2),
+            only_reads_values=(
+                needs_guard
+                and value_serde is not None
+                and are_immutable(value_serde, self.used_fields)
+            ),
+        )
 
     @property
     def takes_replays(self) -> bool:

@@ -8,12 +8,14 @@ from functools import partial
 from typing import Any
 
 from flowlog.errors import ConfigError
+from flowlog.streams.column_functions import fields_read
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.functions.context import Ctx, State, StateMap
+from flowlog.streams.functions.context import Ctx, State, StateMap, only_reads_record
 from flowlog.streams.functions.signatures import Form, Function, Parameter
 from flowlog.streams.operators.fold import Bind
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, AFTER_TIMER, LateWarning
 from flowlog.streams.operators.schedule import Schedule
+from flowlog.streams.operators.state_guard import StateGuard
 from flowlog.streams.operators.steps.expiring_step import ExpiringMaps, ExpiringStep
 from flowlog.streams.operators.steps.parked_records import ParkedRecords
 from flowlog.streams.operators.steps.state_maps import StateMaps
@@ -23,6 +25,7 @@ from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.stand_ins import are_immutable
 from flowlog.streams.state.entry import leading_key
 from flowlog.streams.state.layout import RowKind, StoreLayout, row_per_key
 from flowlog.streams.topology.graph import wiring
@@ -110,7 +113,10 @@ class StatefulNode(FunctionNode, UserStateNode):
     def build(self, context: StepContext) -> StatefulStep:
         ctx, state = context.new_ctx(self.state_key_serde), State[Any]()
         maps = {name: context.operator_of(one, StateMaps) for name, one in self.maps.items()}
-        check = self.running_serde(context).encode if context.goes_on else None
+        guard = StateGuard(self.running_serde(context)) if self.needs_guard(context) else None
+        check: Callable[[Any], object] | None = None
+        if context.goes_on:
+            check = self.running_serde(context).encode if guard is None else guard.check
         inject = partial(
             _with_injected,
             self,
@@ -152,13 +158,32 @@ class StatefulNode(FunctionNode, UserStateNode):
             call,
             state,
             bind=_bind_with_maps(ctx, maps) if maps else bind,
-            needs_guard=self.needs_guard(context),
+            guard=guard,
+            may_repeat=self._may_repeat(),
+            only_reads_values=guard is not None and self._only_reads_values(),
             on_failure=context.on_failure,
             timers=timers,
             parked=parked,
             wall_timers=wall_timers,
             cache_entries=context.cache_entries,
         )
+
+    def _may_repeat(self) -> bool:
+        """Whether a failure may be undone by calling the function again.
+
+        A step may have side effects. So that is only for a state with the user's own serde, such as a
+        model, and for a function that is given nothing else to change.
+        """
+        if self.side_stores or self.ttl_ms is not None or self.function.resources:
+            return False
+        for position, parameter in enumerate(self.function.parameters or ()):
+            if parameter.type is Ctx and not only_reads_record(self.function.call, position):
+                return False
+        return self.state_serde.is_own
+
+    def _only_reads_values(self) -> bool:
+        serde = self.parents[0].value_serde
+        return serde is not None and are_immutable(serde, fields_read(self.function.call))
 
     def _step_class(self, context: StepContext) -> Callable[..., StatefulStep]:
         if self.ttl_ms is None:
