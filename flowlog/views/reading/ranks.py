@@ -39,7 +39,7 @@ def read_window(select: Select, node: Node) -> Expr:
         rank = _new_rank(select)
 
         def add(plan: Plan, lift: Lift) -> Plan:
-            keys = tuple(replace(one, expr=lift(one.expr)) for one in order)
+            keys = tuple(replace(key, expr=lift(key.expr)) for key in order)
             return Top(plan, tuple(map(lift, partition)), keys, None, rank, origin=node)
 
         select.windows[partition, order] = rank, add
@@ -47,13 +47,16 @@ def read_window(select: Select, node: Node) -> Expr:
 
 
 def _written_out(node: Node, named: Sequence[Node]) -> Node:
-    """With the parts of the WINDOW that it names. A WINDOW may name an earlier one."""
+    """An OVER with the parts of the WINDOW that it names. A WINDOW may name an earlier one."""
     if not node.alias:
         return node
-    places = [at for at, one in enumerate(named) if one.name.lower() == node.alias.lower()]
+    places = [
+        index for index, declared in enumerate(named) if declared.name.lower() == node.alias.lower()
+    ]
     if len(places) != 1:
         raise refusal(node, f"declare it once, as in WINDOW {node.alias} AS (PARTITION BY ...)")
-    window, whole = _written_out(named[places[0]], named[: places[0]]).copy(), node.copy()
+    window = _written_out(named[places[0]], named[: places[0]]).copy()
+    whole = node.copy()
     whole.set("alias", None)
     for part in "partition_by", "order", "spec":
         if given := window.args.get(part):
@@ -77,7 +80,8 @@ def limited(select: Select, plan: Plan, node: Node, order: Sequence[SortKey]) ->
     # Of a stream, one would expect the first records, which its partitions do not agree on.
     if limit is None or not (order or (is_any_rows and not plan.streams)):
         raise refusal(limit or offset, "a view needs both ORDER BY and LIMIT, to know its rows")
-    size, skipped = count_in(limit), 0 if offset is None else count_in(offset)
+    size = count_in(limit)
+    skipped = 0 if offset is None else count_in(offset)
     if not size:
         return filtered(plan, [constant(False)])
     rank = _new_rank(select) if skipped else None
