@@ -34,10 +34,12 @@ class Folded(NamedTuple):
 
     results: what a step has given for it.
     has_state: whether the step has found or left a state.
+    deleted: the entries for which a fold has returned `Tombstone`.
     """
 
     results: Sequence[Any] = ()
     has_state: bool = True
+    deleted: tuple[Entry, ...] = ()
 
 
 _FOLDED: Final = Folded()
@@ -76,8 +78,8 @@ class StateGuard:
 
     def next_state(self, fold: Fold, entry: Entry, row: Row) -> Any:
         """The state after a row, which the caller must put into the entry. A failure is undone and raised."""
-        if row[1] is _FOLDED:
-            return entry.value
+        if type(row[1]) is Folded:
+            return Tombstone if row[1].deleted else entry.value
         self.save(entry)
         try:
             if fold.bind is not None:
@@ -91,8 +93,8 @@ class StateGuard:
 
     def next_states(self, fold: Fold, entries: Sequence[Entry], row: Row) -> list[Any]:
         """Like `next_state`, for several windows. If one fails, all are undone."""
-        if row[1] is _FOLDED:
-            return [entry.value for entry in entries]
+        if type(row[1]) is Folded:
+            return [Tombstone if entry in row[1].deleted else entry.value for entry in entries]
         for entry in entries:
             self.save(entry)
         try:
@@ -149,6 +151,7 @@ class StateGuard:
                 if key in ended_keys or not (entries := entries_of(row)):
                     ended_keys.add(key)
                     continue
+                folded = _FOLDED
                 try:
                     if fold.bind is not None:
                         fold.bind(row[3], key, row[2])
@@ -162,14 +165,17 @@ class StateGuard:
                             pulse.beat()
                         state = states[entry]
                         state = function(fold.init() if state is UNSET else state, value)
-                        if state is None or state is Tombstone:
-                            raise ValueError("the operator must see this result")
+                        if state is None:
+                            fold.refuse_none()
+                        if state is Tombstone:  # The operator decides how the key goes on.
+                            folded = Folded(deleted=(*folded.deleted, entry))
+                            ended_keys.add(key)
                         states[entry] = state
                 except Exception:  # It is reported when the operator takes the row.
                     failed_keys.add(key)
                     ended_keys.add(key)
                     continue
-                marked_rows[position] = (key, _FOLDED if outcome is None else outcome(), *row[2:])
+                marked_rows[position] = (key, folded if outcome is None else outcome(), *row[2:])
         finally:
             self._is_folding_ahead = False
         self._keep_or_undo(states, failed_keys)
@@ -189,6 +195,6 @@ class StateGuard:
         for entry, state in states.items():
             if entry.key in failed_keys:
                 self.undo(entry)
-            else:
+            elif state is not Tombstone:
                 entry.value = state
                 entry.encoded = encodings[entry]

@@ -264,7 +264,8 @@ def _is_found_by_name(zone: ZoneInfo) -> bool:
 
 def _keeps_offset(time: Any) -> bool:
     """JSON has an offset in whole minutes. In the first and the last year, UTC may be out of range."""
-    return MINYEAR < time.year < MAXYEAR and time.utcoffset().total_seconds() % 60 == 0
+    offset: timedelta = time.utcoffset()
+    return bool(MINYEAR < time.year < MAXYEAR) and offset.total_seconds() % 60 == 0
 
 
 def atoms_of(kind: Any) -> frozenset[type] | None:

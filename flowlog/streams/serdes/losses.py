@@ -19,6 +19,7 @@ from .arrays import is_array_class
 
 _ATOMS: Final = str | int | float | Decimal | list | set | None
 _TYPED_ATOMS: Final = bytes | date | time | timedelta | UUID | Enum | frozenset
+_SEQUENCES: Final[frozenset[type]] = frozenset((list, tuple))
 _COMPARABLE: Final = _ATOMS | _TYPED_ATOMS
 SCALARS: Final = frozenset((NoneType, str, int, float, bool, bytes, Decimal, date, timedelta, UUID))
 """Values of exactly these classes have no parts, and `==` compares all of them."""
@@ -27,9 +28,10 @@ SCALARS: Final = frozenset((NoneType, str, int, float, bool, bytes, Decimal, dat
 def is_unchanged(before: Any, after: Any) -> bool:
     """A quick test that the decoded `after` lacks nothing. If it fails, `losses` may still find none."""
     kind: type = type(before)
-    if kind is not type(after):
+    kind_after: type = type(after)
+    if kind is not kind_after:
         return False
-    if kind is list or kind is tuple:
+    if kind in _SEQUENCES:
         if SCALARS.issuperset(map(type, before)):
             return bool(before == after)
         return len(before) == len(after) and all(map(is_unchanged, before, after))

@@ -158,7 +158,7 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
         return validate(data.removeprefix(codecs.BOM_UTF8))
 
     def encode(value: Any, exclude: Any = None) -> bytes:
-        encoded = dump_json(value, by_alias=by_alias, exclude=exclude)
+        encoded: bytes = dump_json(value, by_alias=by_alias, exclude=exclude)
         if encoded.find(b"null") < 0:
             return encoded
         plain = dump_python(value, mode="json", by_alias=by_alias, exclude=exclude)

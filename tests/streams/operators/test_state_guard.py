@@ -156,6 +156,14 @@ def test_a_function_that_may_have_effects_is_called_once_for_each_record(kind):
     assert shop.calls == list(range(3 * BATCH_RECORDS))
 
 
+@pytest.mark.parametrize("kind", ["table", "ttl", "tumbling", "session", "step"])
+def test_a_delete_causes_no_second_call(kind):
+    shop = Shop(kind, has_own_serde=True)
+    actions = ["add", "add", "delete", "add"] * (BATCH_RECORDS // 4)
+    shop.run([[("a", Order([number], action), 1000) for number, action in enumerate(actions)]])
+    assert shop.calls == list(range(BATCH_RECORDS))
+
+
 def test_a_small_state_fails_its_record_even_if_the_next_one_would_repair_it():
     app = fl.App("shop", on_error=fl.dlq())
 
