@@ -3,6 +3,7 @@
 A worker in this process reads a backlog of one partition from a broker in another process. The CPU time
 counts from its first record until a step behind its table has seen the last total, and every total is
 checked. Each round runs all cases in turn, and figures are medians of the rounds.
+A ratio is to the first case of its kind; with dead letters, it is to the same case without them.
 """
 
 from __future__ import annotations
@@ -112,7 +113,7 @@ def chosen_cases(pattern: str) -> list[str]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", default="", help="a pattern for the names of cases")
-    parser.add_argument("--records", type=int, default=20_000)
+    parser.add_argument("--records", type=int, default=10_000)
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     logging.basicConfig(level=logging.ERROR)

@@ -243,15 +243,24 @@ def _is_accepted(decode: Callable[[bytes], Any], value: Any) -> bool:
     return True
 
 
-def _has_fixed_offset(time: datetime) -> bool:
-    """Whether a time's zone is only an offset. `TzInfo` is pydantic's class for that."""
-    zone_class = type(time.tzinfo)
-    return (zone_class is timezone or zone_class.__name__ == "TzInfo") and _keeps_offset(time)
-
-
-def _has_named_zone(time: datetime) -> bool:
+def _has_fixed_offset(time: Any) -> bool:
+    """Whether a time's zone is only an offset of whole minutes, as in JSON. `TzInfo` is pydantic's."""
     zone = time.tzinfo
-    return type(zone) is ZoneInfo and _is_found_by_name(zone) and _keeps_offset(time)
+    if type(zone) is not timezone and type(zone).__name__ != "TzInfo":
+        return False
+    return MINYEAR < time.year < MAXYEAR and not zone.utcoffset(time).total_seconds() % 60
+
+
+def _has_named_zone(time: Any) -> bool:
+    """Whether a time is found again from its JSON and its zone's name.
+
+    In the first and the last year, the way through UTC may be out of range.
+    """
+    zone = time.tzinfo
+    if type(zone) is not ZoneInfo or not MINYEAR < time.year < MAXYEAR:
+        return False
+    offset = zone.utcoffset(time)
+    return offset is not None and offset.seconds % 60 == 0 and _is_found_by_name(zone)
 
 
 @lru_cache(1024)
@@ -260,12 +269,6 @@ def _is_found_by_name(zone: ZoneInfo) -> bool:
         return bool(zone.key) and ZoneInfo(zone.key) is zone
     except (ZoneInfoNotFoundError, ValueError):
         return False
-
-
-def _keeps_offset(time: Any) -> bool:
-    """JSON has an offset in whole minutes. In the first and the last year, UTC may be out of range."""
-    offset: timedelta = time.utcoffset()
-    return bool(MINYEAR < time.year < MAXYEAR) and offset.total_seconds() % 60 == 0
 
 
 def atoms_of(kind: Any) -> frozenset[type] | None:

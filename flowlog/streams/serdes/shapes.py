@@ -72,7 +72,7 @@ def shape_of_fields(value: Any, names: Sequence[str]) -> Shape | None:
 
 def _kind_of(value: Any) -> str:
     if type(value) is datetime:
-        return zone_name(value) or ""
+        return getattr(value.tzinfo, "key", None) or ""
     if type(value) is deque and value.maxlen is not None:
         return f"{_MAXLEN}{value.maxlen}"
     return ""
@@ -125,13 +125,14 @@ def _shape_in(padding: bytes) -> Shape | None:
 
 # The values of a topic mostly have the same few shapes.
 _cached_padding: Final = lru_cache(512)(_padding)
+_zone_named: Final = lru_cache(1024)(ZoneInfo)
 _cached_shape: Final = lru_cache(512)(_shape_in)
 
 
 def in_zone(time: datetime, zone: str) -> datetime:
     """The same time with a `ZoneInfo`. One that the zone's clocks skip keeps its hour."""
-    moved = time.astimezone(ZoneInfo(zone))
-    if moved.utcoffset() == time.utcoffset():
+    moved = time.astimezone(_zone_named(zone))
+    if moved.time() == time.time() and moved.day == time.day:
         return moved
     as_written = (time.replace(tzinfo=moved.tzinfo, fold=fold) for fold in (0, 1))
     return next((one for one in as_written if one.utcoffset() == time.utcoffset()), moved)
@@ -154,12 +155,14 @@ def reshape(value: Any, shape: Shape) -> Any:
 
 
 def _with_shaped_parts(value: Any, inner: Sequence[tuple[Any, Shape]]) -> Any:
+    # Mostly the only part is an attribute, which needs no search.
+    attributes = getattr(value, "__dict__", None)
+    if attributes and len(inner) == 1 and not isinstance(value, dict):
+        [(name, shape)] = inner
+        if name in attributes:
+            attributes[name] = reshape(attributes[name], shape)
+            return value
     parts = parts_of(value) or {}
-    if parts is getattr(value, "__dict__", None):  # This is the usual case, and needs no search.
-        for name, shape in inner:
-            if name in parts:
-                parts[name] = reshape(parts[name], shape)
-        return value
     by_text = {_text(key): key for key in parts}
     changed = {}
     for text, shape in inner:
