@@ -40,12 +40,8 @@ class Serde(Generic[T]):
     """Whether a value may not be read back as it was written; see `round_trip`."""
     is_immutable: bool = False
     """Whether values are immutable, and so can be shared with a function without copying."""
-    is_own: bool = False
-    """Whether its functions are the user's own, from `fl.serde`."""
     encode_in_flight: Callable[[T], bytes] | None = None
     """For values that only the app reads back, if `encode` loses something that a step could see."""
-    encode_compactly: Callable[[T], bytes] | None = None
-    """For a type with NumPy arrays: it writes them in their stored form; see `arrays`."""
     row_type: Any = None
     """What is known beyond `type`, such as a TypedDict for a plain dict. It does not change the bytes.
 
@@ -59,6 +55,10 @@ class Serde(Generic[T]):
     """Those of its format that a reader without this serde needs."""
     key_names: tuple[str, ...] | None = None
     """For keys that repeat fields of their rows, those fields. Sinks keep both in one column."""
+    is_own: bool = False
+    """Whether its functions are the user's own, from `fl.serde`."""
+    encode_compactly: Callable[[T], bytes] | None = None
+    """For a type with NumPy arrays: it writes them in their stored form; see `arrays`."""
 
     def data_type(self) -> DataType:
         """All that is declared about the values."""
