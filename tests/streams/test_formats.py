@@ -28,7 +28,7 @@ def test_commits_of_both_released_formats_are_read():
 @pytest.mark.parametrize(
     ("read", "data"),
     [
-        (decode_position, '{"flowlog":7,"t":[]}'),
+        (decode_position, '{"flowlog":8,"t":[]}'),
         (decode_inputs, msgspec.msgpack.encode([3, {}])),
         (read_mark, pack_mark(0, 0, 16) + b"more"),
     ],

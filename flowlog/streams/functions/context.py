@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Generic, NoReturn, Protocol, T
 
 from flowlog.streams.column_functions import fields_read
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.operators.event_sourcing.command_records import is_replayed
+from flowlog.streams.operators.event_sourcing.command_records import ORIGIN, is_replayed, origin_in
 from flowlog.streams.operators.steps.state_maps import StateMaps
 from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.records import (
@@ -64,6 +64,7 @@ class Ctx:
     """The current record. The object is reused for every record: do not keep it."""
 
     __slots__ = (
+        "_id",
         "_ids",
         "_key",
         "_key_serde",
@@ -79,8 +80,14 @@ class Ctx:
     """The record's time in ms since 1970."""
 
     def __init__(
-        self, key_serde: Serde[Any], send: Send, ids: Ids | None = None, number: int = 0
+        self,
+        key_serde: Serde[Any],
+        send: Send,
+        ids: Ids | None = None,
+        number: int = 0,
+        id: str = "",
     ) -> None:
+        self._id = id
         self._ids = ids
         self._number = number
         self._key_serde = key_serde
@@ -117,7 +124,7 @@ class Ctx:
         """
         if self._ids is None:
             raise RuntimeError("this function's fl.Ctx has no id")
-        return self._ids.id_of(self._message, self._key, self._number)
+        return self._id or self._ids.id_of(self._message, self._key, self._number)
 
     @property
     def key(self) -> Any:
@@ -178,6 +185,7 @@ class Ctx:
         if not is_replayed(self._message):
             due_ms = self._message.due_ms if isinstance(self._message, TimerCause) else 0
             at_ms = max(self.timestamp, due_ms)  # A wall-clock timer is ahead of stream time.
+            headers = [*headers, (ORIGIN, b"%d" % (origin_in(self.headers) or at_ms))]
             self.send(topic, command, key=key, timestamp=at_ms, headers=headers)
             if self._ids is not None:
                 self._ids.note_command(self._message)

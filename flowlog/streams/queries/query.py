@@ -30,6 +30,8 @@ PAGE_ROWS: Final = 1000
 PAGE_BYTES: Final = 256 << 10
 SCANNED_MAX: Final = 50_000
 """The most entries scanned per page, so that no query occupies a worker for long."""
+KEYS_AT_A_TIME: Final = 64
+"""Rows may be large, so a page does not read all its keys before it finds that it is full."""
 
 
 class Query(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -48,6 +50,7 @@ class Query(msgspec.Struct, frozen=True, omit_defaults=True):
     wanted_rows: how many rows of the index the reader may take; None means all. The worker
         keeps its snapshot if the page has fewer.
     snapshot_id: go on in the snapshot that the index's previous page has named.
+    keys: read these keys of a table without windows, in this order, instead of a range.
     """
 
     table: str
@@ -66,6 +69,7 @@ class Query(msgspec.Struct, frozen=True, omit_defaults=True):
     is_one_page: bool = False
     wanted_rows: int | None = None
     snapshot_id: str = ""
+    keys: list[bytes] | None = None
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True):
@@ -98,6 +102,8 @@ class Page(msgspec.Struct, frozen=True, omit_defaults=True):
     index_checksums: of the index that was read. A worker of 02b56778 reads none, and scans instead.
     index_tags: if no row matches, the types of the values in some other entry.
     index_failure: between workers, the message of an INDEX_FAILED.
+    partitions: the answer to `Forwarded.keys`: a page for each partition that the worker could read.
+        It is None from a worker up to 0.4.0, which ignores those keys.
     """
 
     rows: list[Row]
@@ -112,6 +118,7 @@ class Page(msgspec.Struct, frozen=True, omit_defaults=True):
     index_checksums: tuple[str, ...] = ()
     index_tags: bytes = b""
     index_failure: str = ""
+    partitions: list[Page] | None = None
 
 
 def key_query(table: str, key: bytes, *, since_ms: int = 0, until_ms: int = TIME_MAX_MS) -> Query:
@@ -147,6 +154,8 @@ def window_of(node: StoreNode) -> WindowKind | None:
 
 def read_page(store: Store, node: StoreNode, query: Query) -> Page:
     """The next rows of a store. The query has no index."""
+    if query.keys is not None and window_of(node) is None:
+        return _page_of(_rows_of_keys(store, node, query.keys), store, node, query)
     if node.panes is None:
         return _page_of(scan_rows(store, node, query), store, node, query)
     with closing(store.snapshot()) as snapshot:
@@ -208,6 +217,21 @@ def scan_rows(
     for at, stored in store.scan(begin, end):
         timestamp_ms, value = node.stored_value(stored)
         yield at, Row(at, at[len(head) :], value, timestamp_ms)
+
+
+def _rows_of_keys(
+    store: Store, node: StoreNode, keys: list[bytes]
+) -> Iterator[tuple[bytes, Row | None]]:
+    """Like `scan_rows`. Of RocksDB's reads, only `get_many` lets other threads run meanwhile."""
+    for start in range(0, len(keys), KEYS_AT_A_TIME):
+        wanted = keys[start : start + KEYS_AT_A_TIME]
+        store_keys = [node.stored_key(key) for key in wanted]
+        for key, at, stored in zip(wanted, store_keys, store.get_many(store_keys), strict=True):
+            if stored is None:
+                yield at, None
+            else:
+                timestamp_ms, value = node.stored_value(stored)
+                yield at, Row(at, key, value, timestamp_ms)
 
 
 def _find_indexed_rows(

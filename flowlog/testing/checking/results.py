@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from flowlog.base.logs import shortened
-from flowlog.streams.operators.event_sourcing.command_records import COMMAND_OFFSET
+from flowlog.streams.operators.event_sourcing.command_records import COMMAND_OFFSET, ORIGIN
 from flowlog.streams.queries.query import Query
 from flowlog.streams.records import Windowed
 from flowlog.streams.serdes.serde import STR, Serde
@@ -160,9 +160,11 @@ def _value_of(message: Message, serde: Serde[Any]) -> Value:
 
     A dead letter's time, offset and stack trace say when it failed; only its step counts.
 
-    A command's offset depends on the transaction markers before it.
+    A command's offset depends on the transaction markers before it, and its origin on the clock.
     """
-    headers = tuple(header for header in message.headers() or () if header[0] != COMMAND_OFFSET)
+    headers = tuple(
+        header for header in message.headers() or () if header[0] not in (COMMAND_OFFSET, ORIGIN)
+    )
     kept = tuple(
         header
         for header in headers
