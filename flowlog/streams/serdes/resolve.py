@@ -13,10 +13,11 @@ from flowlog.schema.annotations import is_message
 from flowlog.streams.records import Windowed
 
 from .first_keys import with_first_spelling
+from .further_classes import is_further_class
 from .key_fields import with_field_check
 from .messages import message_serde
 from .round_trip import checked_keys
-from .serde import BYTES, FLOAT, INT, STR, Serde
+from .serde import BYTES, FLOAT, INT, STR, Serde, noted_serde
 from .text_keys import text_serde
 from .typed_json import json_serde, type_name, types_in
 from .windowed import windowed_serde
@@ -33,6 +34,8 @@ def serde_for(value_type: Any) -> Serde[Any]:
     if isinstance(value_type, Serde):
         return value_type
     value_type = without_none(value_type)
+    if (own := noted_serde(value_type)) is not None:
+        return own
     if value_type in _BASIC:
         return _BASIC[value_type]
     if typing.get_origin(value_type) is Windowed:
@@ -59,6 +62,8 @@ def key_serde_for(key_type: Any) -> Serde[Any]:
         )
     if isinstance(key_type, Serde):
         return key_type
+    if is_further_class(key_type):
+        raise ConfigError(f"{type_name(key_type)} cannot be a key", hint="use a tuple")
     return with_first_spelling(without_none(key_type), _key_serde)
 
 
