@@ -30,6 +30,7 @@ TRICKLE_SHARE: Final = 0.3
 """Input is gathered while the batches between two commits take less than this share of the interval."""
 POLL_RECORDS: Final = 4_000  # a pass costs as much as 100 records; more fall out of the cache
 JOIN_POLL_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
+FRAME_POLL_RECORDS: Final = 32_000  # a call with a frame costs as much as 1,000 records
 COLUMN_POLL_RECORDS: Final = 16_000  # see MOST_IN_COLUMNS
 PAUSE_S: Final = 1.0
 """Long enough for every periodic check to be due, and too short to count as a frozen process."""
@@ -56,7 +57,9 @@ class Pacing(ABC):
     def __init__(self, topology: Topology) -> None:
         parts = topology.sub_topologies
         self._has_joins = any(len(part.sources) > 1 for part in parts)
-        wanted = [stage.node.poll_records for part in parts for stage in part.stages]
+        wanted = [
+            FRAME_POLL_RECORDS for part in parts for stage in part.stages if stage.node.takes_frames
+        ]
         plans = (plan_batches(topology, part) for part in parts)
         wanted += [COLUMN_POLL_RECORDS for plan in plans if plan and plan.folds_input]
         self.poll_records = max([JOIN_POLL_RECORDS if self._has_joins else POLL_RECORDS, *wanted])

@@ -17,7 +17,7 @@ from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.stored.dead_letters import LetterMessage, StepInput
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.graph.sends import sent_topics
-from flowlog.streams.topology.graph.walks import skips_old_events
+from flowlog.streams.topology.graph.walks import follows_changes, skips_old_events
 from flowlog.streams.topology.segment import Given
 from flowlog.streams.topology.topology import SubTopology, Topology
 from flowlog.streams.topology.upkeep.failed_rows import packed_topics, row_keys
@@ -124,7 +124,7 @@ class StepInputs:
 
 
 def _has_changing_rows(step: Node) -> bool:
-    is_derived = step.in_view is not None and step.follows_changes
+    is_derived = step.in_view is not None and follows_changes(step)
     return step.takes_changes or (step.emits_changes and step.carries_rows) or is_derived
 
 

@@ -17,6 +17,7 @@ from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.serdes.stand_ins import whole_value
 from flowlog.streams.state.budget import USUAL_ROW_BYTES
 from flowlog.streams.topology.graph.nodes import Node, OperatorNode, StatefulNode, StepContext
+from flowlog.streams.topology.graph.walks import follows_changes
 
 from .late_records import DROPPED, PARTLY_LATE, LateRecords
 from .stages import Late, OperatorStage, delayed_ms
@@ -104,7 +105,7 @@ class OperatorStages:
         )
 
     def _order_watch(self, node: OperatorNode) -> OrderWatch | None:
-        if not node.order_remedy or node.follows_changes or node.parents[0].sorted_by:
+        if not node.order_remedy or follows_changes(node) or node.parents[0].sorted_by:
             return None
         return OrderWatch(node.name, node.order_remedy, self._out_of_order)
 

@@ -22,7 +22,7 @@ from flowlog.streams.column_functions import (
 from flowlog.streams.serdes.field_reader import field_reader
 from flowlog.streams.serdes.serde import Converted
 from flowlog.streams.serdes.typed_json import json_serde, may_hold_datetimes
-from flowlog.streams.topology.graph.nodes import Node, OperatorNode
+from flowlog.streams.topology.graph.nodes import Node, OperatorNode, StoreNode
 from flowlog.streams.topology.graph.topics import declared_ts
 from flowlog.streams.topology.graph.walks import leads_to_state
 from flowlog.streams.topology.topology import Repartition, Source, SubTopology, Topology
@@ -44,7 +44,7 @@ class BatchStep:
     selector: ColumnFunction | None = None
     children: Sequence[BatchStep] = ()
     written: Repartition | None = None
-    sole_reader: Node | None = None
+    sole_reader: StoreNode | None = None
 
     def functions(self) -> Iterator[ColumnFunction]:
         """All that it and its children compute from columns."""
@@ -144,10 +144,11 @@ class _Planner:
             raise _NeedsRecordsError
         return BatchStep(node, selector, written=written, sole_reader=self._sole_reader(written))
 
-    def _sole_reader(self, written: Repartition) -> Node | None:
-        table, *others = written.node.children
+    def _sole_reader(self, written: Repartition) -> StoreNode | None:
+        reader, *others = written.node.children
+        table = reader.store
         is_alone = len(self._topology.sub_topology_of(written.topic.name).sources) == 1
-        return table if table.combiner and is_alone and not others else None
+        return table if table and table.combiner and is_alone and not others else None
 
     def _function(self, function: Any) -> ColumnFunction:
         if (found := column_function(function, self._serde.type)) is None:

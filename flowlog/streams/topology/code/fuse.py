@@ -282,7 +282,8 @@ class Fuser(TimeWriter):
 
         Any other step that reads the topic is newer than the block, and needs only later records.
         """
-        table = next((child for child in source.children if child.block_reader), None)
+        stores = (child.store for child in source.children)
+        table = next((store for store in stores if store and store.block_reader), None)
         if table is None:
             return
         self._open(f"if not raw and {self._constant('is_block', is_block)}(message):")

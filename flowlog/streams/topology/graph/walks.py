@@ -101,3 +101,10 @@ def sorters_before(node: Node) -> set[Node]:
     """The sorters that a step's records have passed, in any task."""
     own = {node} if node.sorted_by is node else set()
     return own.union(*map(sorters_before, node.parents))
+
+
+def follows_changes(node: Node) -> bool:
+    """Whether a step gets a table's updates or an aggregate's events, whose order is right as it is."""
+    return any(
+        parent.events or parent.emits_updates or follows_changes(parent) for parent in node.parents
+    )

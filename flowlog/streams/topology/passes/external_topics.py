@@ -89,7 +89,11 @@ def check_partitioners(app: Compilation) -> None:
     """A topic with a partitioner must be read without state, and must get no dead letters."""
     for step in (*app.steps, *app.topology.global_tables):
         topic = step.read_topic
-        if topic and topic.partitioner is not None and (step.is_global or leads_to_state(step)):
+        if (
+            topic
+            and topic.partitioner is not None
+            and (step in app.topology.global_tables or leads_to_state(step))
+        ):
             raise TopologyError(
                 f"the app keeps state by the keys of {topic.name}, whose partitioner may put"
                 " one key into several partitions",

@@ -65,7 +65,7 @@ class FileInputs:
             if not (names := topics_read_by([root]) & self.sources.keys()):
                 continue
             latest = [x for x in root.children if x.folding and x.folding.keeps_last_record]
-            is_table = root.mirrors_topic or root.is_global
+            is_table = not root.decodes_stream
             is_table = is_table or (
                 bool(latest) and latest == root.children and not root.changes_key
             )

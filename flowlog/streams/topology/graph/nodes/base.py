@@ -150,10 +150,6 @@ class Node:
     """Whether it reads a topic as a stream. No function has seen a record that fails here."""
     mirrors_topic = False
     """Whether it keeps the latest rows of a topic, and so needs that topic from its start."""
-    is_global = False
-    """Whether it keeps all rows of a topic in every worker."""
-    is_router = False
-    """Whether it only copies an input to a routed topic; see `input_routers`."""
     has_store = False
     has_own_name = True
     """Whether a topic or a store may be named after it, so that its name must be unique."""
@@ -170,8 +166,6 @@ class Node:
     """Whether it emits ticks. A rebuild hands the last tick to the next version."""
     takes_frames = False
     """Whether its function takes a whole batch as a frame."""
-    poll_records = 0
-    """How many records a poll should bring, if it needs more than other steps."""
     replay_role = ""
     """See `StepInput.role`."""
     keeps_values = False
@@ -333,16 +327,6 @@ class Node:
         return None
 
     @property
-    def combiner(self) -> Combiner | None:
-        """How the writers of its `by=` make blocks for it; None if it needs all their records."""
-        return None
-
-    @property
-    def block_reader(self) -> Callable[[Any], list[tuple[Block, int]]] | None:
-        """See `read_block`. Earlier code may have had a `combiner` where it has none."""
-        return None
-
-    @property
     def selector(self) -> Callable[[Any], Any] | None:
         """Its function, if all that it does is to filter records, or to give them a new key."""
         return None
@@ -452,11 +436,6 @@ class Node:
     def sorted_by(self) -> Node | None:
         """The sorter, if it is sure to emit in that step's order, and a key's equal times together."""
         return None
-
-    @property
-    def follows_changes(self) -> bool:
-        """Whether it gets a table's updates or an aggregate's events, whose order is right as it is."""
-        return any(one.events or one.emits_updates or one.follows_changes for one in self.parents)
 
     @property
     def emits_updates(self) -> bool:
@@ -580,6 +559,16 @@ class StoreNode(OperatorNode, ABC):
     @property
     def side_stores(self) -> list[SideStoreNode]:
         return [] if self.schedule is None else [self.schedule]
+
+    @property
+    def combiner(self) -> Combiner | None:
+        """How the writers of its `by=` make blocks for it; None if it needs all their records."""
+        return None
+
+    @property
+    def block_reader(self) -> Callable[[Any], list[tuple[Block, int]]] | None:
+        """See `read_block`. Earlier code may have had a `combiner` where it has none."""
+        return None
 
     @property
     def result_serde(self) -> Serde[Any]:

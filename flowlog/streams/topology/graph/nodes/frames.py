@@ -30,7 +30,7 @@ class FrameNode(FunctionNode, OperatorNode):
 
     kind = "frame map"
     takes_frames = takes_replays = skips_deletes = True
-    poll_records = 32_000  # A call with a frame costs as much as 1,000 records.
+
     changes_key = True
     changes_values = False
 

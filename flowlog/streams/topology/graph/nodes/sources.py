@@ -27,6 +27,8 @@ class SourceNode(Node):
     rewrites_keys: bool = False
 
     decodes_stream = True
+    is_router = False
+    """Whether it only copies an input to a routed topic; see `input_routers`."""
     has_own_name = False
     replay_role = "source"
 
@@ -56,8 +58,6 @@ class GlobalTableNode(Node):
     topic: Topic[Any, Any]
     history_ms: int | None = None
 
-    is_global = True
-
     @property
     def read_topic(self) -> Topic[Any, Any]:
         return self.topic
@@ -78,6 +78,7 @@ class TableSourceNode(StoreNode):
     emits_each_row: bool = False
 
     kind = "table"
+    is_router = False
     mirrors_topic = True
 
     @property
