@@ -18,7 +18,7 @@ from typing import IO
 import pytest
 
 from tests.process import Process
-from tests.waiting import stretched
+from tests.waiting import stretched, wait_until
 
 pytestmark = [
     pytest.mark.e2e,
@@ -118,10 +118,7 @@ def accepts(bootstrap: str) -> bool:
 
 
 def wait_until(condition: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + stretched(WAIT_S)
-    while not condition():
-        assert time.monotonic() < deadline, f"still not: {what}"
-        time.sleep(0.05)
+    wait_until(condition, what, deadline_s=WAIT_S)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.e2e.clients.model import Client, Incoming, Outgoing
+from tests.e2e.clients.model import Client, Outgoing
 from tests.e2e.conftest import CLIENTS, AnyBroker
-from tests.waiting import stretched
+from tests.waiting import wait_until
 
 TopicFactory = Callable[..., str]
 
@@ -55,10 +55,7 @@ def test_reading_waits_for_records_that_come_later(
     try:
         assert member.poll(0.2) == []
         client_factory("confluent-kafka").produce(topic, _numbered(1))
-        deadline = time.monotonic() + stretched(20)
-        found: list[Incoming] = []
-        while not found and time.monotonic() < deadline:
-            found = member.poll(0.5)
+        found = wait_until(lambda: member.poll(0.5), "read", deadline_s=20)
     finally:
         member.close()
     assert [r.value for r in found] == [b"0"]
