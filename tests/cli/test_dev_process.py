@@ -117,10 +117,6 @@ def accepts(bootstrap: str) -> bool:
     return True
 
 
-def wait_until(condition: Callable[[], bool], what: str) -> None:
-    wait_until(condition, what, deadline_s=WAIT_S)
-
-
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.thorough
 def test_one_signal_stops_everything_and_leaves_nothing(
