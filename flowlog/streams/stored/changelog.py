@@ -37,7 +37,7 @@ _decode_inputs = msgspec.msgpack.Decoder(Inputs | list[Any]).decode
 
 
 def decode_inputs(value: bytes) -> Inputs:
-    """Raises NewerFormatError."""
+    """Decode the value of a record with `INPUTS_KEY`. Raises NewerFormatError."""
     inputs: Inputs | list[Any] = _decode_inputs(value)
     if isinstance(inputs, list):
         raise NewerFormatError("a changelog", inputs[0])
@@ -84,7 +84,7 @@ class Restoring:
         self._store.write(rows.items(), self._position(messages[-1].offset() + 1))
 
     def finish(self, end_offset: int, now_ms: int) -> None:
-        """All records have been applied, and the changelog ends at `end_offset`."""
+        """Record that the store has all of its changelog, which ends at `end_offset`."""
         self._store.write(
             (), msgspec.structs.replace(self._position(end_offset), current_ms=now_ms)
         )
@@ -103,10 +103,10 @@ class Restoring:
 def _latest_rows(messages: Sequence[Any]) -> dict[Any, bytes | None]:
     """Each key's last value, as a store holds it. A million messages is typical."""
     if codec is not None and type(messages[0]) is codec.Message:
-        return {one.key(): one.stamped_value() for one in messages}
+        return {message.key(): message.stamped_value() for message in messages}
     return {
-        one.key(): None
-        if (value := one.value()) is None
-        else pack_timestamp(one.timestamp()[1]) + value
-        for one in messages
+        message.key(): None
+        if (value := message.value()) is None
+        else pack_timestamp(message.timestamp()[1]) + value
+        for message in messages
     }

@@ -20,7 +20,7 @@ _LINK: Final = Struct(">qq")
 
 
 class CommitLink(NamedTuple):
-    """0 stands for a number that is not known."""
+    """The numbers of a commit and of the commit before it. 0 stands for a number that is not known."""
 
     number: int = 0
     previous: int = 0
@@ -31,7 +31,7 @@ def link_header(number: int, previous: int) -> tuple[str, bytes]:
 
 
 def link_in(message: Any) -> CommitLink:
-    """Of a record that ends a commit."""
+    """The link in a record that ends a commit."""
     value = dict(message.headers() or ()).get(LINK_HEADER)
     if value is None or len(value) != _LINK.size:
         return CommitLink()

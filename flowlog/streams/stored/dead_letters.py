@@ -26,7 +26,7 @@ State = Literal["open", "waiting", "refused", "replayed", "dropped"]
 
 
 class SinkRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Together with a letter's origin, it names the record that a sink could not write.
+    """The record that a sink could not write, which these fields name together with a letter's origin.
 
     generation: of the last resync that made the sink read the record, or 0.
     """
@@ -105,8 +105,8 @@ class Letter:
     @property
     def exact_step(self) -> str:
         """`step`, or the part of it that failed, if it is a view or a join."""
-        given = self.input
-        return (given and given.part) or self.step
+        step_input = self.input
+        return (step_input and step_input.part) or self.step
 
     @property
     def error(self) -> str:
@@ -126,7 +126,7 @@ class Letter:
     @property
     def headers(self) -> Headers:
         """The headers of the source record."""
-        return tuple(one for one in self.record.headers if not one[0].startswith(PREFIX))
+        return tuple(header for header in self.record.headers if not header[0].startswith(PREFIX))
 
     @property
     def origin(self) -> tuple[str, int, int] | None:
@@ -145,36 +145,39 @@ class Letter:
 
     def with_fields(self, **fields: str | StepInput) -> Letter:
         """A copy with these headers; see `field`."""
-        new = {
-            PREFIX + name: one.encode() if isinstance(one, str) else msgspec.json.encode(one)
-            for name, one in fields.items()
+        new_headers = {
+            PREFIX + name: value.encode() if isinstance(value, str) else msgspec.json.encode(value)
+            for name, value in fields.items()
         }
-        headers = (*(one for one in self.record.headers if one[0] not in new), *new.items())
+        headers = (
+            *(header for header in self.record.headers if header[0] not in new_headers),
+            *new_headers.items(),
+        )
         return replace(self, record=replace(self.record, headers=headers))
 
     @property
     def app(self) -> str:
         """The application id of the version that wrote it; "" for a letter of an early release."""
-        given = self.input
-        return "" if given is None else given.app
+        step_input = self.input
+        return "" if step_input is None else step_input.app
 
     @property
     def step_value(self) -> bytes | None:
         """The value that the step got, if earlier steps had made it from the source record."""
-        given = self.input
-        return None if given is None or given.value is msgspec.UNSET else given.value
+        step_input = self.input
+        return None if step_input is None or step_input.value is msgspec.UNSET else step_input.value
 
     @property
     def obstacle(self) -> str:
         """Why no worker can ever replay it; "" if one may."""
-        given = self.input
-        return "" if given is None or given.sink else given.obstacle
+        step_input = self.input
+        return "" if step_input is None or step_input.sink else step_input.obstacle
 
     @property
     def sink_record(self) -> SinkRecord | None:
-        """None unless it is a letter that a sink can replay."""
-        given = self.input
-        return None if given is None else given.sink
+        """The record that a sink could not write; None unless a sink can replay this letter."""
+        step_input = self.input
+        return None if step_input is None else step_input.sink
 
     @property
     def is_settled(self) -> bool:
@@ -208,8 +211,8 @@ class LetterMessage:
     @property
     def era(self) -> int:
         """See `StepInput.era`."""
-        given = self.letter.input
-        return 0 if given is None else given.era
+        step_input = self.letter.input
+        return 0 if step_input is None else step_input.era
 
     def topic(self) -> str:
         return self.origin[0]
@@ -230,7 +233,7 @@ class LetterMessage:
         return list(self.letter.headers) or None
 
     def timestamp(self) -> tuple[int, int]:
-        """A letter of f987fd9 has the record's time as its own."""
+        """The timestamp's type and value. A letter of f987fd9 has the record's time as its own."""
         text = self.letter.field("timestamp")
         is_number = text.removeprefix("-").isdecimal()
         return 1, int(text) if is_number else self.letter.record.timestamp_ms
@@ -303,21 +306,23 @@ def letters_of(app: str, records: Iterable[ReceivedRecord], replays: ReplayLog) 
 
     `app`: the name without a version.
     """
-    found: dict[str, Letter] = {}
-    for record in sorted(records, key=lambda one: (one.timestamp_ms, one.partition, one.offset)):
+    by_identity: dict[str, Letter] = {}
+    for record in sorted(
+        records, key=lambda record: (record.timestamp_ms, record.partition, record.offset)
+    ):
         place = f"{record.partition}-{record.offset}"
         letter = Letter(
             place if record.topic == dlq_topic(app) else f"{record.topic}-{place}", record
         )
         if name_and_version(letter.app or app)[0] == app:
-            found.setdefault(letter.identity, replays.applied_to(letter))
-    return list(found.values())
+            by_identity.setdefault(letter.identity, replays.applied_to(letter))
+    return list(by_identity.values())
 
 
 def select(
     letters: Collection[Letter], ids: Collection[str] = (), steps: Collection[str] = ()
 ) -> list[Letter]:
-    """Those that have one of these ids and one of these steps; no ids or no steps means any.
+    """The letters that have one of these ids and one of these steps; no ids or no steps means any.
 
     Raises:
         FlowlogError: LETTER_NOT_FOUND: no letter has one of the ids, or of the steps.
@@ -337,5 +342,7 @@ def select(
         )
     wanted = set(ids)
     return [
-        one for one in letters if (not ids or one.id in wanted) and (not steps or one.step in steps)
+        letter
+        for letter in letters
+        if (not ids or letter.id in wanted) and (not steps or letter.step in steps)
     ]

@@ -23,8 +23,10 @@ from .positions import RowWalk, TaskPosition
 def due_migrations(before: Definition, now: Definition) -> dict[str, str]:
     """The stores that are migrated, each with the id of its first migration."""
     both = before.stores.keys() & now.stores.keys()
-    found = {name: first_migration(before.stores[name], now.stores[name]) for name in sorted(both)}
-    return {name: first for name, first in found.items() if first}
+    first_migrations = {
+        name: first_migration(before.stores[name], now.stores[name]) for name in sorted(both)
+    }
+    return {name: first for name, first in first_migrations.items() if first}
 
 
 def due_walks(
@@ -44,8 +46,10 @@ def due_walks(
     for table in stores:
         steps = backfilled_steps(table)
         if table.name in before.stores:
-            steps += (one for one in table.children if one.written_topic and one.name in refilled)
-        steps = [one for one in steps if _is_new(sub_topology, one, before, last)]
+            steps += (
+                child for child in table.children if child.written_topic and child.name in refilled
+            )
+        steps = [step for step in steps if _is_new(sub_topology, step, before, last)]
         if table.name in due:
             steps += following_steps(table)
         if steps:
@@ -54,15 +58,18 @@ def due_walks(
 
 
 def _is_new(sub_topology: SubTopology, step: Node, before: Definition, last: TaskPosition) -> bool:
-    """In doubt a step is new, unless it would count a row twice."""
+    """Whether a step has yet to get its table's rows.
+
+    In doubt a step is new, unless it would count a row twice.
+    """
     table = before.stores.get(step.parents[0].name)
     if step.written_topic:
         return table is None or step.name not in (table.outputs or ())
     if step.carries_rows:
         steps = steps_to_stores(step)
-        topics = (one.topic.name for one in sub_topology.writes if one.node in steps)
+        topics = (write.topic.name for write in sub_topology.writes if write.node in steps)
         return table is not None and last.sent.keys().isdisjoint(topics)
-    return any(one.name not in before.stores for one in stores_behind(step))
+    return any(store.name not in before.stores for store in stores_behind(step))
 
 
 def resumed_walk(walk: RowWalk, before: Definition, now: Definition) -> RowWalk | None:
@@ -74,9 +81,9 @@ def resumed_walk(walk: RowWalk, before: Definition, now: Definition) -> RowWalk 
     if new is None or not walk.migration or walk.migration in new.migrations:
         return walk
     known = before.stores.get(walk.table, new).migrations
-    same = (
-        x
-        for x, form in new.migrations.items()
-        if form == known.get(walk.migration) and x not in known
+    corrected = (
+        migration
+        for migration, form in new.migrations.items()
+        if form == known.get(walk.migration) and migration not in known
     )
-    return next((replace(walk, migration=one) for one in same), None)
+    return next((replace(walk, migration=migration) for migration in corrected), None)

@@ -37,7 +37,7 @@ def key_in_sink(sink: DeclaredSink, request: Erasure) -> bytes | None:
     """The key whose old results a stream's sink must not write; None if the erasure spares the sink."""
     origins = lineage.origins_of_sink(sink)
     stores = list(lineage.stores_before(sink.node, keeping_keys=True)) if sink.node else []
-    if stores and all(one.name in request.spared for one in stores):
+    if stores and all(store.name in request.spared for store in stores):
         return None
     if shared := origins & request.origins.keys():
         return request.origins[min(shared)]
@@ -45,19 +45,26 @@ def key_in_sink(sink: DeclaredSink, request: Erasure) -> bytes | None:
 
 
 class ErasedKeys:
-    """It does no I/O. A record's *era* is the number of the last erasure before it, or 0."""
+    """The erased keys of each store and sink.
+
+    This class does no I/O. A record's *era* is the number of the last erasure before it, or 0.
+    """
 
     def __init__(self, topology: Topology, topic_ids: Mapping[str, str]) -> None:
         self.requests: list[Erasure] = []
-        """Those that have ended, and the one in progress."""
+        """The erasures that have ended, and the one in progress."""
         self.cuts: list[ErasureCut] = []
         self.by_store = defaultdict[str, dict[bytes, ErasedKey]](dict)
         self.by_sink_topic = defaultdict[str, dict[bytes, ErasedKey]](dict)
         """For the topics that only a stream's sink reads."""
         self.by_key = defaultdict[bytes, list[Erasure]](list)
         self._topology, self._topic_ids = topology, topic_ids
-        self._inputs = set(topology.source_topics()) - {x.name for x in topology.internal_topics}
-        self._commands = {one.events: one.commands for one in topology.aggregate_topics()}
+        self._inputs = set(topology.source_topics()) - {
+            topic.name for topic in topology.internal_topics
+        }
+        self._commands = {
+            aggregate.events: aggregate.commands for aggregate in topology.aggregate_topics()
+        }
         self._warned: set[str] = set()
 
     @property
@@ -72,7 +79,7 @@ class ErasedKeys:
         """Begin the next erasure."""
         self.requests.append(request)
         keys = self.keys_of(request)
-        for node in (one for one in self._stores if one.name in keys):
+        for node in (store for store in self._stores if store.name in keys):
             by_time = not lineage.is_traceable(node, keys, self._rewritten)
             self.by_store[node.name][keys[node.name]] = ErasedKey(request.number, by_time)
         for sink in lineage.stream_sinks(self._topology):
@@ -102,7 +109,7 @@ class ErasedKeys:
         return keys
 
     def era_of(self, message: Any) -> int:
-        """For a row's message. What a table or a timer emits is as new as its state."""
+        """The era of a row's message. What a table or a timer emits is as new as its state."""
         if source_message(message) is None:
             return self.current_era
         topic = message.topic()
@@ -118,8 +125,8 @@ class ErasedKeys:
         """Whether a record of an erased key must stay out of the store."""
         if self.era_of(message) < erased.number:
             return True
-        at = bisect_left(self.cuts, erased.number, key=lambda cut: cut.number)
-        return erased.by_time and at < len(self.cuts) and time_ms <= self.cuts[at].at_ms
+        index = bisect_left(self.cuts, erased.number, key=lambda cut: cut.number)
+        return erased.by_time and index < len(self.cuts) and time_ms <= self.cuts[index].at_ms
 
     def erasure_of_letter(
         self,
@@ -139,9 +146,9 @@ class ErasedKeys:
         if message is not None:
             known.append((message.key(), {message.topic()}))
         numbers = [0]
-        for one, origins in known:
-            for request in self.by_key.get(one or b"", ()):
-                is_meant = any(request.origins.get(origin) == one for origin in origins)
+        for known_key, origins in known:
+            for request in self.by_key.get(known_key or b"", ()):
+                is_meant = any(request.origins.get(origin) == known_key for origin in origins)
                 is_meant |= request.is_everywhere and request.spared.isdisjoint(origins)
                 if is_meant and not (step and step.has_store and step.name in request.spared):
                     numbers.append(request.number)
@@ -163,7 +170,7 @@ class ErasedKeys:
     def _stores(self) -> dict[StoreNode, set[str]]:
         """The stores that take records, with the origins of their keys."""
         stores = lineage.keyed_stores(self._topology)
-        return {one: lineage.origins_of(one) for one in stores if not one.follows_tables}
+        return {store: lineage.origins_of(store) for store in stores if not store.follows_tables}
 
     @cached_property
     def _rewritten(self) -> set[str]:

@@ -51,7 +51,7 @@ class FirstCommit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def decode_first_commit(metadata: str | None) -> FirstCommit | None:
-    """None if the metadata has another format."""
+    """Decode the metadata of a commit in format 1. None if the metadata has another format."""
     try:
         return msgspec.json.decode(metadata or "", type=FirstCommit)
     except msgspec.DecodeError:

@@ -6,7 +6,9 @@ import msgspec
 
 
 class KeptResults(msgspec.Struct, frozen=True):
-    """A recompute reads all input again, also for the outputs that no change has reached.
+    """The outputs and steps that a recompute holds back, and up to where.
+
+    A recompute reads all input again, also for the outputs that no change has reached.
 
     topics: those outputs. They get nothing until the app is where it was before.
     steps: those that call other systems, and do not run until then.

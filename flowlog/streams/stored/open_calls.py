@@ -51,7 +51,7 @@ class StoredSend(msgspec.Struct, array_like=True):
 
 
 class StoredTimerResult(msgspec.Struct, array_like=True):
-    """Where a result differs from its record, because a timer of the record's key has given it."""
+    """The cause and times of a result that came from a timer of the record's key."""
 
     cause: TimerCause
     timestamp_ms: int
@@ -91,7 +91,10 @@ decode_call: Final = msgspec.msgpack.Decoder(StoredCall).decode
 
 
 def encode_call(call: StoredCall) -> bytes:
-    """Raises ValueError, or an error of msgspec, if the row could not be written and read again."""
+    """Encode a row of the topic.
+
+    Raises ValueError, or an error of msgspec, if the row could not be written and read again.
+    """
     encoded = msgspec.msgpack.encode(call)
     if len(encoded) > CALL_MAX_BYTES:
         raise ValueError(f"it has {len(encoded):,} bytes")
@@ -100,7 +103,7 @@ def encode_call(call: StoredCall) -> bytes:
 
 
 def encode_result(result: Any, keys: Serde[Any], values: Serde[Any]) -> StoredResult:
-    """Raises whatever the serdes do."""
+    """A function's result in its stored form. Raises whatever the serdes do."""
     if result is None:
         return None
     if result is Tombstone:
@@ -117,7 +120,7 @@ def encode_result(result: Any, keys: Serde[Any], values: Serde[Any]) -> StoredRe
 
 
 def decode_result(stored: StoredResult, keys: Serde[Any], values: Serde[Any]) -> Any:
-    """Raises whatever the serdes do."""
+    """The result that `encode_result` stored. Raises whatever the serdes do."""
     if stored is None:
         return None
     if isinstance(stored, bool):

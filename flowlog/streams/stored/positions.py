@@ -128,13 +128,15 @@ class StepEnd(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HeldTime(msgspec.Struct, frozen=True, array_like=True):
-    """The steps from this rank on stay at this stream time; see `jobs.backlog`."""
+    """A stream time at which the steps from `rank` on are held; see `jobs.backlog`."""
 
     time_ms: int
     rank: int = 0
 
 
 class ResyncStep(IntEnum):
+    """The phases of a task's resync, in order."""
+
     DELETING = 0
     WRITING = 1
     DONE = 2
@@ -293,7 +295,7 @@ class TaskPosition(msgspec.Struct, frozen=True, omit_defaults=True):
         if target in self.sent and (self.walks or self.backfills):
             return False  # The rows of a table may still go there.
         is_known = target in self.stores or target in self.sent or target in self.sinks
-        return is_known and not any(target in one.targets for one in self.backfills)
+        return is_known and not any(target in backfill.targets for backfill in self.backfills)
 
     def lacks(self, commit_number: int) -> bool:
         """Whether this position does not follow from that commit, as after a broker's power cut."""
@@ -308,6 +310,8 @@ class _Numbered(msgspec.Struct):
 
 
 class _Compressed(_Numbered):
+    """A position whose JSON is compressed with zlib and encoded in Base85."""
+
     zip: str = ""
 
 
@@ -332,7 +336,9 @@ class _InlineDefinition(msgspec.Struct):
             for name in names
             if name in forms
         }
-        return Definition(stores, {one[:8]: one[8:] for one in self.fingerprints})
+        return Definition(
+            stores, {fingerprint[:8]: fingerprint[8:] for fingerprint in self.fingerprints}
+        )
 
 
 def encode_position(position: TaskPosition) -> str:
@@ -393,16 +399,20 @@ def last_definition(
     stores: dict[str, StoreDefinition] = {}
     topics: dict[str, str] = {}
     lost: dict[str, str] = {}
-    for position in sorted(positions, key=lambda one: one.commit_number):
-        named = position.definition
-        found = find(named) if named and isinstance(named, str) else named
-        if isinstance(found, Definition):
-            topics.update((topic, id_) for topic, id_ in found.topics.items() if id_)
-            for name in found.stores.keys() & position.stores:
-                stores[name] = found.stores[name]
+    for position in sorted(positions, key=lambda position: position.commit_number):
+        id_or_definition = position.definition
+        definition = (
+            find(id_or_definition)
+            if id_or_definition and isinstance(id_or_definition, str)
+            else id_or_definition
+        )
+        if isinstance(definition, Definition):
+            topics.update((topic, id_) for topic, id_ in definition.topics.items() if id_)
+            for name in definition.stores.keys() & position.stores:
+                stores[name] = definition.stores[name]
                 lost.pop(name, None)
-        elif found is None:
+        elif definition is None:
             for name in position.stores:
-                lost[name] = str(named)
+                lost[name] = str(id_or_definition)
                 stores.pop(name, None)
     return Definition(stores, topics), lost

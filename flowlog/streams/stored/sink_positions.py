@@ -52,7 +52,10 @@ class SinkCommit(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @classmethod
     def decode(cls, offset: int, metadata: str | None, topic_id: str) -> SinkCommit | None:
-        """None if there is no offset, or if it belongs to an earlier topic of the same name."""
+        """Decode a group's commit.
+
+        None if there is no offset, or if it belongs to an earlier topic of the same name.
+        """
         text, _, of_id = (metadata or "").partition(_OF_TOPIC)
         if offset < 0 or (of_id and ids_differ(of_id, topic_id)):
             return None
@@ -97,5 +100,8 @@ def checksum_of(message: Any) -> int:
 
 
 def is_checksum_for(checksum: int, next_offset: int) -> bool:
-    """False if there is none, or if an earlier release has moved the position and left the checksum."""
+    """Whether the checksum is that of the record before `next_offset`.
+
+    False if there is none, or if an earlier release has moved the position and left the checksum.
+    """
     return bool(checksum) and (checksum - next_offset) % (1 << _OFFSET_BITS) == 0
