@@ -45,7 +45,11 @@ def create(
         ClientError: the cluster refuses.
     """
     topic = NewTopic(name, partitions, admin.settings.replication_factor or -1, settings)
-    needed = {k: v for k, v in settings.items() if k in ESSENTIAL or k in declared}
+    needed = {
+        setting: value
+        for setting, value in settings.items()
+        if setting in ESSENTIAL or setting in declared
+    }
     try:
         try:
             admin.create_topic(topic)
@@ -69,7 +73,11 @@ def _create_with_fewer(admin: Admin, topic: NewTopic, needed: Mapping[str, str])
             allowed[name] = value
     admin.create_topic(replace(topic, settings=allowed))
     # Brokers before Kafka 3.6 lack the settings of `ANY_TIME`; `own_settings` reports what matters.
-    if left_out := {k: v for k, v in topic.settings.items() if k not in (*allowed, *ANY_TIME)}:
+    if left_out := {
+        setting: value
+        for setting, value in topic.settings.items()
+        if setting not in (*allowed, *ANY_TIME)
+    }:
         log.warning(
             "the cluster refuses %s, so %s has the cluster's default instead",
             _listed(left_out),
@@ -92,7 +100,10 @@ def _listed(settings: Mapping[str, str]) -> str:
 
 
 def warn_of_single_replicas(admin: Admin, names: Collection[str]) -> None:
-    """Apache Kafka's default is one replica, however many brokers there are."""
+    """Warn of topics with one replica on a cluster that could have more.
+
+    Apache Kafka's default is one replica, however many brokers there are.
+    """
     if not names or admin.settings.replication_factor == 1:
         return
     shape = admin.describe_cluster()
@@ -130,10 +141,10 @@ def on_new_topic(admin: Admin, call: Callable[[], T]) -> T:
 
 def ids_of(admin: Admin, names: Collection[str]) -> dict[str, str]:
     """The ids of topics; "" where the cluster has none. Raises TOPIC_NOT_FOUND."""
-    found = admin.describe_topics(names)
-    if missing := set(names) - found.keys():
+    descriptions = admin.describe_topics(names)
+    if missing := set(names) - descriptions.keys():
         raise topic_not_found(min(missing), ())
-    return {name: found[name].topic_id for name in names}
+    return {name: descriptions[name].topic_id for name in names}
 
 
 def wait_for_ids(admin: Admin, names: Collection[str]) -> dict[str, str]:

@@ -27,7 +27,10 @@ SIZES: Final = tuple(8_400_000 << doublings for doublings in range(8))
 
 
 def fit_segment_sizes(admin: Admin, names: Iterable[str]) -> None:
-    """Change only what no user has set, on the topic or on the brokers. A refusal is logged."""
+    """Set these topics' segment sizes, unless a user has, on the topic or on the brokers.
+
+    A refusal is logged.
+    """
     refused: dict[str, ClientError] = {}
     for name in names:
         try:
@@ -60,11 +63,14 @@ def _fit(admin: Admin, name: str) -> None:
         or admin.has_own_setting(name, SETTING)
     ):
         return
-    wanted = next((one for one in SIZES if one >= batch_bytes), batch_bytes)
+    wanted = next((candidate for candidate in SIZES if candidate >= batch_bytes), batch_bytes)
     admin.alter_topic(name, {SETTING: str(wanted)})
 
 
 def _drops_deletes_early(settings: Mapping[str, str]) -> bool:
-    """Then only its large segment keeps the deletes for readers that were away."""
+    """Whether compaction removes the topic's deletes too soon.
+
+    Then only its large segment keeps the deletes for readers that were away.
+    """
     is_compacted = "compact" in settings.get("cleanup.policy", "")
     return is_compacted and int(settings.get("delete.retention.ms") or 0) < DELETES_KEPT_MS

@@ -40,7 +40,7 @@ def wait_for_workers(
 
 
 class Patience:
-    """Its `pause` raises TIMED_OUT if a connector has made no progress for too long."""
+    """A time limit on a connector's progress. Once it has passed, `pause` raises TIMED_OUT."""
 
     def __init__(self, clock: Clock, connector: DeclaredConnector, question: str) -> None:
         self._clock, self._connector, self._question = clock, connector, question

@@ -36,12 +36,12 @@ def sources_of_sinks(topology: Topology) -> dict[str, list[ListedSource]]:
     if not (sources and sinks):
         return {}
     upstream = Upstream(topology)
-    found: dict[str, list[ListedSource]] = {}
+    sources_by_sink: dict[str, list[ListedSource]] = {}
     for sink in sinks:
         steps = upstream.of_records(upstream.writers[sink.topic.name])
         for name in sources.keys() & {sink.topic.name, *topics_read_by(steps)}:
-            found.setdefault(sink.name, []).append(sources[name])
-    return found
+            sources_by_sink.setdefault(sink.name, []).append(sources[name])
+    return sources_by_sink
 
 
 def has_rows_of_other_data(
@@ -101,7 +101,9 @@ def refuse_or_warn(
 
 
 def refuse_unfinished_recompute(admin: Admin, app: str) -> None:
-    """For a worker that does not know what a recompute has yet to replace, or must not write again.
+    """Refuse to start a worker during a recompute.
+
+    The worker would not know what has yet to be replaced, or must not be written again.
 
     Raises:
         StateError: RESET_UNFINISHED.

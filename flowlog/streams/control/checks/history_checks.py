@@ -26,11 +26,11 @@ def late_histories(topology: Topology, inventory: Inventory) -> Iterator[StateEr
         for history in history_inputs(topology, sub_topology):
             moved = {
                 name
-                for one in inventory.positions.values()
-                if one.stream_time_ms >= 0
-                and history not in one.histories
-                and all(one.histories.values())
-                for name in timed.intersection(one.stores)
+                for position in inventory.positions.values()
+                if position.stream_time_ms >= 0
+                and history not in position.histories
+                and all(position.histories.values())
+                for name in timed.intersection(position.stores)
             }
             if moved:
                 yield StateError(
@@ -44,21 +44,29 @@ def late_histories(topology: Topology, inventory: Inventory) -> Iterator[StateEr
 
 def unpassed_histories(topology: Topology, positions: Mapping[TopicPart, TaskPosition]) -> set[str]:
     """The histories that some task has not had all of, as far as the commits show."""
-    found = set()
+    unpassed = set()
     for sub_topology in topology.sub_topologies:
         for name in history_inputs(topology, sub_topology):
-            own = [one for part, one in positions.items() if part[0] in sub_topology.topics]
-            if not own or not all(one.histories.get(name) for one in own):
-                found.add(name)
-    return found
+            own = [
+                position for part, position in positions.items() if part[0] in sub_topology.topics
+            ]
+            if not own or not all(position.histories.get(name) for position in own):
+                unpassed.add(name)
+    return unpassed
 
 
 def open_histories(admin: Admin, topology: Topology) -> list[str]:
     """The sources with `history=True` that steps read, and that have not ended."""
-    if not (names := [one for one in history_topics(topology) if one in topology.source_topics()]):
+    if not (
+        names := [topic for topic in history_topics(topology) if topic in topology.source_topics()]
+    ):
         return []
-    log, found = ConnectorLog(admin, topology.app).read(), admin.describe_topics(names)
-    return [n for n in names if n not in found or not log.find(HistoryEnded, n, found[n].topic_id)]
+    log, descriptions = ConnectorLog(admin, topology.app).read(), admin.describe_topics(names)
+    return [
+        name
+        for name in names
+        if name not in descriptions or not log.find(HistoryEnded, name, descriptions[name].topic_id)
+    ]
 
 
 def history_problems(admin: Admin, topology: Topology, *, is_live: bool) -> Iterator[StateError]:
@@ -77,28 +85,33 @@ def history_problems(admin: Admin, topology: Topology, *, is_live: bool) -> Iter
 def _sink_problems(
     admin: Admin, topology: Topology, sink: DeclaredSink, *, is_live: bool
 ) -> Iterator[StateError]:
-    """It asks in the reverse order of a worker's start, which may be going on elsewhere."""
+    """Errors for a stream's sink that cannot be backfilled.
+
+    The cluster is asked in the reverse order of a worker's start, which may be going on elsewhere.
+    """
     if sink.node is None or not sink.node.backfill:
         return
     topic, inputs = sink.topic.name, source_topics(sink.node)
-    events = [one.events for one in topology.aggregate_topics() if one.events in inputs]
+    events = [
+        aggregate.events for aggregate in topology.aggregate_topics() if aggregate.events in inputs
+    ]
     has_events = bool(filled_topics(admin, events))
     has_results = any(admin.end_offsets(admin.partitions([topic])).values())
     commits = read_commits(admin, topology.app)
-    positions = [one for part, one in commits.positions.items() if part[0] in inputs]
+    positions = [position for part, position in commits.positions.items() if part[0] in inputs]
     if (
         has_results
         and positions
-        and not any(topic in one.sinks for one in commits.positions.values())
+        and not any(topic in position.sinks for position in commits.positions.values())
     ):
         yield StateError(
             f"sink {sink.name} has had results already, and a backfill would write them again",
             code="CANNOT_BACKFILL",
             hint="leave out backfill=True, or give the sink a new name= and an empty target",
         )
-    if any(one.sinks.get(topic) is False for one in commits.positions.values()):
+    if any(position.sinks.get(topic) is False for position in commits.positions.values()):
         yield sink_was_removed(topic)
-    is_moved = any(part.topic in inputs and at > 0 for part, at in commits.foreign.items())
+    is_moved = any(part.topic in inputs and offset > 0 for part, offset in commits.foreign.items())
     skips_input = not is_live or is_moved or (has_events and not positions)
     if skips_input and topic not in admin.partition_counts():
         yield StateError(
@@ -110,9 +123,9 @@ def _sink_problems(
 
 def retention_risks(admin: Admin, topology: Topology, histories: Collection[str]) -> Iterator[str]:
     """Where the results of these histories may be deleted at once, because their times are old."""
-    sources = (one for part in topology.sub_topologies for one in part.sources)
-    steps = in_order([one.node for one in sources if one.node.topic.name in histories])
-    for topic in sorted({one.name for step in steps for one in step.sink_topics}):
+    sources = (source for part in topology.sub_topologies for source in part.sources)
+    steps = in_order([source.node for source in sources if source.node.topic.name in histories])
+    for topic in sorted({output.name for step in steps for output in step.sink_topics}):
         if (kept_ms := timestamp_retention_ms(admin.topic_settings(topic))) is not None:
             yield (
                 f"{topic} deletes results whose event time is more than {to_text(kept_ms)} ago. To keep"

@@ -26,7 +26,7 @@ LOST_DELETES: Final = (
 
 
 def input_problems(admin: Admin, topology: Topology, inventory: Inventory) -> Iterator[StateError]:
-    """For a live version's backfills, and for the inputs that it reads from the start."""
+    """Errors for a live version's backfills, and for the inputs that it reads from the start."""
     set_by_command = {part.topic for part in (*inventory.fresh, *inventory.foreign_offsets)}
     keyed, tables = keyed_inputs(topology), topology.table_topics()
     # A reset deletes the definitions, and keeps the published types.
@@ -38,17 +38,35 @@ def input_problems(admin: Admin, topology: Topology, inventory: Inventory) -> It
             if source.node.owner or (source.is_repartition and source.route is None):
                 continue
             topic = source.node.topic.name
-            last = [x for (name, _), x in inventory.positions.items() if name == source.topic.name]
-            known = {name for one in last for name in (*one.stores, *one.sent, *one.sinks)}
-            new = {n: x for n, x in targets_of(sub_topology, source).items() if n not in known}
-            if new and any(one.offset > 0 for one in last):
-                yield from _backfill_gaps(admin, topology, topic, min(x.name for x in new.values()))
-            is_unread = not last and topic not in set_by_command and admin.settings.reads_from_start
-            is_read = is_unread or (last and any(one.has_store for one in new.values()))
+            positions = [
+                position
+                for (name, _), position in inventory.positions.items()
+                if name == source.topic.name
+            ]
+            known = {
+                name
+                for position in positions
+                for name in (*position.stores, *position.sent, *position.sinks)
+            }
+            new_targets = {
+                name: node
+                for name, node in targets_of(sub_topology, source).items()
+                if name not in known
+            }
+            if new_targets and any(position.offset > 0 for position in positions):
+                yield from _backfill_gaps(
+                    admin, topology, topic, min(node.name for node in new_targets.values())
+                )
+            is_unread = (
+                not positions and topic not in set_by_command and admin.settings.reads_from_start
+            )
+            is_read = is_unread or (
+                positions and any(node.has_store for node in new_targets.values())
+            )
             may_matter = topic in keyed or (topic in tables and source.route is not None)
             if not (is_read and may_matter):
                 continue
-            if not (growth := find_growth(admin, topic, may_search=was_reset or bool(last))):
+            if not (growth := find_growth(admin, topic, may_search=was_reset or bool(positions))):
                 continue
             if topic in keyed:
                 count = inventory.partition_counts[topic]
@@ -62,7 +80,7 @@ def input_problems(admin: Admin, topology: Topology, inventory: Inventory) -> It
 def _backfill_gaps(admin: Admin, topology: Topology, topic: str, name: str) -> Iterator[StateError]:
     if topic in topology.accepted_missing:
         return
-    if any(one.start for one in admin.offset_ranges(admin.partitions([topic])).values()):
+    if any(offsets.start for offsets in admin.offset_ranges(admin.partitions([topic])).values()):
         reason = (
             f"the first records of {topic} are deleted, so the backfill of {name} would lack them"
         )
@@ -75,12 +93,14 @@ def _backfill_gaps(admin: Admin, topology: Topology, topic: str, name: str) -> I
 
 def keyed_inputs(topology: Topology, off: Collection[Node] = ()) -> set[str]:
     """The inputs whose partitions decide which task has a key's state, unless the app accepts a growth."""
-    found = set()
+    inputs = set()
     for sub_topology in topology.sub_topologies:
         if any(node not in off for node in sub_topology.stores):
-            keyed = {one.topic.name for one in sub_topology.sources if leads_to_state(one.node)}
-            found |= keyed.intersection(routable_inputs(sub_topology))
-    return found - topology.accepted_grown
+            keyed = {
+                source.topic.name for source in sub_topology.sources if leads_to_state(source.node)
+            }
+            inputs |= keyed.intersection(routable_inputs(sub_topology))
+    return inputs - topology.accepted_grown
 
 
 def split_keys(topic: str, partition_count: int, *, has_state: bool) -> StateError:

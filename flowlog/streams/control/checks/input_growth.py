@@ -24,7 +24,7 @@ from flowlog.streams.ports import Admin
 from .offset_checks import deletes_kept_ms
 
 SAMPLE_RECORDS: Final = 64
-"""Of each partition."""
+"""How many records of each partition are sampled."""
 SAMPLE_PARTITIONS: Final = 16
 CHANCE_MAX: Final = 1e-3
 """Keys that producers have placed in another way look like a growth less often than this."""
@@ -36,13 +36,19 @@ SEARCHED_KEYS: Final = 200_000
 
 @dataclass(frozen=True, slots=True)
 class InputGrowth:
-    """`may_lack_deletes`: compaction may have removed the delete of a row in an old partition."""
+    """A topic has gained partitions since its oldest records.
+
+    `may_lack_deletes`: compaction may have removed the delete of a row in an old partition.
+    """
 
     may_lack_deletes: bool
 
 
 def find_growth(admin: Admin, topic: str, *, may_search: bool = True) -> InputGrowth | None:
-    """None if it finds no growth. `may_search`: it may read the whole topic."""
+    """Look for a growth of the topic.
+
+    Returns None if there is no sign of one. With `may_search`, the whole topic may be read.
+    """
     if (count := admin.partition_counts().get(topic, 0)) < 2:
         return None
     sample = first_records(admin, topic)
@@ -55,21 +61,27 @@ def find_growth(admin: Admin, topic: str, *, may_search: bool = True) -> InputGr
 
 
 def _rules_out_growth(places: Collection[tuple[bytes, int]], count: int) -> bool:
-    """Only partition 0 is sure to have existed from the start."""
+    """Whether enough keys are in their place to rule out a growth.
+
+    Only partition 0 is sure to have existed from the start.
+    """
     return sum(number == 0 for _, number in places) >= TELLING_KEYS and _fit(places, count)
 
 
 def _fit(places: Collection[tuple[bytes, int]], count: int) -> bool:
-    return any(all(place(key, count) == n for key, n in places) for place in PARTITIONERS)
+    return any(all(place(key, count) == number for key, number in places) for place in PARTITIONERS)
 
 
 def _has_split_key(admin: Admin, topic: str) -> bool:
-    """Each partition is read before the higher ones, to which a growth moves keys."""
+    """Whether a key occurs in two partitions.
+
+    Each partition is read before the higher ones, to which a growth moves keys.
+    """
     ranges, places = stable_ranges(admin, admin.partitions([topic])), dict[bytes, int]()
     for part in sorted(ranges):
         limit = len(places) + SEARCHED_KEYS // len(ranges)
         with closing(BoundedReader(admin, {part: ranges[part]}, on_deleted=skip_deleted)) as reader:
-            for key in filter(None, (one.key() for one in reader)):
+            for key in filter(None, (message.key() for message in reader)):
                 if places.get(key, part.number) != part.number:
                     return True
                 if len(places) < limit:
@@ -80,19 +92,22 @@ def _has_split_key(admin: Admin, topic: str) -> bool:
 def first_records(admin: Admin, topic: str) -> list[tuple[bytes | None, int, int]]:
     """The key, partition and timestamp of the oldest records in the first partitions."""
     ranges = stable_ranges(admin, sorted(admin.partitions([topic]))[:SAMPLE_PARTITIONS])
-    found: list[tuple[bytes | None, int, int]] = []
+    sample: list[tuple[bytes | None, int, int]] = []
     length = SAMPLE_RECORDS
-    while ranges := {part: one for part, one in ranges.items() if one.record_count > 0}:
-        heads = {p: OffsetRange(x.start, min(x.end, x.start + length)) for p, x in ranges.items()}
-        counts = Counter(number for _, number, _ in found)
-        for one in BoundedReader(admin, heads, on_deleted=skip_deleted):
-            counts[one.partition()] += 1
-            if counts[one.partition()] <= SAMPLE_RECORDS:
-                found.append((one.key(), one.partition(), one.timestamp()[1]))
+    while ranges := {part: offsets for part, offsets in ranges.items() if offsets.record_count > 0}:
+        heads = {
+            part: OffsetRange(offsets.start, min(offsets.end, offsets.start + length))
+            for part, offsets in ranges.items()
+        }
+        counts = Counter(number for _, number, _ in sample)
+        for message in BoundedReader(admin, heads, on_deleted=skip_deleted):
+            counts[message.partition()] += 1
+            if counts[message.partition()] <= SAMPLE_RECORDS:
+                sample.append((message.key(), message.partition(), message.timestamp()[1]))
         short = [part for part in ranges if counts[part.number] < SAMPLE_RECORDS // 4]
         ranges = {part: OffsetRange(heads[part].end, ranges[part].end) for part in short}
         length *= 4  # Compaction leaves offsets without records.
-    return found
+    return sample
 
 
 def shows_growth(places: Collection[tuple[bytes, int]], count: int) -> bool:
@@ -111,10 +126,17 @@ def _chance_of_fit(
     """
     chance = 1.0
     for number in {number for _, number in places}:
-        keys = [key for key, at in places if at == number]
+        keys = [key for key, key_partition in places if key_partition == number]
         moved = [key for key in keys if place(key, count) != number]
         counts = range(count, number, -1)
-        earlier = next((n for n in counts if all(place(key, n) == number for key in moved)), 0)
+        earlier = next(
+            (
+                candidate
+                for candidate in counts
+                if all(place(key, candidate) == number for key in moved)
+            ),
+            0,
+        )
         if not earlier:
             return 1.0
         chance *= (1 / earlier + 1 / count - 1 / lcm(earlier, count)) ** len(keys)

@@ -1,4 +1,6 @@
-"""An app whose group has lost all its offsets: they expire a week after its last worker has stopped.
+"""Recovers the offsets that an app's group has lost.
+
+They expire a week after its last worker has stopped.
 
 Each changelog says how far its table has read, so a task with tables goes on from there. Nothing says
 that of a task without tables.
@@ -51,14 +53,14 @@ def read_changelog_ends(
     """Read all of the app's changelogs; empty partitions are left out."""
     topics = {topology.changelog_of(node) for _, node in topology.stores()}
     ranges = admin.offset_ranges(admin.partitions(topics))
-    found: dict[Partition, ChangelogEnd] = {}
+    ends: dict[Partition, ChangelogEnd] = {}
     for record in changelog_messages(admin, ranges):
-        end = found.setdefault(Partition(record.topic(), record.partition()), ChangelogEnd())
+        end = ends.setdefault(Partition(record.topic(), record.partition()), ChangelogEnd())
         if record.key() == INPUTS_KEY:
             end.inputs = decode_inputs(record.value() or b"")
         else:
             end.time_ms = max(end.time_ms, record.timestamp()[1])
-    return found
+    return ends
 
 
 def recover_offsets(
@@ -70,9 +72,9 @@ def recover_offsets(
     """Commit the offsets that the changelogs have, for the tasks that can safely go on from them."""
     positions: dict[Partition, TaskPosition] = {}
     for sub_topology in filter(may_resume, topology.sub_topologies):
-        found = _positions(topology, sub_topology, inventory, ends)
-        if not _has_records_out_of_order(admin, topology, sub_topology, found):
-            positions |= found
+        recovered = _positions(topology, sub_topology, inventory, ends)
+        if not _has_records_out_of_order(admin, topology, sub_topology, recovered):
+            positions |= recovered
     if not positions:
         return
     offsets = {part: position.offset for part, position in positions.items()}
@@ -81,7 +83,8 @@ def recover_offsets(
     now_ms = admin.clock.now_ms()
     # The changelogs do not say how far a walk had come, so its task must not seem to have this code.
     ids = {
-        p: "" if has_walks(topology.sub_topology_of(p.topic)) else definition.id for p in positions
+        part: "" if has_walks(topology.sub_topology_of(part.topic)) else definition.id
+        for part in positions
     }
     metadata = {
         part: _encoded(replace(position, definition=ids[part], commit_number=now_ms))
@@ -102,7 +105,10 @@ def recover_offsets(
 
 
 def _encoded(position: TaskPosition) -> str:
-    """No earlier worker is left, so the app waits for no format. A wide app could not commit without one."""
+    """The commit metadata for a recovered position, compressed if it is too long.
+
+    No earlier worker is left, so the newer format can be used at once.
+    """
     position = replace(position, reads=formats.NEWEST_FORMAT)
     if len(plain := encode_position(position)) < PLAIN_BYTES_MAX:
         return plain
@@ -113,7 +119,7 @@ def may_resume(sub_topology: SubTopology) -> bool:
     """Whether the records after its tables' last change have reached no table of another task."""
     tables = [node for node in sub_topology.stores if not node.mirrors_topic]
     has_state = tables or (sub_topology.stores and len(sub_topology.sources) == 1)
-    return bool(has_state) and all(_follows_store(one.node) for one in sub_topology.writes)
+    return bool(has_state) and all(_follows_store(write.node) for write in sub_topology.writes)
 
 
 def _follows_store(node: Node) -> bool:
@@ -128,7 +134,9 @@ def _positions(
 ) -> dict[Partition, TaskPosition]:
     ids = inventory.topic_ids
     changelogs = {topology.changelog_of(node): node for node in sub_topology.stores}
-    is_timeless = {s.topic.name for s in sub_topology.sources if not s.moves_time}
+    timeless_topics = {
+        source.topic.name for source in sub_topology.sources if not source.moves_time
+    }
     positions = {}
     for number in {part.number for part in ends if part.topic in changelogs}:
         known = {
@@ -136,15 +144,19 @@ def _positions(
             for changelog, node in changelogs.items()
             if (end := ends.get(Partition(changelog, number)))
         }
-        times = [end.time_ms for name, end in known.items() if name not in is_timeless]
+        times = [end.time_ms for name, end in known.items() if name not in timeless_topics]
         for topic in sub_topology.topics:
             read = [end.inputs[topic] for end in known.values() if topic in end.inputs]
             if offsets := [
-                at for old, at in read if topic in ids and not ids_differ(old, ids[topic])
+                offset
+                for old_id, offset in read
+                if topic in ids and not ids_differ(old_id, ids[topic])
             ]:
                 positions[Partition(topic, number)] = TaskPosition(
                     max(times, default=-1),
-                    stores=tuple(n.name for t, n in changelogs.items() if t in ids),
+                    stores=tuple(
+                        node.name for changelog, node in changelogs.items() if changelog in ids
+                    ),
                     offset=max(offsets),
                     topic_id=ids[topic],
                 )
@@ -159,19 +171,27 @@ def _has_records_out_of_order(
 ) -> bool:
     """Whether records wait in a topic that is read by time: only the commit knew which are processed."""
     own = {source.topic.name for source in sub_topology.sources if source.is_repartition}
-    parts = [p for p in positions if p.topic in own and topology.is_merged_by_time(p.topic)]
+    parts = [
+        part for part in positions if part.topic in own and topology.is_merged_by_time(part.topic)
+    ]
     ranges = {
-        p: OffsetRange(positions[p].offset, end) for p, end in admin.end_offsets(parts).items()
+        part: OffsetRange(positions[part].offset, end)
+        for part, end in admin.end_offsets(parts).items()
     }
     return any(record.key is not None for record in read_records(admin, ranges))
 
 
 def warn_of_repeated_results(admin: Admin, topology: Topology, inventory: Inventory) -> None:
-    """Call it for an app without offsets and state. It may be new, but then its outputs are empty."""
+    """Warn if an app without offsets and state would write its results again.
+
+    The app may simply be new, but then its outputs are empty.
+    """
     inputs = set(topology.source_topics())
     outputs = {topic.name for topic in topology.external_topics} - inputs
     outputs -= {table.topic.name for table in topology.global_tables}
-    outputs -= {one.topic.name for one in topology.connectors if one.kind == "source"}
+    outputs -= {
+        connector.topic.name for connector in topology.connectors if connector.kind == "source"
+    }
     if not outputs & inventory.partition_counts.keys() or not admin.settings.reads_from_start:
         return
     filled = filled_topics(admin, inputs | outputs)

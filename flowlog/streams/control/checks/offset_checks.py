@@ -72,7 +72,9 @@ def _deleted_offsets(
     """Offset 0 for the topics that the app has read, and that have no offsets any more."""
     committed = {topic for topic, _ in inventory.positions}
     committed |= {part.topic for part in (*inventory.foreign_offsets, *inventory.fresh)}
-    topics = [t for t in topology.stream_topics() - committed if inventory.is_same_topic(t)]
+    topics = [
+        topic for topic in topology.stream_topics() - committed if inventory.is_same_topic(topic)
+    ]
     if not topics or not admin.settings.reads_from_start or admin.members(topology.app):
         return {}  # A worker that has just joined has yet to commit.
     return {part: 0 for topic in topics for part in admin.partitions([topic])}
@@ -160,12 +162,14 @@ def stranded_records(
 def _has_unread_records(admin: Admin, app: str, topic: str) -> bool:
     """Whether more than marks, which have no key, follow the app's offsets."""
     read, ranges = _offsets_of(admin, app), stable_ranges(admin, admin.partitions([topic]))
-    unread = {part: OffsetRange(read.get(part, 0), one.end) for part, one in ranges.items()}
+    unread = {part: OffsetRange(read.get(part, 0), offsets.end) for part, offsets in ranges.items()}
     return any(record.key is not None for record in read_records(admin, unread))
 
 
 def _offsets_of(admin: Admin, app: str) -> dict[Partition, int]:
-    return {Partition(one.topic, one.partition): one.offset for one in admin.commits(app)}
+    return {
+        Partition(commit.topic, commit.partition): commit.offset for commit in admin.commits(app)
+    }
 
 
 def missing_input(
@@ -180,7 +184,7 @@ def missing_input(
 
 
 def _trimmed_topics(admin: Admin, topics: Collection[str]) -> list[str]:
-    """Those of these topics whose first records were deleted."""
+    """The given topics whose first records were deleted."""
     if not topics:
         return []
     ranges = admin.offset_ranges(admin.partitions(topics))
@@ -225,7 +229,9 @@ def report_deleted_input(admin: Admin, topology: Topology, inventory: Inventory)
     """Log the input that retention deleted while the app was down."""
     topics = set(topology.source_topics()) & inventory.partition_counts.keys()
     offsets = {
-        p: at for p, at in _offsets_of(admin, topology.app).items() if at and p.topic in topics
+        part: offset
+        for part, offset in _offsets_of(admin, topology.app).items()
+        if offset and part.topic in topics
     }
     for part, held in sorted(admin.offset_ranges(offsets).items()):
         if deleted_unread((part.topic, part.number, offsets[part]), held.start):

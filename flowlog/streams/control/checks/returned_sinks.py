@@ -32,7 +32,10 @@ log: Final = logging.getLogger("flowlog.streams.start")
 
 
 def returned_sinks(admin: Admin, topology: Topology, live: Inventory) -> Iterator[StateError]:
-    """`live`: the inventory of the live version, with its definitions."""
+    """Errors for the sinks and output topics that are back, and may hold stale rows.
+
+    `live`: the inventory of the live version, with its definitions.
+    """
     yield from _returned_topics(admin, topology, live)
     first = "" if topology.app != live.app else "stop the workers, and "
     for sink, table, has_written in _sinks_to_resync(admin, topology, live):
@@ -57,7 +60,10 @@ def refilled_sinks(admin: Admin, topology: Topology, live: Inventory) -> frozens
         sink.topic.name
         for sink, table in _table_sinks(topology)
         if not _has_windows(table)
-        and any(lacks_output(one.stores.values(), sink.topic.name) for one in live.definitions)
+        and any(
+            lacks_output(definition.stores.values(), sink.topic.name)
+            for definition in live.definitions
+        )
         and _had_output(admin, live, table, sink.topic.name)[:1] == [True]
         and not _is_asked_for_rows(admin, live, table, sink.topic.name)
     )
@@ -76,7 +82,9 @@ def report_empty_returned_sinks(admin: Admin, topology: Topology, live: Inventor
 
 
 def _table_sinks(topology: Topology) -> Iterator[tuple[DeclaredSink, StoreNode]]:
-    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
+    for sink in (
+        connector for connector in topology.connectors if isinstance(connector, DeclaredSink)
+    ):
         if sink.table and sink.topic.name in output_topics(sink.table):
             yield sink, sink.table
 
@@ -88,11 +96,13 @@ def _has_windows(table: StoreNode) -> bool:
 def _sinks_to_resync(
     admin: Admin, topology: Topology, live: Inventory
 ) -> Iterator[tuple[DeclaredSink, StoreNode, bool]]:
-    """Each with its table, and with whether it has ever had a result."""
+    """The sinks that need a resync, each with its table and whether it has ever had a result."""
     for sink, table in _table_sinks(topology):
         if not _has_run_without(live, table, topic := sink.topic.name):
             continue
-        ends = {p.number: end for p, end in admin.end_offsets(admin.partitions([topic])).items()}
+        ends = {
+            part.number: end for part, end in admin.end_offsets(admin.partitions([topic])).items()
+        }
         is_switch = topology.app != live.app  # A switch writes all rows to a new output.
         if not any(ends.values()) and (is_switch or not _lacks_rows(admin, topology, live, sink)):
             continue
@@ -104,8 +114,15 @@ def _sinks_to_resync(
 
 
 def _returned_topics(admin: Admin, topology: Topology, live: Inventory) -> Iterator[StateError]:
-    """Unlike a sink's target, a topic can be read, so it is refused only for rows that would stay."""
-    of_sinks = {x.topic.name for x in topology.connectors if x.kind == "sink" and x.owns_topic}
+    """Errors for the output topics that are back.
+
+    Unlike a sink's target, a topic can be read, so it is refused only for rows that would stay.
+    """
+    of_sinks = {
+        connector.topic.name
+        for connector in topology.connectors
+        if connector.kind == "sink" and connector.owns_topic
+    }
     is_switch = topology.app != live.app
     for _, table in topology.tables():
         for topic in sorted(set(output_topics(table)) - of_sinks):
@@ -147,34 +164,44 @@ def _lacks_rows(admin: Admin, topology: Topology, live: Inventory, sink: Declare
 
 
 def _had_output(admin: Admin, live: Inventory, table: StoreNode, topic: str) -> list[bool]:
-    """For each definition of the table: in the version that is kept for a rollback, then in the live one."""
+    """Whether the table wrote to the topic, for each of its definitions.
+
+    The definitions of the version that is kept for a rollback come before the live ones.
+    """
     name, definitions = name_and_version(live.app)[0], list(live.definitions)
     if previous := VersionLog(admin, name).refresh().previous:
         definitions[:0] = read_definitions(admin, application_id(name, previous.version))
-    stores = (one.stores.get(table.name) for one in definitions)
-    return [topic in (one.outputs or ()) for one in stores if one]
+    stores = (definition.stores.get(table.name) for definition in definitions)
+    return [topic in (store.outputs or ()) for store in stores if store]
 
 
 def _count_stale_keys(admin: Admin, topic: str, changelog: str) -> int:
     """How many keys have a row in the topic, and none in the changelog."""
     with closing(ChangelogPair(admin, topic, changelog)) as rows:
         rows.read(admin.end_offsets(admin.partitions({topic, changelog} - {""})))
-        return sum(one.new is None for one in rows.differences())
+        return sum(row.new is None for row in rows.differences())
 
 
 def _has_run_without(live: Inventory, table: StoreNode, topic: str) -> bool:
-    """False in doubt, and in a rolling deploy that adds the sink: the last definition then has it."""
+    """Whether the app last ran without this output.
+
+    False in doubt, and in a rolling deploy that adds the sink: the last definition then has it.
+    """
     if topic not in live.partition_counts or not (live.positions and live.definitions):
         return False
     stores = [*live.definitions[-1].stores.values(), *live.definition.stores.values()]
     # A table that was removed together with its sink has not changed since.
-    own = [one.stores[table.name] for one in live.definitions if table.name in one.stores]
+    own = [
+        definition.stores[table.name]
+        for definition in live.definitions
+        if table.name in definition.stores
+    ]
     return lacks_output(stores + own[-1:], topic)
 
 
 def lacks_output(stores: Iterable[StoreDefinition], topic: str) -> bool:
     """Whether it is known that none of these stores writes to the topic."""
-    return all(one.outputs is not None and topic not in one.outputs for one in stores)
+    return all(store.outputs is not None and topic not in store.outputs for store in stores)
 
 
 def _was_resynced(admin: Admin, sink: DeclaredSink, table: StoreNode, ends: dict[int, int]) -> bool:
@@ -188,12 +215,15 @@ def _was_resynced(admin: Admin, sink: DeclaredSink, table: StoreNode, ends: dict
         .read()
         .moves_of(sink.name, topic, ids_of(admin, [topic])[topic])
     )
-    return any(one.ends == ends and (has_windows or one.starts == ends) for one in moves)
+    return any(move.ends == ends and (has_windows or move.starts == ends) for move in moves)
 
 
 def _is_asked_for_rows(admin: Admin, live: Inventory, table: StoreNode, topic: str) -> bool:
-    """False if a task without the sink has taken the request of the resync, and so written nothing."""
+    """Whether a resync for this topic still waits for the tasks.
+
+    False if a task without the sink has taken the request of the resync, and so written nothing.
+    """
     tasks = last_positions(live.positions, table.name).values()
-    taken = max((one.resync.number for one in tasks), default=0)
+    taken = max((position.resync.number for position in tasks), default=0)
     requests = ResyncLog(admin, live.app).read().entries
-    return any(topic in one.topics and one.number > taken for one in requests)
+    return any(topic in request.topics and request.number > taken for request in requests)

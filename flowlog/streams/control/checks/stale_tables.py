@@ -32,11 +32,11 @@ COUNTED_HOPS: Final = "an earlier release counted each of its hopping windows se
 
 
 def logged_stale(inventory: Inventory) -> dict[str, Staleness]:
-    """Those of the log's last entry, unless their changelog has been deleted since."""
+    """The stale tables in the log's last entry, unless their changelog has been deleted since."""
     last = inventory.last_logged
     return {
-        name: one
-        for name, one in (last.stale or {}).items()
+        name: staleness
+        for name, staleness in (last.stale or {}).items()
         if (topic := changelog_topic(inventory.app, name)) in inventory.partition_counts
         and last.is_same_topic(topic, inventory.topic_ids.get(topic, "")) is not False
     }
@@ -44,18 +44,18 @@ def logged_stale(inventory: Inventory) -> dict[str, Staleness]:
 
 def still_stale(topology: Topology, inventory: Inventory, now: Definition) -> dict[str, Staleness]:
     """The tables that were stale before this code, and stay so."""
-    logged, last, found = logged_stale(inventory), inventory.last_logged, {}
+    logged, last, stale = logged_stale(inventory), inventory.last_logged, {}
     for _, node in topology.stores():
         if node.name in logged and not _is_undone(topology, inventory, node, now):
-            found[node.name] = logged[node.name]
+            stale[node.name] = logged[node.name]
         elif (
             last.stale is None
             and node.name in last.stores
             and node.time.groups_own_hops
             and _progress(topology, inventory, node) != 0
         ):
-            found[node.name] = Staleness(COUNTED_HOPS)
-    return found
+            stale[node.name] = Staleness(COUNTED_HOPS)
+    return stale
 
 
 def cleared_tables(topology: Topology, inventory: Inventory, now: Definition) -> set[str]:
@@ -76,12 +76,15 @@ def cleared_tables(topology: Topology, inventory: Inventory, now: Definition) ->
 
 
 def stale_after_start(
-    topology: Topology, inventory: Inventory, now: Definition, found: Iterable[ChangeFinding]
+    topology: Topology, inventory: Inventory, now: Definition, findings: Iterable[ChangeFinding]
 ) -> dict[str, Staleness]:
     """What a worker that starts with these warnings has to log."""
-    stale, nodes = still_stale(topology, inventory, now), {x.name: x for _, x in topology.stores()}
-    for one in (one for one in found if one.stale_because):
-        name, reason = one.subject, one.stale_because
+    stale, nodes = (
+        still_stale(topology, inventory, now),
+        {node.name: node for _, node in topology.stores()},
+    )
+    for finding in (finding for finding in findings if finding.stale_because):
+        name, reason = finding.subject, finding.stale_because
         if (progress := _progress(topology, inventory, nodes[name])) == 0:
             continue
         if reason == MISSED_RECORDS or progress is None:
@@ -94,24 +97,24 @@ def stale_after_start(
 
 
 def stale_copies(live: Inventory, now: Definition, kept: Collection[str]) -> dict[str, Staleness]:
-    """Those of the stores that a rebuild copies from the live version which are stale afterwards."""
-    changed = {one.store for one in compare(live.definition, now) if one.kind == "code"}
+    """The stores that are stale after a rebuild has copied them from the live version."""
+    changed = {change.store for change in compare(live.definition, now) if change.kind == "code"}
     reasons = dict.fromkeys(stores_with_edits(live.definition, now), OTHER_DEPENDENCIES)
     reasons |= dict.fromkeys(changed, OTHER_CODE)
-    reasons |= {name: one.reason for name, one in logged_stale(live).items()}
+    reasons |= {name: staleness.reason for name, staleness in logged_stale(live).items()}
     return {name: Staleness(reason) for name, reason in reasons.items() if name in kept}
 
 
 def stale_findings(app: str, stale: Iterable[tuple[str, Staleness]]) -> Iterator[ChangeFinding]:
-    """The planner adds how to recompute them."""
-    for name, one in sorted(stale):
+    """A warning for each stale table. The planner adds how to recompute them."""
+    for name, staleness in sorted(stale):
         accept = f"flowlog app accept {name_and_version(app)[0]} {name}"
         yield ChangeFinding(
             name,
-            f"{name} is stale: {one.reason}",
+            f"{name} is stale: {staleness.reason}",
             hint=f"if its rows may stay as they are, run {accept}",
             recomputes=True,
-            stale_because=one.reason,
+            stale_because=staleness.reason,
             is_remembered=True,
         )
 
@@ -126,7 +129,7 @@ def _has_same_functions(old: StoreDefinition | None, new: StoreDefinition) -> bo
     if old is None or changed_dependencies(old, new):
         return False
     changes = compare(Definition({"": old}), Definition({"": new}))
-    return not any(one.kind in ("code", "time") for one in changes)
+    return not any(change.kind in ("code", "time") for change in changes)
 
 
 def _progress(topology: Topology, inventory: Inventory, node: StoreNode) -> int | None:
@@ -139,5 +142,7 @@ def _progress(topology: Topology, inventory: Inventory, node: StoreNode) -> int 
         return None
     topics = source_topics(node)
     topics += [topic for name in topics for topic in topology.topics_matching(name)]
-    offsets = (one.offset for (topic, _), one in inventory.positions.items() if topic in topics)
-    return sum(max(0, one) for one in offsets) + inventory.changelog_ends.get(node.name, 0)
+    offsets = (
+        position.offset for (topic, _), position in inventory.positions.items() if topic in topics
+    )
+    return sum(max(0, offset) for offset in offsets) + inventory.changelog_ends.get(node.name, 0)

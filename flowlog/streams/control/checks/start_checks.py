@@ -84,9 +84,11 @@ def findings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
     yield from (warnings := _warnings(topology, inventory, now))
     stale, named = (
         still_stale(topology, inventory, now),
-        {x.subject for x in warnings if x.recomputes},
+        {warning.subject for warning in warnings if warning.recomputes},
     )
-    yield from stale_findings(inventory.app, (x for x in stale.items() if x[0] not in named))
+    yield from stale_findings(
+        inventory.app, (entry for entry in stale.items() if entry[0] not in named)
+    )
     yield from removed_events(inventory.definition, now)
     yield from left_connector_warnings(inventory.left_connectors)
 
@@ -133,17 +135,29 @@ def _code_warnings(
         message = f"{definition_topic(topology.app)} lacks the app's last definition, so it is unknown which tables were computed by other functions"
         yield ChangeFinding("", message, hint=rebuild_hint(topology.app))
     migrated = migrated_tables(topology, inventory.definition, now)
-    changes = [one for one in compare(inventory.definition, now) if one.store not in migrated]
+    changes = [
+        change for change in compare(inventory.definition, now) if change.store not in migrated
+    ]
     cleared = cleared_tables(topology, inventory, now)
-    changes = [x for x in changes if x.store not in cleared or x.kind not in ("code", "time")]
-    changed = {one.store for one in changes if one.kind == "code"} - inventory.unaffected_groups
+    changes = [
+        change
+        for change in changes
+        if change.store not in cleared or change.kind not in ("code", "time")
+    ]
+    changed = {
+        change.store for change in changes if change.kind == "code"
+    } - inventory.unaffected_groups
     edits = stores_with_edits(inventory.definition, now)
     edited = edits.keys() - migrated - cleared - inventory.unaffected_groups
     yield from _late_outputs(topology, inventory, changes)
-    for name, topic in {one.store: one.detail for one in changes if one.kind == "time"}.items():
+    for name, topic in {
+        change.store: change.detail for change in changes if change.kind == "time"
+    }.items():
         message = f"the ts= of {topic} has changed: {name} has the earlier records at their old times, and new records may be late"
         yield turns_stale(name, message, OTHER_TIMES, "ignore this if every record keeps its time")
-    for name, topic in {one.store: one.detail for one in changes if one.kind == "key"}.items():
+    for name, topic in {
+        change.store: change.detail for change in changes if change.kind == "key"
+    }.items():
         message = f"the key= of source {topic} has changed: its topic and {name} have the earlier records under their old keys"
         hint = "ignore this if every record keeps its key. Otherwise keep the old key= and add a table with by=; or give the source a new name, stop the workers and reset the app"
         yield ChangeFinding(name, message, hint=hint)
@@ -185,24 +199,34 @@ def _has_missed_records(topology: Topology, inventory: Inventory, node: StoreNod
     if is_backfilled(node) or node.name in inventory.tables:
         return False
     topics = source_topics(node)
-    last = [one for (topic, _), one in inventory.positions.items() if topic in topics]
+    last = [position for (topic, _), position in inventory.positions.items() if topic in topics]
     has_changelog = topology.changelog_of(node) in inventory.partition_counts
     return has_changelog and _ran_without(node, last, inventory)
 
 
 def _ran_without(node: StoreNode, commits: Iterable[TaskPosition], inventory: Inventory) -> bool:
     """Whether all these commits are known to be those of code that lacks the store."""
-    lacking = [one.id for one in inventory.definitions if node.name not in one.stores]
-    return {one.definition in lacking for one in commits} == {True}
+    lacking = [
+        definition.id for definition in inventory.definitions if node.name not in definition.stores
+    ]
+    return {commit.definition in lacking for commit in commits} == {True}
 
 
 def _late_outputs(
     topology: Topology, inventory: Inventory, changes: Collection[Change]
 ) -> Iterator[ChangeFinding]:
     """The new output topics of tables. `_late_sinks` has those of sinks."""
-    of_sinks = {x.topic.name for x in topology.connectors if x.kind == "sink" and x.owns_topic}
+    of_sinks = {
+        connector.topic.name
+        for connector in topology.connectors
+        if connector.kind == "sink" and connector.owns_topic
+    }
     for _, node in topology.tables():
-        new = {one.detail for one in changes if (one.store, one.kind) == (node.name, "output")}
+        new = {
+            change.detail
+            for change in changes
+            if (change.store, change.kind) == (node.name, "output")
+        }
         topics = set(output_topics(node))
         if "" in new:
             new = topics - inventory.partition_counts.keys() or topics
@@ -244,8 +268,8 @@ def _late_sinks(
 
 
 def _moved_ahead(topology: Topology, inventory: Inventory) -> dict[str, int]:
-    """See `steps_moved_ahead`; the most in any partition."""
-    found: dict[str, int] = {}
+    """By step, the furthest that the start moves its time in any partition; see `steps_moved_ahead`."""
+    most_ahead_ms: dict[str, int] = {}
     partitions = {partition for _, partition in inventory.positions}
     for sub_topology, partition in product(topology.sub_topologies, partitions):
         positions = {
@@ -254,8 +278,8 @@ def _moved_ahead(topology: Topology, inventory: Inventory) -> dict[str, int]:
             if (position := inventory.positions.get((topic, partition)))
         }
         for name, ahead_ms in steps_moved_ahead(sub_topology, positions).items():
-            found[name] = max(ahead_ms, found.get(name, 0))
-    return found
+            most_ahead_ms[name] = max(ahead_ms, most_ahead_ms.get(name, 0))
+    return most_ahead_ms
 
 
 def _new_on_consumed_topics(
@@ -280,7 +304,7 @@ def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
     for sub_topology in topology.sub_topologies:
         sources = {source.topic.name for source in sub_topology.sources}
         if sources & consumed:
-            written = {one.topic.name for one in sub_topology.writes}
+            written = {write.topic.name for write in sub_topology.writes}
             yield from sorted((written & consumed) - set(inventory.topics_of_commits(sources)))
 
 
@@ -306,7 +330,9 @@ def _refusals(topology: Topology, inventory: Inventory) -> Iterator[ChangeFindin
     yield from map(ChangeFinding.of, _backfills_without_end(topology, inventory))
     yield from map(ChangeFinding.of, late_histories(topology, inventory))
     yield from (changed := list(_changed(topology, inventory)))
-    if not any(one.code for one in changed):  # A view that is recomputed finds its failures again.
+    if not any(
+        finding.code for finding in changed
+    ):  # A view that is recomputed finds its failures again.
         yield from _unreported(topology, inventory)
     counts = inventory.partition_counts
     if all(topic.name in counts for topic in topology.external_topics):
@@ -376,7 +402,9 @@ def _renamed(
     ]
     if not new or not left:
         return None
-    keep = next(n.rename_advice for _, n in topology.stores() if n.name == new[0]).format(left[0])
+    keep = next(node.rename_advice for _, node in topology.stores() if node.name == new[0]).format(
+        left[0]
+    )
     return StateError(
         f"table {new[0]} is new and the state of table {left[0]} would be left behind",
         code="STORE_RENAMED",
@@ -445,10 +473,16 @@ def _returned(topology: Topology, inventory: Inventory) -> Iterator[ChangeFindin
 def _half_deleted(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
     """Errors for steps over changing rows that would begin again beside the rows of an earlier run."""
     topics = inventory.partition_counts
-    ran = {name for one in inventory.definitions for name in one.stores}
-    for sub_topology, node in (one for one in topology.stores() if one[1].takes_changes):
-        own = (one for one in sub_topology.sources if one.is_repartition and not one.route)
-        filled = {one.topic.name for one in own if node.name in targets_of(sub_topology, one)}
+    ran = {name for definition in inventory.definitions for name in definition.stores}
+    for sub_topology, node in (
+        placed_store for placed_store in topology.stores() if placed_store[1].takes_changes
+    ):
+        own = (
+            source for source in sub_topology.sources if source.is_repartition and not source.route
+        )
+        filled = {
+            source.topic.name for source in own if node.name in targets_of(sub_topology, source)
+        }
         gone = sorted({topology.changelog_of(node), *filled} - topics.keys())
         for other in (node, *node.side_stores, *stores_of_changes(node)) if gone else ():
             if other.name in ran and topology.changelog_of(other) in topics:
@@ -457,21 +491,37 @@ def _half_deleted(topology: Topology, inventory: Inventory) -> Iterator[ChangeFi
 
 
 def _unreported(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
-    """If two tasks of a view become one, that has only one of their stores of failed rows."""
-    waiting = {name for x in inventory.positions.values() if x.unreported for name in x.stores}
+    """Errors for views that would lose failed rows which wait for their report.
+
+    If two tasks of a view become one, it keeps only one of their stores of failed rows.
+    """
+    waiting = {
+        name
+        for position in inventory.positions.values()
+        if position.unreported
+        for name in position.stores
+    }
     gone = waiting.difference(node.name for _, node in topology.stores())
-    steps = (x for x in all_steps(topology) for end in UNREPORTED_SUFFIXES if x.name + end in gone)
-    for view in sorted({one.public_name for one in steps if one.in_view}):
+    steps = (
+        step
+        for step in all_steps(topology)
+        for suffix in UNREPORTED_SUFFIXES
+        if step.name + suffix in gone
+    )
+    for view in sorted({step.public_name for step in steps if step.in_view}):
         message = f"failed rows of view {view} wait for their report, which this code would lose"
         cheaper = "run the earlier code until it has caught up"
         yield needs_recompute(view, message, code="STEP_CHANGED", cheaper=cheaper)
 
 
 def _absent_from_erasure(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
-    """For removed tables that old commits still name. `StateCheck` finds the others."""
+    """Errors for tables that missed an erasure while they were removed.
+
+    This covers the tables that old commits still name. `StateCheck` finds the others.
+    """
     commits = inventory.positions.values()
-    number = max((one.erasure.number for one in commits), default=0)
-    later = [one for one in commits if one.erasure.number == number]
+    number = max((commit.erasure.number for commit in commits), default=0)
+    later = [commit for commit in commits if commit.erasure.number == number]
     for _, node in topology.stores() if number else ():
         if node.name in inventory.tables and _ran_without(node, later, inventory):
             error = missed_erasure(topology.app, node.name, topology.changelog_of(node))
@@ -520,20 +570,26 @@ def _not_backfilled(topology: Topology, inventory: Inventory) -> Iterator[Change
 def _not_backfilled_in_order(
     sub_topology: SubTopology, source: Source, inventory: Inventory
 ) -> Iterator[ChangeFinding]:
-    """A routed input is backfilled one partition after the other, from the lowest.
+    """Errors for backfills that would get their records in the wrong order.
+
+    A routed input is backfilled one partition after the other, from the lowest.
 
     That is the order of a key's records if the input has only grown to multiples, but not that of time.
     """
     topic, counts = source.node.topic.name, inventory.partition_counts
-    positions = [one for part, one in inventory.positions.items() if part[0] == source.topic.name]
-    if not any(len(one.routed.get(source.topic.name, ())) > 1 for one in positions):
+    positions = [
+        position for part, position in inventory.positions.items() if part[0] == source.topic.name
+    ]
+    if not any(len(position.routed.get(source.topic.name, ())) > 1 for position in positions):
         return
     fewer, more = sorted((counts.get(topic, 1), counts.get(source.topic.name, 1)))
     for name, node in sorted(targets_of(sub_topology, source).items()):
         steps = in_order([node])
-        needs_order = any(one.needs_order for one in steps) and (more % fewer or not node.has_store)
-        is_new = not any(name in one.stores or name in one.sent for one in positions)
-        if is_new and (needs_order or any(one.time.affects_results for one in steps)):
+        needs_order = any(step.needs_order for step in steps) and (
+            more % fewer or not node.has_store
+        )
+        is_new = not any(name in position.stores or name in position.sent for position in positions)
+        if is_new and (needs_order or any(step.time.affects_results for step in steps)):
             yield _cannot_backfill(
                 node.name, f"it would not get the partitions of {topic} in order"
             )
@@ -567,9 +623,11 @@ def _changed(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
         for _, node in topology.stores()
         if topology.changelog_of(node) in inventory.partition_counts
     }
-    changes = [one for one in compare(before, now) if one.store in stored]
+    changes = [change for change in compare(before, now) if change.store in stored]
     yield from map(ChangeFinding.of, event_problems(topology, before))
-    for name, detail in ((one.store, one.detail) for one in changes if one.kind == "form"):
+    for name, detail in (
+        (change.store, change.detail) for change in changes if change.kind == "form"
+    ):
         error = state_type_changed(app, name, detail)
         if detail == MIGRATED_AWAY:
             yield ChangeFinding.of(error, name)

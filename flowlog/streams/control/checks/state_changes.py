@@ -31,20 +31,24 @@ def migrated_tables(topology: Topology, before: Definition, now: Definition) -> 
     """The stores that are migrated, and those that follow them."""
     due = due_migrations(before, now)
     tables = [node for _, node in topology.stores() if node.name in due]
-    return {*due, *(one.name for table in tables for one in following_tables(table))}
+    return {*due, *(follower.name for table in tables for follower in following_tables(table))}
 
 
 def has_other_code(topology: Topology, positions: Mapping[TopicPart, TaskPosition]) -> bool:
     """Whether a task was last committed by code that lacks the app's migrations."""
     wanted, topics = migrations_id(topology), topology.source_topics()
-    found = (one.migrations for (topic, _), one in positions.items() if topic in topics)
-    return bool(wanted) and any(one != wanted for one in found)
+    committed_ids = (
+        position.migrations for (topic, _), position in positions.items() if topic in topics
+    )
+    return bool(wanted) and any(committed_id != wanted for committed_id in committed_ids)
 
 
 def is_migrating(topology: Topology, positions: Mapping[TopicPart, TaskPosition]) -> bool:
     """Whether a store may hold rows of an earlier type."""
     topics = topology.source_topics() if migrations_id(topology) else ()
-    is_walking = any(one.walks for (topic, _), one in positions.items() if topic in topics)
+    is_walking = any(
+        position.walks for (topic, _), position in positions.items() if topic in topics
+    )
     return is_walking or has_other_code(topology, positions)
 
 
@@ -53,10 +57,12 @@ def unfinished_walks(
     positions: Mapping[TopicPart, TaskPosition],
     definitions: Iterable[Definition],
 ) -> Iterator[RowWalk]:
-    """Those that tasks have begun, and those that they will begin with this code."""
-    now, by_id = define(topology, {}), {one.id: one for one in definitions}
+    """The walks that tasks have begun, and those that they will begin with this code."""
+    now, by_id = define(topology, {}), {definition.id: definition for definition in definitions}
     for sub_topology in filter(has_walks, topology.sub_topologies):
-        for last in (one for part, one in positions.items() if part[0] in sub_topology.topics):
+        for last in (
+            position for part, position in positions.items() if part[0] in sub_topology.topics
+        ):
             yield from last.walks
             before, _ = last_definition([last], by_id.get)
             if before.stores:
@@ -74,7 +80,7 @@ def row_problems(
     due = due_migrations(before, now)
     for step_name, error in stranded_records(topology, inventory.positions, due):
         yield ChangeFinding.of(error, step_name)
-    for last in (one for part, one in inventory.positions.items() if part[0] in topics):
+    for last in (position for part, position in inventory.positions.items() if part[0] in topics):
         is_overtaken = bool(due) and last.migrations != migrations_id(topology)
         for walk in last.walks:
             if is_overtaken or resumed_walk(walk, before, now) is None:
@@ -87,7 +93,9 @@ def row_problems(
         elif node.name in due and not node.emits_results:
             yield from _holders_of_old_rows(topology, node, before, now)
         for step in backfilled_steps(node) if has_no_commit and node.name in before.stores else ():
-            if new := [one.name for one in stores_behind(step) if one.name not in before.stores]:
+            if new := [
+                store.name for store in stores_behind(step) if store.name not in before.stores
+            ]:
                 yield ChangeFinding(
                     new[0],
                     f"{new[0]} cannot be backfilled: the app's commits are lost",
@@ -115,7 +123,7 @@ def _holders_of_old_rows(
         if node in histories:
             yield refusal(f"a join keeps earlier rows of {node.name}")
         for step in node.children:
-            known = [one.name for one in stores_behind(step) if one.name in before.stores]
+            known = [store.name for store in stores_behind(step) if store.name in before.stores]
             if step.carries_rows and known:
                 yield refusal(
                     f"{known[0]} was computed from the old rows of {node.name}, and could not retract them",
@@ -178,11 +186,11 @@ def unreadable_history(topology: Topology, definitions: Iterable[Definition]) ->
     Args:
         definitions: all that the app has run with, as in `Inventory.definitions`.
     """
-    now, found = define(topology, {}), dict[str, str]()
+    now, reasons = define(topology, {}), dict[str, str]()
     for before in definitions:
         for topic in before.inputs.keys() & now.inputs.keys():
             old, new = before.inputs[topic], now.inputs[topic]
             gone = (f"class {tag} was removed" for tag in removed_classes(old, new))
             if reason := next(misread_fields(old, new), "") or next(gone, ""):
-                found[topic] = reason
-    return found
+                reasons[topic] = reason
+    return reasons

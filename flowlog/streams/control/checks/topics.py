@@ -68,7 +68,9 @@ def prepare_declared_topics(
     compactable = topology.compactable_topics()
     needed = own_settings(topology)
     lags_ms = dict.fromkeys(topology.joined_table_topics(), 0)
-    histories_ms = {x.topic.name: x.history_ms for x in topology.global_tables if x.history_ms}
+    histories_ms = {
+        table.topic.name: table.history_ms for table in topology.global_tables if table.history_ms
+    }
     lags_ms |= histories_ms
     for topic in topology.external_topics:
         if topic.name not in existing:
@@ -113,11 +115,11 @@ def internal_config(admin: Admin, topic: InternalTopic) -> Mapping[str, str]:
 def _warn_of_ignored_count(
     topology: Topology, counts: Mapping[str, int], default: int | None
 ) -> None:
-    """Somebody who raises `partitions=` expects more tasks."""
-    asked = {one.name: one.partitions or default or 0 for one in topology.external_topics}
-    for one in topology.internal_topics:
-        if not one.partitions:
-            asked[one.name] = max(asked.get(name, 0) for name in one.like)
+    """Warn if `partitions=` is above an existing topic's count, since the user expects more tasks."""
+    asked = {topic.name: topic.partitions or default or 0 for topic in topology.external_topics}
+    for topic in topology.internal_topics:
+        if not topic.partitions:
+            asked[topic.name] = max(asked.get(name, 0) for name in topic.like)
     for name in topology.source_topics():
         wanted, count = asked.get(name, 0), counts.get(name, 0)
         if wanted > max(count, topology.placement.partitions):
@@ -142,7 +144,7 @@ def _joined_count(topology: Topology, topic: str, existing: Mapping[str, int]) -
 
 
 def _check_settings(admin: Admin, topic: str, config: Mapping[str, str]) -> None:
-    """Raises TopologyError if somebody else has given it settings that lose or change records."""
+    """Raise TopologyError if the topic was given settings that lose or change records."""
     settings = admin.topic_settings(topic)
     if not settings:
         log.warning(

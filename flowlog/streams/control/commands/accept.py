@@ -16,7 +16,9 @@ from flowlog.streams.topology.graph.names import name_and_version
 
 
 def accept_tables(admin: Admin, app: str, tables: Collection[str]) -> list[str]:
-    """Return those of the live version's tables that were stale. Its workers may run meanwhile.
+    """Accept these tables of the live version, and return the ones that were stale.
+
+    The workers may run meanwhile.
 
     Raises:
         ConfigError: the live version lacks one of the tables.
@@ -33,6 +35,6 @@ def accept_tables(admin: Admin, app: str, tables: Collection[str]) -> list[str]:
             hint=f"its stale tables: {', '.join(sorted(stale)) or 'none'}",
         )
     if accepted := sorted(stale.keys() & tables):
-        left = {table: one for table, one in stale.items() if table not in accepted}
+        left = {table: staleness for table, staleness in stale.items() if table not in accepted}
         record_definition(admin, live.app, replace(last, stale=left), live.definitions)
     return accepted

@@ -28,9 +28,9 @@ class RemovalPlan:
     resources: Sequence[OutsideResource]
 
     def steps(self) -> Iterator[tuple[str, str]]:
-        """Each is an action and its object, for the user."""
+        """The plan for the user, as pairs of an action and its object."""
         connector, topic = self.connector, self.connector.topic.name
-        yield from (("remove", one.description) for one in self.resources)
+        yield from (("remove", resource.description) for resource in self.resources)
         if isinstance(connector, DeclaredSink):
             yield "remove", f"the group {connector.group}"
             if connector.owns_topic:
@@ -53,7 +53,10 @@ def prepare_removal(
 
 
 def _apply(admin: Admin, plan: RemovalPlan) -> None:
-    """If it fails, run the command again. Raises StateError, CONNECTOR_RUNNING."""
+    """Remove what the plan lists.
+
+    If it fails, run the command again. Raises StateError, CONNECTOR_RUNNING.
+    """
     connector, log = plan.connector, ConnectorLog(admin, plan.connector.app).read()
     earlier = log.removal_of(connector.name)
     has_gap = bool(plan.resources or connector.kind == "sink" or (earlier and earlier.has_gap))

@@ -24,7 +24,7 @@ class PlannedCommand(Generic[P, R]):
 
 
 def run_command(command: PlannedCommand[P, R], confirm: Callable[[], None] | None = None) -> R:
-    """`confirm` asks the user, and raises unless they agree."""
+    """Apply a command's plan. `confirm` asks the user, and raises unless they agree."""
     plan = command.plan
     if confirm is not None:
         confirm()

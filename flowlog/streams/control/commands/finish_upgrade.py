@@ -21,19 +21,23 @@ def finish_upgrade(admin: Admin, app: str) -> None:
     name = name_and_version(app)[0]
     log = VersionLog(admin, name, refuses_hidden=True)
     live = application_id(name, log.refresh().live)
-    if not (found := admin.positions(live)):
+    if not (all_positions := admin.positions(live)):
         raise ConfigError(f"{live} has no commits", hint="check the name of the app")
     # The commits of a topic that the app no longer reads stay as they are.
     topics = {part.topic for member in admin.members(live) for part in member.partitions}
-    positions = {part: one for part, one in found.items() if not topics or part[0] in topics}
-    for (topic, number), one in positions.items():
-        if one.newest_readable < formats.NEWEST_FORMAT:
+    positions = {
+        part: position
+        for part, position in all_positions.items()
+        if not topics or part[0] in topics
+    }
+    for (topic, number), position in positions.items():
+        if position.newest_readable < formats.NEWEST_FORMAT:
             raise StateError(
                 f"a worker of an earlier release, or one with FLOWLOG_OLD_LAYOUTS, has made the last"
-                f" commit of {topic}-{number}{one.owner and f', at {one.owner}'}",
+                f" commit of {topic}-{number}{position.owner and f', at {position.owner}'}",
                 code="OLD_WORKERS_RUN",
                 hint="replace all such workers, and wait until the new ones are ready",
             )
-    upgraded_ms = max((one.upgraded_ms for one in positions.values()), default=0)
+    upgraded_ms = max((position.upgraded_ms for position in positions.values()), default=0)
     if upgraded_ms > log.finished_upgrade_ms:
         log.append(Versions(finished_upgrade_ms=upgraded_ms))

@@ -132,7 +132,10 @@ class ResetPlan:
 def prepare_reset(
     admin: Admin, survey: Callable[[], ResetFacts], own_topics: OwnTopics = None
 ) -> PlannedCommand[tuple[ResetFacts, ResetPlan], int]:
-    """`survey` calls `survey_reset`, also after the question: a worker may have run meanwhile."""
+    """Plan a reset.
+
+    `survey` calls `survey_reset`, also after the question: a worker may have run meanwhile.
+    """
 
     def plan() -> tuple[ResetFacts, ResetPlan]:
         facts = survey()
@@ -160,7 +163,7 @@ def survey_reset(
     begin: Position = FROM_START,
     state_dir: Path | None = None,
 ) -> ResetFacts:
-    """Ask the cluster; nothing changes. `app`: the application id."""
+    """Gather the facts for a reset, and change nothing. `app` is the application id."""
     placement = PlacementLog(admin, app).read().placement
     topology = topology and with_placement(topology, placement)
     name, inventory = name_and_version(app)[0], take_inventory(admin, app, topology)
@@ -172,7 +175,7 @@ def survey_reset(
     read = {topic for topic, _ in inventory.positions} | _own_inputs(inventory, attempts, topology)
     read |= set(topology.source_topics() if topology else ())
     ranges = admin.offset_ranges(admin.partitions(read - _own_topics(inventory, attempts)))
-    begins = {part: one.end for part, one in ranges.items() if begin.anchor is Anchor.END}
+    begins = {part: held.end for part, held in ranges.items() if begin.anchor is Anchor.END}
     if begin.anchor is Anchor.TIME:
         begins = admin.offsets_at(ranges, max(0, begin.number))
     # Without the app's code, only the names of its topics show that it may have an aggregate.
@@ -195,13 +198,17 @@ def survey_reset(
         other,
         placement,
         inventory.definitions or (read_definitions(admin, app) if has_sinks else ()),
-        any("compact" in admin.topic_settings(one).get("cleanup.policy", "") for one in streams),
-        len({one.key for one in ErasureLog(admin, app).read().requests}),
+        any(
+            "compact" in admin.topic_settings(topic).get("cleanup.policy", "") for topic in streams
+        ),
+        len({request.key for request in ErasureLog(admin, app).read().requests}),
     )
 
 
 def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
-    """`own_topics`: what to do with the old records of topics that the app both writes and reads.
+    """Decide what a reset deletes, and where the app begins again.
+
+    `own_topics`: what to do with the old records of topics that the app both writes and reads.
 
     Raises:
         StateError: the reset would lose or repeat something, or it is not possible now. Only "reread"
@@ -227,10 +234,10 @@ def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
     skipped = rewritten if own_topics == "skip" else []
     refuse_unsent_commands(app, facts.letters, "reset")
     whole = _whole_topics(topology)
-    offsets = {part: at for part, at in facts.begins.items() if part.topic not in whole}
-    offsets |= {part: one.end for part, one in facts.ranges.items() if part.topic in skipped}
+    offsets = {part: offset for part, offset in facts.begins.items() if part.topic not in whole}
+    offsets |= {part: held.end for part, held in facts.ranges.items() if part.topic in skipped}
     own = tuple(sorted(_own_topics(inventory, facts.attempts)))
-    starts = [*offsets.values(), *(one.start for one in facts.ranges.values())]
+    starts = [*offsets.values(), *(held.start for held in facts.ranges.values())]
     reads_all = bool(sources) and not any(starts) and not facts.has_compacted_streams
     return ResetPlan(
         app,
@@ -248,20 +255,25 @@ def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
 
 
 def _next_placement(facts: ResetFacts) -> Placement | None:
-    """Old records stay in their partitions, so a grown input must be routed after a reset too."""
+    """The placement after the reset; None if it stays.
+
+    Old records stay in their partitions, so a grown input must be routed after a reset too.
+    """
     inventory, now = facts.inventory, facts.placement
     counts, grown, direct = inventory.partition_counts, [], set()
     for (topic, _), position in inventory.positions.items():
         if kind_of(inventory.app, topic) or topic.endswith(CRON_SUFFIX) or topic not in counts:
             continue
-        if not position.stores and not any(one.endswith(ROUTED_SUFFIX) for one in position.sent):
+        if not position.stores and not any(
+            written.endswith(ROUTED_SUFFIX) for written in position.sent
+        ):
             direct.add(topic)
         for store in position.stores:
             own = counts.get(changelog_topic(inventory.app, store), counts[topic])
             if counts[topic] > own:
                 grown.append(counts[topic])
                 _refuse_scattered_events(inventory, topic, own)
-    for move in (one.move for one in facts.attempts if one.move):
+    for move in (attempt.move for attempt in facts.attempts if attempt.move):
         if move.placement.number > now.number:  # It may have grown an aggregate's topics.
             return Placement(now.number + 1, move.placement.partitions, move.placement.direct)
     if grown:
@@ -294,36 +306,43 @@ def erasure_warning(facts: ResetFacts) -> str:
 def connector_notes(plan: ResetPlan, topics: Collection[str]) -> Iterator[str]:
     """What a reset means for sources and sinks. Without the code, their topics give them away."""
     app, topology = plan.app, plan.topology
-    for name in (one.name for one in plan.cleared if one.has_windows):
+    for name in (sink.name for sink in plan.cleared if sink.has_windows):
         yield f"warning: windows that are past their retention are not deleted from sink {name}. If the app no longer computes some of them, as after a change of ts=, run flowlog sink resync APP {name} afterwards"
     if topology is None:
         prefix = f"{name_and_version(app)[0]}-"
-        if any(one.startswith(prefix) and one.endswith(("-positions", "-sink")) for one in topics):
+        if any(
+            topic.startswith(prefix) and topic.endswith(("-positions", "-sink")) for topic in topics
+        ):
             yield "sources keep their positions; sinks of steps and tables get all results again, except those of an aggregate's events"
-        sinks = {one for one in topics if one.startswith(prefix) and one.endswith("-sink")}
-        if sinks.difference(one.topic for one in plan.cleared):
+        sinks = {topic for topic in topics if topic.startswith(prefix) and topic.endswith("-sink")}
+        if sinks.difference(sink.topic for sink in plan.cleared):
             yield "warning: a sink that the plan does not clear keeps its old rows too. Afterwards run flowlog sink resync APP NAME for each such sink, with the app's file and the sink's name"
         return
-    for one in topology.connectors:
-        if one.kind == "source":
-            yield f"source {one.name} keeps its position: the app reads its topic again, not its origin"
-        elif any(one.name == cleared.name for cleared in plan.cleared):
-            yield f"sink {one.name} follows its table: its rows are deleted, and written again as they are recomputed. If foreign keys refer to its target, rows are only overwritten"
-        elif one.table is not None and output_topics(one.table):
-            yield f"warning: sink {one.name} keeps the rows that are not computed again; to delete them, run flowlog sink resync APP {one.name}"
-        elif one.repeats_after_reset:
-            yield f"warning: sink {one.name} gets all results again, and keeps its old rows too until flowlog sink resync APP {one.name}"
-        elif one.owns_topic:
-            yield f"sink {one.name} gets no earlier events again: keep its target, or refill it with flowlog sink resync"
+    for connector in topology.connectors:
+        if connector.kind == "source":
+            yield f"source {connector.name} keeps its position: the app reads its topic again, not its origin"
+        elif any(connector.name == cleared.name for cleared in plan.cleared):
+            yield f"sink {connector.name} follows its table: its rows are deleted, and written again as they are recomputed. If foreign keys refer to its target, rows are only overwritten"
+        elif connector.table is not None and output_topics(connector.table):
+            yield f"warning: sink {connector.name} keeps the rows that are not computed again; to delete them, run flowlog sink resync APP {connector.name}"
+        elif connector.repeats_after_reset:
+            yield f"warning: sink {connector.name} gets all results again, and keeps its old rows too until flowlog sink resync APP {connector.name}"
+        elif connector.owns_topic:
+            yield f"sink {connector.name} gets no earlier events again: keep its target, or refill it with flowlog sink resync"
 
 
 def _own_topics(inventory: Inventory, attempts: Sequence[Attempt]) -> set[str]:
-    left = {topic for one in attempts for topic in one.topics} & inventory.partition_counts.keys()
+    left = {
+        topic for attempt in attempts for topic in attempt.topics
+    } & inventory.partition_counts.keys()
     return {*inventory.internal_topics, *inventory.abandoned_topics, *inventory.cron_topics, *left}
 
 
 def _refuse_other_version(app: str, live: Inventory | None) -> None:
-    """Resetting a version that cannot start would look like a success and change nothing."""
+    """Refuse to reset a version that is not live.
+
+    Resetting a version that cannot start would look like a success and change nothing.
+    """
     if live is None:
         return
     (name, version), live_version = name_and_version(app), name_and_version(live.app)[1]
@@ -337,7 +356,9 @@ def _refuse_other_version(app: str, live: Inventory | None) -> None:
 
 
 def _refuse_repeated_commands(inventory: Inventory, own_topics: str | None) -> None:
-    senders = {name for one in inventory.positions.values() for name in one.command_senders}
+    senders = {
+        name for position in inventory.positions.values() for name in position.command_senders
+    }
     if senders and own_topics != "reread":
         raise StateError(
             f"after a reset, {', '.join(sorted(senders))} would send the commands of timers, tables"
@@ -353,7 +374,9 @@ def _own_inputs(
     inventory: Inventory, attempts: Sequence[Attempt], topology: Topology | None
 ) -> set[str]:
     """The topics that the app writes and reads as streams. A table's rows are only overwritten."""
-    committed = {topic for one in inventory.positions.values() for topic in one.own_inputs}
+    committed = {
+        topic for position in inventory.positions.values() for topic in position.own_inputs
+    }
     committed |= {topic for attempt in attempts for topic in attempt.rewritten}
     if topology is None:
         return committed
@@ -372,7 +395,11 @@ def refuse_running(inventory: Inventory, members: Sequence[GroupMember]) -> None
     """Raises StateError, APP_RUNS, with the workers' addresses."""
     if not members:
         return
-    owners = {one.owner for one in inventory.positions.values() if one.producer or one.owner}
+    owners = {
+        position.owner
+        for position in inventory.positions.values()
+        if position.producer or position.owner
+    }
     where = ", ".join(sorted(owners - {""}) or sorted({member.host for member in members}))
     count, verb = ("1 worker", "is") if len(members) == 1 else (f"{len(members)} workers", "are")
     raise StateError(
@@ -384,7 +411,9 @@ def refuse_running(inventory: Inventory, members: Sequence[GroupMember]) -> None
 
 
 def apply_reset(admin: Admin, plan: ResetPlan, steps: Iterable[Callable[[], object]] = ()) -> int:
-    """Return how many dead letters it has dropped, because their records are read again.
+    """Carry out a reset, and return how many dead letters it has dropped.
+
+    Those are the letters whose records are read again.
 
     `steps` are taken while no worker can start, before any topic is deleted.
 
@@ -421,7 +450,7 @@ def apply_reset(admin: Admin, plan: ResetPlan, steps: Iterable[Callable[[], obje
             metadata = dict.fromkeys(plan.offsets, NOTHING_READ)
             admin.set_offsets(plan.app, plan.offsets, metadata)
         held = admin.offset_ranges(admin.partitions(plan.sources)).values()
-        is_whole = not any(plan.offsets.values()) and not any(one.start for one in held)
+        is_whole = not any(plan.offsets.values()) and not any(offsets.start for offsets in held)
         note_repeated_results(admin, plan.app, plan.kept_topics, is_whole=is_whole)
         count = _drop_letters(admin, plan, store, lock)
         unlock(admin, plan.app, lock)
@@ -438,18 +467,32 @@ def unlock(admin: Admin, app: str, lock: ResetLock) -> None:
 
 
 def _carry_letters(admin: Admin, app: str, store: AppLetters, lock: ResetLock) -> None:
-    """Call it before the commits are deleted."""
-    letters = [one for one in store.of_version(app, waits=False) if not one.is_settled]
+    """Store what the open letters' replays must know after the reset.
+
+    Call it before the commits are deleted.
+    """
+    letters = [letter for letter in store.of_version(app, waits=False) if not letter.is_settled]
     inputs = inputs_after_reset(app, letters, admin.positions(app).values())
     lock.keep()
     store.carry(inputs)
 
 
 def _drop_letters(admin: Admin, plan: ResetPlan, store: AppLetters, lock: ResetLock) -> int:
-    """Before workers may start: a replay would count its record twice, and new letters must stay."""
-    letters = [x for x in store.read() if not (x.is_settled or x.exact_step in plan.kept_steps)]
-    ranges = admin.offset_ranges(admin.partitions({x.origin[0] for x in letters if x.origin}))
-    letters = read_again(letters, {**{p: one.start for p, one in ranges.items()}, **plan.offsets})
+    """Drop the letters whose records are read again, since a replay would count them twice.
+
+    Call it before workers may start, because new letters must stay.
+    """
+    letters = [
+        letter
+        for letter in store.read()
+        if not (letter.is_settled or letter.exact_step in plan.kept_steps)
+    ]
+    ranges = admin.offset_ranges(
+        admin.partitions({letter.origin[0] for letter in letters if letter.origin})
+    )
+    letters = read_again(
+        letters, {**{part: held.start for part, held in ranges.items()}, **plan.offsets}
+    )
     lock.keep()
     store.ask(letters, "dropped", READ_AGAIN)
     return len(letters)
@@ -481,7 +524,7 @@ def delete_resources(
 
 
 def _delete_topics(admin: Admin, topics: Sequence[str], before_step: Callable[[], None]) -> None:
-    """Waits until they are gone, so that a worker started right away does not see them."""
+    """Delete topics and wait until they are gone, so that a worker started next does not see them."""
     for topic in topics:
         before_step()
         admin.delete_topic(topic)

@@ -39,21 +39,28 @@ class ClearedSink:
 
     @property
     def has_windows(self) -> bool:
-        """Then the target may have rows that have expired from the changelog."""
+        """Whether the table has windows, so that the target may have rows which have since expired."""
         return self.layout in ("grid", "sliding", "session")
 
 
 def sinks_to_clear(
     inventory: Inventory, definitions: Sequence[Definition], topology: Topology | None
 ) -> Iterator[ClearedSink]:
-    """`definitions`: the app's log, oldest first. Those of 02b56778 name no outputs; the code does."""
+    """The sinks of tables, whose rows a reset deletes.
+
+    `definitions`: the app's log, oldest first. Those of 02b56778 name no outputs; the code does.
+    """
     app, existing = inventory.app, inventory.partition_counts
     prefix = f"{name_and_version(app)[0]}-"
     named = {
-        one.definition for one in inventory.positions.values() if isinstance(one.definition, str)
+        position.definition
+        for position in inventory.positions.values()
+        if isinstance(position.definition, str)
     }
-    used = [one for one in definitions if one.id in named] or definitions
-    before = Definition({name: store for one in used for name, store in one.stores.items()})
+    used = [definition for definition in definitions if definition.id in named] or definitions
+    before = Definition(
+        {name: store for definition in used for name, store in definition.stores.items()}
+    )
     now = {node.name: output_topics(node) for _, node in topology.tables()} if topology else {}
     for table, store in before.stores.items():
         changelog = changelog_topic(app, table)

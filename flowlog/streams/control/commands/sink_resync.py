@@ -85,7 +85,10 @@ class SinkRepair:
 
     @property
     def may_lack_windows(self) -> bool:
-        """Windows that expired while the app ran without the sink are in neither its topic nor its table."""
+        """Whether windows may have expired while the app ran without the sink.
+
+        Those are in neither its topic nor its table.
+        """
         table = self.facts.sink.table
         return self.facts.was_absent and bool(table and (table.window or table.window_of_rows))
 
@@ -93,7 +96,10 @@ class SinkRepair:
 def prepare_sink_resync(
     admin: Admin, sink: DeclaredSink, report: Report, **options: bool
 ) -> PlannedCommand[SinkRepair, SinkRepair]:
-    """It returns what it has done, and waits if workers run. `options`: see `plan_repair`."""
+    """Plan a sink's resync, with the `options` of `plan_repair`.
+
+    Applying it returns what was done, and waits for the workers if any run.
+    """
 
     def apply(_shown: SinkRepair) -> SinkRepair:
         with outside_errors(sink), open_for_repair(admin, sink) as (writer, facts):
@@ -113,7 +119,10 @@ def open_for_repair(
 ) -> Iterator[tuple[SinkWriter, SinkRepairFacts]]:
     """Open the target, and ask it and the cluster where the sink stands."""
     topic = sink.topic.name
-    topic_id, numbers = ids_of(admin, [topic])[topic], [p.number for p in admin.partitions([topic])]
+    topic_id, numbers = (
+        ids_of(admin, [topic])[topic],
+        [part.number for part in admin.partitions([topic])],
+    )
     erasures = ErasureLog(admin, sink.app).read()
     live = application_id(sink.app, VersionLog(admin, sink.app).refresh().live)
     last = read_definitions(admin, live)[-1:] if sink.table and sink.owns_topic else ()
@@ -132,7 +141,7 @@ def open_for_repair(
                 if sink.table and is_affected(sink.table, request.tables)
             ],
             referring=tables_referring_to(writer),
-            was_absent=any(lacks_output(one.stores.values(), topic) for one in last),
+            was_absent=any(lacks_output(definition.stores.values(), topic) for definition in last),
             has_earlier_rows=has_rows_of_other_data(admin, sink, writer, topic_id),
         )
         yield writer, facts
@@ -141,16 +150,16 @@ def open_for_repair(
 def plan_repair(
     facts: SinkRepairFacts, *, accepts_gap: bool = False, is_emptied: bool = False
 ) -> SinkRepair:
-    """`is_emptied`: the user has deleted the target's rows.
+    """Decide how a sink's target is repaired. `is_emptied`: the user has deleted the target's rows.
 
     Raises:
         StateError: CANNOT_RESYNC; the target would lack rows, or have some twice.
     """
     sink, parts = facts.sink, facts.partitions
     table = sink.table if sink.table and output_topics(sink.table) else None
-    now = {one.number: start_of(sink, one) for one in parts}
-    gaps = [one.problem for one in now.values() if one.problem]
-    is_blank = all(one.keeps_positions and one.position is None for one in parts)
+    now = {part.number: start_of(sink, part) for part in parts}
+    gaps = [start.problem for start in now.values() if start.problem]
+    is_blank = all(part.keeps_positions and part.position is None for part in parts)
     if facts.has_earlier_rows:
         is_blank = False
         gaps.append(
@@ -159,33 +168,33 @@ def plan_repair(
     starts_over = is_emptied or (not accepts_gap and (facts.can_empty or is_blank))
     if not starts_over:
         # A table's target that has had every delete only needs the rows.
-        if not accepts_gap and (table is None or gaps or any(one.reset for one in parts)):
+        if not accepts_gap and (table is None or gaps or any(part.reset for part in parts)):
             reason = "cannot delete the rows that its target has"
             if facts.referring:
                 reason += f": through foreign keys, that could change {', '.join(facts.referring)}"
             raise _not_empty(sink, reason)
         starts = {
-            number: one.commit.offset
-            for number, one in now.items()
-            if one.problem or facts.has_earlier_rows
+            number: start.commit.offset
+            for number, start in now.items()
+            if start.problem or facts.has_earlier_rows
         }
         _refuse_skipped_erasures(facts, starts)
     elif facts.has_workers and not facts.can_empty and table is None:
         raise _not_empty(sink, "is running, so its target may not be empty any more")
     elif table is not None and table.window is None and table.window_of_rows is None:
-        starts, gaps = {one.number: one.held.end for one in parts}, []
+        starts, gaps = {part.number: part.held.end for part in parts}, []
     else:  # A table's expired windows are only in the kept results.
-        starts = {one.number: max(one.first_offset, one.held.start) for one in parts}
+        starts = {part.number: max(part.first_offset, part.held.start) for part in parts}
         if (gaps := list(_missing_results(facts))) and not accepts_gap:
             raise _not_kept(sink, gaps[0])
     move = SinkMoved(
         sink.topic.name,
         facts.topic_id,
-        {one.number: one.held.end for one in parts},
+        {part.number: part.held.end for part in parts},
         sink.name,
         1 + max(map(_last_generation, parts)),
         starts,
-        {number: one.commit.offset for number, one in now.items() if one.is_fork},
+        {number: start.commit.offset for number, start in now.items() if start.is_fork},
         {} if starts_over else {number: now[number].commit.generation for number in starts},
         after_absence=facts.was_absent,
     )
@@ -195,9 +204,9 @@ def plan_repair(
 
 
 def _refuse_skipped_erasures(facts: SinkRepairFacts, starts: Mapping[int, int]) -> None:
-    for one in (one for one in facts.partitions if one.position is not None):
-        erased_end = max((ends.get(one.number, 0) for ends in facts.erased_ends), default=0)
-        if (one.position or 0) % GENERATION_SIZE < min(erased_end, starts.get(one.number, 0)):
+    for part in (part for part in facts.partitions if part.position is not None):
+        erased_end = max((ends.get(part.number, 0) for ends in facts.erased_ends), default=0)
+        if (part.position or 0) % GENERATION_SIZE < min(erased_end, starts.get(part.number, 0)):
             raise StateError(
                 f"the target of sink {facts.sink.name} is older than an erasure, and would keep the erased rows",
                 code="CANNOT_RESYNC",
@@ -206,7 +215,7 @@ def _refuse_skipped_erasures(facts: SinkRepairFacts, starts: Mapping[int, int]) 
 
 
 def _last_generation(part: SinkPartition) -> int:
-    others = (one.generation for one in (*part.moves, part.commit) if one is not None)
+    others = (entry.generation for entry in (*part.moves, part.commit) if entry is not None)
     return max([(part.position or 0) // GENERATION_SIZE, *others])
 
 
@@ -214,11 +223,11 @@ def _missing_results(facts: SinkRepairFacts) -> Iterator[str]:
     topic = facts.sink.topic.name
     if facts.is_compacted:
         yield f"{topic} is compacted, and may have only the last record of each key"
-    if any(one.reset and not one.reset.is_whole for one in facts.partitions):
+    if any(part.reset and not part.reset.is_whole for part in facts.partitions):
         yield "the app's last reset did not read all of its earlier input"
-    for one in facts.partitions:
-        if one.first_offset < one.held.start:
-            yield f"offsets {one.first_offset} to {one.held.start - 1} of {topic}-{one.number} are deleted"
+    for part in facts.partitions:
+        if part.first_offset < part.held.start:
+            yield f"offsets {part.first_offset} to {part.held.start - 1} of {topic}-{part.number} are deleted"
 
 
 def _not_empty(sink: DeclaredSink, reason: str) -> StateError:
@@ -242,7 +251,10 @@ def _not_kept(sink: DeclaredSink, reason: str) -> StateError:
 
 
 def apply_repair(admin: Admin, writer: SinkWriter, plan: SinkRepair) -> Sequence[Resync]:
-    """Return the requests that the tasks have yet to carry out. If it fails, plan and apply again."""
+    """Move the target's positions as planned.
+
+    Return the requests that the tasks have yet to carry out. If it fails, plan and apply again.
+    """
     facts, move, requests = plan.facts, plan.move, list[Resync]()
     log = ConnectorLog(admin, facts.app).read()
     _refuse_later_replays(log, move)
@@ -252,7 +264,9 @@ def apply_repair(admin: Admin, writer: SinkWriter, plan: SinkRepair) -> Sequence
             admin, facts.app, [Resync(plan.table, (move.topic,))], request_id
         )
     log.append(move)  # Workers would take a generation that is not in the log for a lost history.
-    positions = {n: position_of(move.generation, offset) for n, offset in move.starts.items()}
+    positions = {
+        number: position_of(move.generation, offset) for number, offset in move.starts.items()
+    }
     if plan.empties:
         assert isinstance(writer, RepairableWriter)
         writer.start_over(positions)
@@ -267,9 +281,11 @@ def apply_repair(admin: Admin, writer: SinkWriter, plan: SinkRepair) -> Sequence
 
 
 def _refuse_later_replays(log: ConnectorLog, move: SinkMoved) -> None:
-    """The move would take the target's position back."""
+    """Refuse a move that a replay has overtaken: it would take the target's position back."""
     moves = log.moves_of(move.sink, move.topic, move.topic_id)
-    if any(isinstance(one, SinkReplay) and one.generation >= move.generation for one in moves):
+    if any(
+        isinstance(logged, SinkReplay) and logged.generation >= move.generation for logged in moves
+    ):
         raise StateError(
             f"sink {move.sink} has replayed dead letters since the resync was planned",
             code="CANNOT_RESYNC",

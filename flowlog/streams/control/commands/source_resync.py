@@ -69,7 +69,7 @@ class SourceRepairFacts:
 
 @dataclass(frozen=True, slots=True)
 class SourceRepair:
-    """`steps`: each is an action and its object, for the user."""
+    """What a source's resync does. `steps` has pairs of an action and its object, for the user."""
 
     takes_snapshot: bool
     steps: Sequence[tuple[str, str]]
@@ -78,18 +78,23 @@ class SourceRepair:
 def prepare_source_resync(
     admin: Admin, topology: Topology, source: DeclaredSource, report: Report, **options: bool
 ) -> PlannedCommand[SourceRepair, bool]:
-    """It returns whether it has waited for a snapshot. `options`: see `plan_source_repair`."""
+    """Plan a source's resync, with the `options` of `plan_source_repair`.
+
+    Applying it returns whether it has waited for a snapshot.
+    """
     held = admin.offset_ranges(admin.partitions([source.name])).values()
     expires = "delete" in admin.topic_settings(source.name).get("cleanup.policy", "delete")
-    of_sinks = {one.topic.name for one in topology.connectors if one.kind == "sink"}
+    of_sinks = {
+        connector.topic.name for connector in topology.connectors if connector.kind == "sink"
+    }
     erasures = ErasureLog(admin, source.app).read().requests
     facts = SourceRepairFacts(
         source,
         has_workers=bool(admin.members(source.group)),
         is_removed=ConnectorLog(admin, source.app).read().removal_of(source.name) is not None,
         is_stream=source.name in {*topology.stream_topics(), *of_sinks},
-        has_erasures=not all(_spares(one, source.name) for one in erasures),
-        has_expired_keys=expires and any(one.start for one in held),
+        has_erasures=not all(_spares(erasure, source.name) for erasure in erasures),
+        has_expired_keys=expires and any(offsets.start for offsets in held),
     )
 
     def apply(plan: SourceRepair) -> bool:
@@ -106,7 +111,7 @@ def _spares(erasure: Erasure, topic: str) -> bool:
     """Whether the app read the topic at that time, and erased no key that came from it."""
 
     def is_among(origins: Iterable[str]) -> bool:
-        return any(one.partition(" by ")[0] == topic for one in origins)
+        return any(origin.partition(" by ")[0] == topic for origin in origins)
 
     return is_among(erasure.spared) and not is_among(erasure.origins)
 
@@ -114,7 +119,10 @@ def _spares(erasure: Erasure, topic: str) -> bool:
 def plan_source_repair(
     facts: SourceRepairFacts, *, accepts_gap: bool = False, is_erased_at_source: bool = False
 ) -> SourceRepair:
-    """Raises StateError, CANNOT_RESYNC, if the source has no snapshot, or may bring erased keys back."""
+    """Decide how a source is repaired.
+
+    Raises StateError, CANNOT_RESYNC, if the source has no snapshot, or may bring erased keys back.
+    """
     source = facts.source
     if not source.info.has_snapshot or source.info.on_every_worker:
         if accepts_gap and facts.is_removed:

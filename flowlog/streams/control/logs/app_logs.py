@@ -18,7 +18,7 @@ from .control_log import ControlLog
 
 
 class VersionLog(ControlLog[Versions]):
-    """`stored.versions` says what its entries mean."""
+    """The log of an app's versions. `stored.versions` says what its entries mean."""
 
     def __init__(self, admin: Admin, app: str, *, refuses_hidden: bool = False) -> None:
         """`app`: the name without a version."""
@@ -40,12 +40,18 @@ class VersionLog(ControlLog[Versions]):
         return self.refresh() == entry
 
     def lock_out_earlier_releases(self, *, erasure: int = 0) -> None:
-        """Every release follows this log, where an entry with the number 0 changes no version."""
+        """Append an entry in a format that earlier releases refuse.
+
+        Every release follows this log, where an entry with the number 0 changes no version.
+        """
         self.append(Versions(erasure=erasure), data_format=EXTENDED_FORMAT)
 
 
 class LetterLog(ControlLog[Entry]):
-    """`dead_letters` says what its entries mean."""
+    """The log of what was done with an app's dead letters.
+
+    `dead_letters` says what its entries mean.
+    """
 
     def __init__(self, admin: Admin, app: str, *, refuses_hidden: bool = False) -> None:
         super().__init__(
@@ -61,9 +67,9 @@ class LetterLog(ControlLog[Entry]):
 
 
 def read_definitions(admin: Admin, app: str) -> tuple[Definition, ...]:
-    """Oldest first; see `topology.identity.definition`."""
+    """The definitions that the app has run with, oldest first; see `topology.identity.definition`."""
     entries = ControlLog(admin, definition_topic(app), Definition).read().entries
-    return tuple(one for one in entries if one.id)
+    return tuple(definition for definition in entries if definition.id)
 
 
 def upgrade_time_ms(admin: Admin, app: str) -> int | None:
@@ -72,7 +78,9 @@ def upgrade_time_ms(admin: Admin, app: str) -> int | None:
     upgraded_ms, was_earlier = None, False
     for record in read_records(admin, ranges):
         stores = msgspec.json.decode(record.value or b"{}", type=Definition).stores
-        if any(one.outputs is None for one in stores.values()):  # Only later releases have them.
+        if any(
+            store.outputs is None for store in stores.values()
+        ):  # Only later releases have them.
             upgraded_ms, was_earlier = None, True
         elif was_earlier and upgraded_ms is None:
             upgraded_ms = record.timestamp_ms
@@ -82,7 +90,7 @@ def upgrade_time_ms(admin: Admin, app: str) -> int | None:
 def record_definition(
     admin: Admin, app: str, definition: Definition, known: Sequence[Definition]
 ) -> None:
-    """Make it the log's last entry. Call it before a commit names it.
+    """Make a definition the log's last entry. Call this before a commit names the definition.
 
     `known`: the log as it was just read. Workers that start together may each append the same entry.
     """
@@ -98,8 +106,8 @@ def _logged_facts(definition: Definition) -> object:
 
 
 def read_stale_tables(admin: Admin, app: str) -> dict[str, Staleness]:
-    """As the last worker has logged them at its start."""
-    return next((one.stale or {} for one in read_definitions(admin, app)[-1:]), {})
+    """The stale tables, as the last worker has logged them at its start."""
+    return next((definition.stale or {} for definition in read_definitions(admin, app)[-1:]), {})
 
 
 def mark_partly_built(admin: Admin, app: str) -> None:

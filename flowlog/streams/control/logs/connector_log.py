@@ -19,7 +19,9 @@ from .control_log import ControlLog
 
 
 class ConnectorEvent(msgspec.Struct, frozen=True, tag=True):
-    """`ends`: the end offsets of the connector's topic at that time, by partition.
+    """An entry of the connector log.
+
+    `ends`: the end offsets of the connector's topic at that time, by partition.
 
     An event that holds for every topic of this name has no `topic_id` and no `ends`.
     """
@@ -114,18 +116,20 @@ _EVENTS: Any = (
 
 
 class ConnectorLog(ControlLog[ConnectorEvent]):
-    """See `ControlLog`."""
+    """The events of an app's connectors, with look-ups among those that have been read."""
 
     def __init__(self, admin: Admin, app: str) -> None:
         super().__init__(admin, connector_log_topic(app), _EVENTS)
 
     def find(self, kind: type[E], topic: str, topic_id: str) -> list[E]:
         """The events of a topic that have been read, oldest first."""
-        found = (one for one in self.entries if isinstance(one, kind) and one.topic == topic)
-        return [one for one in found if not ids_differ(one.topic_id, topic_id)]
+        events = (
+            event for event in self.entries if isinstance(event, kind) and event.topic == topic
+        )
+        return [event for event in events if not ids_differ(event.topic_id, topic_id)]
 
     def moves_of(self, sink: str, topic: str, topic_id: str) -> list[SinkMoved]:
-        return [one for one in self.find(SinkMoved, topic, topic_id) if one.sink == sink]
+        return [event for event in self.find(SinkMoved, topic, topic_id) if event.sink == sink]
 
     @property
     def is_recomputing(self) -> bool:
@@ -133,16 +137,16 @@ class ConnectorLog(ControlLog[ConnectorEvent]):
         return bool(events) and not events[-1].is_done
 
     def last_snapshot_request(self, source: str) -> str:
-        """Its id; "" if there is none."""
-        found = (one for one in reversed(self.entries) if isinstance(one, SourceResync))
-        return next((one.request for one in found if one.topic == source), "")
+        """The id of a source's last request for a snapshot; "" if there is none."""
+        resyncs = (event for event in reversed(self.entries) if isinstance(event, SourceResync))
+        return next((event.request for event in resyncs if event.topic == source), "")
 
     def removal_of(self, name: str) -> ConnectorRemoved | None:
         """The connector's last removal, unless a resync has followed."""
-        for one in reversed(self.entries):
-            match one:
-                case ConnectorRemoved() if one.name == name:
-                    return one
+        for event in reversed(self.entries):
+            match event:
+                case ConnectorRemoved() if event.name == name:
+                    return event
                 case SinkReplay():
                     continue
                 case SinkMoved(sink=resynced) | SourceResync(topic=resynced) if resynced == name:
@@ -156,9 +160,9 @@ def note_repeated_results(
     """For a reset, which may not have the app's code: note where its sinks' topics end."""
     name = name_and_version(app)[0]
     topics = [
-        t
-        for t in admin.partition_counts()
-        if t.startswith(f"{name}-") and t.endswith("-sink") and t not in kept
+        topic
+        for topic in admin.partition_counts()
+        if topic.startswith(f"{name}-") and topic.endswith("-sink") and topic not in kept
     ]
     if events := [ResultsRepeated(*_topic_now(admin, topic), is_whole) for topic in topics]:
         ConnectorLog(admin, app).append(*events)

@@ -31,7 +31,9 @@ _FORMAT_HEADER: Final = "flowlog.format"
 
 
 class ControlLog(Generic[E]):
-    """Not thread-safe. Nothing connects until it is used, and a missing topic is an empty log.
+    """Reads and appends the entries of one control log.
+
+    It is not thread-safe. Nothing connects until it is used, and a missing topic is an empty log.
 
     Its methods raise `ClientError`, and `NewerFormatError` for an entry of a later release.
     """
@@ -97,14 +99,14 @@ class ControlLog(Generic[E]):
         self.next_offset = max(self.next_offset, reader.left[self.part].start)
 
     def append(self, *entries: E, data_format: int = FORMAT) -> None:
-        """Create the topic if necessary."""
+        """Append entries, and create the topic if necessary."""
         admin, headers = self._admin, [(_FORMAT_HEADER, str(data_format).encode())]
         if self.part.topic not in admin.partition_counts():
             # Whatever the broker's default: the topic is tiny, and no worker starts without it.
             has_brokers = admin.describe_cluster().broker_count >= SAFE_REPLICAS
             self._create(SAFE_REPLICAS if has_brokers else -1)
         now_ms, values = admin.clock.now_ms(), map(self._codec.encode, entries)
-        admin.append(self.part.topic, [(None, one, now_ms, headers, None) for one in values])
+        admin.append(self.part.topic, [(None, value, now_ms, headers, None) for value in values])
 
     def close(self) -> None:
         """Close the connection of `poll`, which opens it again."""
@@ -114,17 +116,17 @@ class ControlLog(Generic[E]):
 
     def _describe(self) -> Mapping[str, TopicIdentity]:
         try:
-            found = self._admin.describe_topics([self.part.topic])
+            identities = self._admin.describe_topics([self.part.topic])
         except ClientError as error:
             if error.code != NOT_ALLOWED or self._refuses_hidden or self._topic_id is not None:
                 raise
             self.is_hidden = True
             return {}
         self.is_hidden = False
-        return found
+        return identities
 
-    def _note_topic(self, found: Mapping[str, TopicIdentity]) -> None:
-        topic_id = next((one.topic_id for one in found.values()), None)
+    def _note_topic(self, identities: Mapping[str, TopicIdentity]) -> None:
+        topic_id = next((identity.topic_id for identity in identities.values()), None)
         if self._topic_id not in (None, topic_id):
             self._start_over()
         self._topic_id = topic_id
@@ -152,9 +154,11 @@ class ControlLog(Generic[E]):
         for message in messages:
             if (offset := message.offset()) < self.next_offset:  # `read` has overtaken `poll`.
                 continue
-            if found := dict(message.headers() or ()).get(_FORMAT_HEADER):
+            if data_format := dict(message.headers() or ()).get(_FORMAT_HEADER):
                 check_format(
-                    found.decode(errors="replace"), f"topic {self.part.topic}", EXTENDED_FORMAT
+                    data_format.decode(errors="replace"),
+                    f"topic {self.part.topic}",
+                    EXTENDED_FORMAT,
                 )
             try:
                 self.take(offset, self._codec.decode(message.value() or b"", type=self._kind))

@@ -22,7 +22,10 @@ from .erasure_log import ErasureLog
 
 
 class ErasedResults:
-    """For one run of a sink. It looks at no record unless an erasure covers the sink."""
+    """Filters out erased keys' old results, for one run of a sink.
+
+    It looks at no record unless an erasure covers the sink.
+    """
 
     def __init__(self, admin: Admin, sink: DeclaredSink, topic_id: str) -> None:
         self._sink, self._topic_id = sink, topic_id
@@ -34,18 +37,25 @@ class ErasedResults:
         self._to_plain = serde.to_plain if isinstance(serde, Converted) else None
 
     def refresh(self) -> None:
-        """Call it whenever the sink has read messages."""
+        """Read the erasures that have ended since the last call.
+
+        Call it whenever the sink has read messages.
+        """
         if self._sink.is_table:
             return
         log = self._log.read()
-        for at in range(self._cut_count, len(log.cuts)):
-            if (key := key_in_sink(self._sink, log.requests[at])) is not None:
-                self._cuts[key] = log.cuts[at]
+        for index in range(self._cut_count, len(log.cuts)):
+            if (key := key_in_sink(self._sink, log.requests[index])) is not None:
+                self._cuts[key] = log.cuts[index]
         self._cut_count = len(log.cuts)
 
     def without_old(self, messages: Sequence[Any]) -> Sequence[Any]:
         """The messages that the sink may write. Deletes are among them."""
-        return [one for one in messages if not self._is_old(one)] if self._cuts else messages
+        return (
+            [message for message in messages if not self._is_old(message)]
+            if self._cuts
+            else messages
+        )
 
     def _is_old(self, message: Any) -> bool:
         cut = self._cuts.get(self._plain_key(message.key())[: self._key_end])

@@ -20,7 +20,10 @@ from .event_secrets import destroy_secrets
 
 
 class ErasureLog(ControlLog[Erasure | ErasureCut]):
-    """The workers take one request after the other, so `cuts[n]` ends `requests[n]`."""
+    """An app's erasure requests and their cuts.
+
+    The workers take one request after the other, so `cuts[n]` ends `requests[n]`.
+    """
 
     def __init__(self, admin: Admin, app: str, *, refuses_hidden: bool = False) -> None:
         kinds: Any = Erasure | ErasureCut
@@ -51,16 +54,19 @@ class ErasureLog(ControlLog[Erasure | ErasureCut]):
 
     def finish(self, request: Erasure, paused_at: InputEnds) -> None:
         """Destroy the key's secrets, and append the cut. All tasks have paused at these offsets."""
-        earlier = [one for one in self.requests if one.number < request.number]
+        earlier = [erasure for erasure in self.requests if erasure.number < request.number]
         for name, topic in request.secrets.items():
             key = request.tables[name]
-            eras = [0, *(one.number for one in earlier if one.tables.get(name) == key)]
+            eras = [0, *(erasure.number for erasure in earlier if erasure.tables.get(name) == key)]
             destroy_secrets(self._admin, topic, key, eras)
         ends = dict(request.ends)
         for topic, (topic_id, offsets) in paused_at.items():
             asked_id, asked = ends.get(topic, ("", ()))
             least = dict(enumerate(asked)) if asked_id == topic_id else {}
-            ends[topic] = topic_id, tuple(max(at, least.get(n, 0)) for n, at in enumerate(offsets))
+            ends[topic] = (
+                topic_id,
+                tuple(max(offset, least.get(number, 0)) for number, offset in enumerate(offsets)),
+            )
         # A reset deletes the commits, which also show that this log must exist.
         self._versions.lock_out_earlier_releases(erasure=request.number)
         self.append(ErasureCut(request.number, self._admin.clock.now_ms(), ends))
@@ -70,10 +76,13 @@ def input_ends(admin: Admin, offsets: Mapping[Partition, int]) -> InputEnds:
     """These offsets in the form of the log."""
     return {
         name: (
-            one.topic_id,
-            tuple(offsets.get(Partition(name, n), 0) for n in range(one.partition_count)),
+            identity.topic_id,
+            tuple(
+                offsets.get(Partition(name, number), 0)
+                for number in range(identity.partition_count)
+            ),
         )
-        for name, one in admin.describe_topics({part.topic for part in offsets}).items()
+        for name, identity in admin.describe_topics({part.topic for part in offsets}).items()
     }
 
 

@@ -41,7 +41,7 @@ class EventSecrets:
         return secret
 
     def is_destroyed(self, key: bytes, era: int) -> bool:
-        """As of the last `read`."""
+        """Whether the secret was destroyed, as of the last `read`."""
         return self._secrets.get(secret_name(key, era)) == DESTROYED
 
     def read(self, *, until: bytes = b"") -> None:

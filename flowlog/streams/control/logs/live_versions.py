@@ -19,7 +19,7 @@ def live_names(admin: Admin, running: Collection[str]) -> dict[str, str]:
     Raises:
         ClientError: the cluster does not respond.
     """
-    live = {name_and_version(one)[0]: 1 for one in running}
+    live = {name_and_version(app)[0]: 1 for app in running}
     for name in {name for name, version in map(name_and_version, running) if version > 1}:
         try:
             live[name] = VersionLog(admin, name).refresh().live
@@ -27,4 +27,4 @@ def live_names(admin: Admin, running: Collection[str]) -> dict[str, str]:
             if error.code != NOT_ALLOWED:
                 raise
     names = {application_id(name, version): name for name, version in live.items()}
-    return {one: names[one] for one in running if one in names}
+    return {app: names[app] for app in running if app in names}

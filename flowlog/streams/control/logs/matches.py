@@ -42,9 +42,9 @@ def find_changes(admin: Admin, topology: Topology, matches: Matches) -> Changes:
     ids = {match.topic: match.topic_id for match in matches if match is not None}
     counts = Counter(match.topic for match in matches if match is not None)
     names = {name for name in admin.partition_counts() if pattern_of(topology, name)}
-    found = admin.describe_topics(names | ids.keys())
-    changes = {name: (ids[name], 0) for name in ids.keys() - found.keys()}
-    for name, topic in found.items():
+    descriptions = admin.describe_topics(names | ids.keys())
+    changes = {name: (ids[name], 0) for name in ids.keys() - descriptions.keys()}
+    for name, topic in descriptions.items():
         if name not in ids or ids_differ(topic.topic_id, ids[name]):
             changes[name] = topic.topic_id, topic.partition_count
         elif topic.partition_count > counts[name]:
@@ -58,6 +58,8 @@ def may_pass(error: Exception) -> bool:
 
 
 class _MatchLog(ControlLog[Changes]):
+    """The topics that match the app's patterns, as the logged changes add up."""
+
     matches: Matches = ()
 
     def take(self, offset: int, entry: Changes) -> None:
@@ -129,7 +131,11 @@ class MatchWatch:
         if self.refresh():
             return []
         counts = Counter(match.topic for match in self._started if match is not None)
-        return [(topic, at) for topic, at in parts if topic not in counts or at < counts[topic]]
+        return [
+            (topic, number)
+            for topic, number in parts
+            if topic not in counts or number < counts[topic]
+        ]
 
     def check_commit(self) -> None:
         """Raises CommitRefusedError if a topic is gone: its offsets might go to a new namesake."""

@@ -16,14 +16,20 @@ from .control_log import ControlLog
 
 
 class PlacementEntry(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`split`: a changelog, a partition whose rows have moved, and the number of that placement."""
+    """A new placement, or a note that one partition of a changelog has been split.
+
+    `split`: a changelog, a partition whose rows have moved, and the number of that placement.
+    """
 
     placement: Placement | None = None
     split: tuple[str, int, int] | None = None
 
 
 class PlacementLog(ControlLog[PlacementEntry]):
-    """Only the holder of the reset lock writes it."""
+    """The app's current placement, and the partitions that have been split.
+
+    Only the holder of the reset lock writes it.
+    """
 
     def __init__(self, admin: Admin, app: str) -> None:
         super().__init__(admin, placement_topic(app), PlacementEntry)

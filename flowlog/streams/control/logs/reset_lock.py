@@ -94,11 +94,11 @@ class ResetLock:
                 raise self._other_reset()
 
     def take(self) -> None:
-        """Take or renew it, unless an entry of another reset has come since the last look."""
+        """Take or renew the lock, unless another reset has appended an entry since the last read."""
         self._append(self._own.holder)
 
     def keep(self) -> None:
-        """Call it before each step."""
+        """Renew the lock if that is due. Call it before each step."""
         if self._admin.clock.monotonic_s() - self._renewed_s >= RENEW_S:
             self.take()
 

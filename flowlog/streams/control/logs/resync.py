@@ -24,7 +24,7 @@ from .control_log import ControlLog
 
 
 class ResyncLog(ControlLog[Resync]):
-    """Each version of an app has its own, which a reset deletes."""
+    """The log of resync requests. Each version of an app has its own, which a reset deletes."""
 
     def __init__(self, admin: Admin, app: str, *, refuses_hidden: bool = False) -> None:
         super().__init__(admin, resync_topic(app), Resync, refuses_hidden=refuses_hidden)
@@ -36,7 +36,7 @@ class ResyncLog(ControlLog[Resync]):
 
     def has(self, request: Resync) -> bool:
         wanted = request.id, request.table, request.topics
-        return any((one.id, one.table, one.topics) == wanted for one in self.entries)
+        return any((entry.id, entry.table, entry.topics) == wanted for entry in self.entries)
 
 
 def request_resyncs(
@@ -44,11 +44,11 @@ def request_resyncs(
 ) -> list[Resync]:
     """Store the requests that the log lacks under this id; return all that have the id."""
     log, now_ms = ResyncLog(admin, app, refuses_hidden=True).read(), admin.clock.now_ms()
-    named = (replace(one, id=request_id, number=now_ms) for one in resyncs)
-    if new := [one for one in named if not log.has(one)]:
+    named = (replace(request, id=request_id, number=now_ms) for request in resyncs)
+    if new := [request for request in named if not log.has(request)]:
         log.append(*new)
         log.read()
-    return [one for one in log.entries if one.id == request_id]
+    return [request for request in log.entries if request.id == request_id]
 
 
 def unfinished_partitions(
@@ -61,7 +61,11 @@ def unfinished_partitions(
     """The partitions of the table whose tasks have not committed this step of a stored request."""
     positions = last_positions(admin.positions(app) if commits is None else commits, request.table)
     goal = request.number, step
-    behind = [n for n, one in positions.items() if (one.resync.number, one.resync.step) < goal]
+    behind = [
+        number
+        for number, position in positions.items()
+        if (position.resync.number, position.resync.step) < goal
+    ]
     parts = admin.partitions([changelog_topic(app, request.table)])
     # A task that has never had a record may have no offset to commit.
     if silent := [part for part in parts if part.number not in positions]:
@@ -94,5 +98,5 @@ def last_positions(
     positions: Mapping[TopicPart, TaskPosition], table: str
 ) -> dict[int, TaskPosition]:
     """By partition, the last commit of the task that has the table."""
-    oldest_first = sorted(positions.items(), key=lambda item: item[1].commit_number)
-    return {number: one for (_, number), one in oldest_first if table in one.stores}
+    oldest_first = sorted(positions.items(), key=lambda commit: commit[1].commit_number)
+    return {number: position for (_, number), position in oldest_first if table in position.stores}

@@ -30,7 +30,9 @@ ASK_AGAIN_S: Final = 60.0
 
 
 class TypeEntry(msgspec.Struct, frozen=True, omit_defaults=True):
-    """It replaces the earlier entry with its `topic` and `is_from_source`. This is a stored format.
+    """The published types of one topic.
+
+    It replaces the earlier entry with its `topic` and `is_from_source`. This is a stored format.
 
     key, value: see `PartType`. An entry without them withdraws the earlier one.
     is_table: the app has a table of the topic's name, so the topic has each version of its rows.
@@ -45,6 +47,8 @@ class TypeEntry(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class TypeLog(ControlLog[TypeEntry]):
+    """The latest `TypeEntry` of each topic."""
+
     def __init__(self, admin: Admin, topic: str) -> None:
         super().__init__(admin, topic, TypeEntry)
         self.current: dict[tuple[str, bool], TypeEntry] = {}
@@ -59,11 +63,18 @@ class TypeLog(ControlLog[TypeEntry]):
 
     def publish(self, entries: Iterable[TypeEntry]) -> None:
         """Append the entries that the log lacked when it was last read."""
-        if new := [e for e in entries if e != self.current.get((e.topic, e.is_from_source))]:
+        if new := [
+            entry
+            for entry in entries
+            if entry != self.current.get((entry.topic, entry.is_from_source))
+        ]:
             self.append(*new)
 
     def add_source_type(self, topic: str, rows: PartType) -> None:
-        """The topic still has the rows of earlier files, so their types stay as alternatives."""
+        """Publish the type of a source's rows.
+
+        The topic still has the rows of earlier files, so their types stay as alternatives.
+        """
         topic_id = wait_for_ids(self._admin, [topic])[topic]
         if (old := self.read().current.get((topic, True))) and old.topic_id == topic_id:
             rows = replace(rows, type=union_of([PartType.from_json(old.value).type, rows.type]))
@@ -73,34 +84,43 @@ class TypeLog(ControlLog[TypeEntry]):
 def publish_types(admin: Admin, topology: Topology) -> None:
     """Publish what the app declares, and withdraw what it no longer does."""
     matched = [
-        s.topic
+        source.topic
         for sub in topology.sub_topologies
         if sub.pattern and sub.topics
-        for s in sub.sources
+        for source in sub.sources
     ]
     with _as_warning(topology.app):
-        ids = wait_for_ids(admin, [one.name for one in topology.external_topics])
-        ids |= {one.topic: one.topic_id for one in topology.matches if one}  # These may be gone.
+        ids = wait_for_ids(admin, [topic.name for topic in topology.external_topics])
+        ids |= {
+            match.topic: match.topic_id for match in topology.matches if match
+        }  # These may be gone.
         own = TypeLog(admin, types_topic(topology.app)).read()
         tables = {node.name for _, node in topology.tables()}
         own.publish(
             TypeEntry(
-                one.name,
-                topic_id=ids[one.name],
-                key=PartType.of(one.key_serde or one.written_key_serde).to_json(),
-                value=PartType.of(one.value_serde).to_json(),
-                is_table=one.name in tables,
+                topic.name,
+                topic_id=ids[topic.name],
+                key=PartType.of(topic.key_serde or topic.written_key_serde).to_json(),
+                value=PartType.of(topic.value_serde).to_json(),
+                is_table=topic.name in tables,
             )
-            for one in (*topology.external_topics, *matched)
+            for topic in (*topology.external_topics, *matched)
         )
         kept = {(name, False) for name in ids}
-        kept |= {(one.name, True) for one in topology.connectors if one.kind == "source"}
+        kept |= {
+            (connector.name, True)
+            for connector in topology.connectors
+            if connector.kind == "source"
+        }
         if gone := sorted(own.current.keys() - kept):
-            own.append(*(TypeEntry(*one) for one in gone))
+            own.append(*(TypeEntry(*entry_key) for entry_key in gone))
 
 
 def publish_loaded_type(admin: Admin, topic: str, rows: DataType) -> None:
-    """For a file that `flowlog produce` loads. Raises as `ControlLog` and `PartType.from_json`."""
+    """Publish the type of a file that `flowlog produce` loads.
+
+    Raises as `ControlLog` and `PartType.from_json` do.
+    """
     TypeLog(admin, LOADED_TYPES_TOPIC).add_source_type(topic, PartType("json", rows))
 
 
@@ -113,7 +133,11 @@ class SourceTypePublisher:
         self._next_s = -inf
 
     def maybe_publish(self, *, has_records: bool) -> None:
-        """At the first chunk, and then with records until the source states a type: files may come later."""
+        """Publish the source's type, if it states one.
+
+        The source is asked at the first chunk, and again when there are records, since files may
+        come later.
+        """
         source, now_s = self._source, self._admin.clock.monotonic_s()
         if now_s < self._next_s or (self._has_asked and not has_records):
             return

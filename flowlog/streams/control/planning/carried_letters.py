@@ -34,7 +34,7 @@ _FILLED_BEFORE_RESET: Final = (
 
 
 class LetterCarrier:
-    """For the version that is being built."""
+    """Translates the live version's dead letters for the version that is being built."""
 
     def __init__(
         self,
@@ -49,22 +49,26 @@ class LetterCarrier:
         self._with_gaps = {
             node.name
             for _, node in topology.stores()
-            if not is_backfilled(node) and any(node.name not in x.stores for x in definitions)
+            if not is_backfilled(node)
+            and any(node.name not in definition.stores for definition in definitions)
         }
-        self._backfilled = {x for one in positions for x in one.backfilled}
+        self._backfilled = {backfill for position in positions for backfill in position.backfilled}
         self._missed = missed
         self._topology, self._kept = topology, set(kept)
         self._steps, self._off = all_steps(topology), steps_off(topology, kept)
-        self._topics = {topology.topic_in(live, one): one for one in topology.source_topics()}
+        self._topics = {topology.topic_in(live, topic): topic for topic in topology.source_topics()}
 
     def steps_of(self, letter: Letter) -> list[Node]:
-        """Those that the letter may mean; none if the step was removed or renamed."""
-        given = letter.input
+        """The steps that the letter may refer to; none if its step was removed or renamed."""
+        step_input = letter.input
         return [
             node
             for node in self._steps
             if node.name == letter.exact_step
-            and (given is None or given.role.removeprefix(BACKFILL_ROLE) == node.replay_role)
+            and (
+                step_input is None
+                or step_input.role.removeprefix(BACKFILL_ROLE) == node.replay_role
+            )
         ]
 
     def is_off(self, letter: Letter) -> bool:
@@ -73,12 +77,12 @@ class LetterCarrier:
         return bool(steps) and self._off.issuperset(steps)
 
     def stranded(self, letters: Iterable[Letter]) -> list[Letter]:
-        """Those that the live version could replay and this one cannot, for lack of their step."""
+        """The letters that the live version could replay and this one cannot, for lack of their step."""
         has_replays = bool(self._topology.dead_letter_topics)
         return [
-            one
-            for one in letters
-            if not one.obstacle and not (has_replays and one.input and self.steps_of(one))
+            letter
+            for letter in letters
+            if not letter.obstacle and not (has_replays and letter.input and self.steps_of(letter))
         ]
 
     def refuse_backfilled(self, letters: Iterable[Letter]) -> None:
@@ -86,20 +90,22 @@ class LetterCarrier:
         topology = self._topology
         recomputed = {node.name for _, node in topology.stores()} - self._kept
         read = {
-            x.topic.name
+            source.topic.name
             for sub in topology.sub_topologies
-            for x in sub.sources
-            if x.node not in self._off
+            for source in sub.sources
+            if source.node not in self._off
         }
         recomputed |= {old for old, new in self._topics.items() if new in read}
-        for letter in (one for one in letters if not one.obstacle):
-            given = letter.input
-            if given and self.is_off(letter):
+        for letter in (letter for letter in letters if not letter.obstacle):
+            step_input = letter.input
+            if step_input and self.is_off(letter):
                 continue
-            steps = [x for x in self.steps_of(letter) if x.takes_replays or x.decodes_stream]
+            steps = [
+                step for step in self.steps_of(letter) if step.takes_replays or step.decodes_stream
+            ]
             # No backfill passes state, so a replay that begins at a store reaches no other target.
-            is_at_store = bool(steps) and all(one.has_store for one in steps)
-            if (given and given.only) or any(
+            is_at_store = bool(steps) and all(step.has_store for step in steps)
+            if (step_input and step_input.only) or any(
                 not recomputed.issuperset(targets)
                 for targets in self._backfills_of(letter)
                 if not is_at_store or letter.exact_step in targets
@@ -116,19 +122,21 @@ class LetterCarrier:
 
     def _backfills_of(self, letter: Letter) -> list[tuple[str, ...]]:
         """The targets of each backfill that has read the letter's record."""
-        found = [one.targets for one in self._backfilled if one.includes(letter.origin)]
-        return [*found, letter.input.filled] if letter.input else found
+        targets = [
+            backfill.targets for backfill in self._backfilled if backfill.includes(letter.origin)
+        ]
+        return [*targets, letter.input.filled] if letter.input else targets
 
     def _renamed(self, targets: Iterable[str]) -> tuple[str, ...]:
-        return tuple(sorted({self._topics.get(one, one) for one in targets}))
+        return tuple(sorted({self._topics.get(target, target) for target in targets}))
 
     def deferred(self, letters: Iterable[Letter]) -> tuple[DeferredRecord, ...]:
         """The records that the build must leave to a replay, or their results would be lost."""
-        found = set()
-        for one in letters:
-            if one.input and not self.can_replay(one, self.carried(one, None, {})):
-                found.add(DeferredRecord(one.step, one.input.role, record_of(one)))
-        return tuple(sorted(found))
+        records = set()
+        for letter in letters:
+            if letter.input and not self.can_replay(letter, self.carried(letter, None, {})):
+                records.add(DeferredRecord(letter.step, letter.input.role, record_of(letter)))
+        return tuple(sorted(records))
 
     def carried(
         self, letter: Letter, failure: Letter | None, counts: Mapping[str, int]
@@ -176,13 +184,16 @@ class LetterCarrier:
         counted = tuple(sorted(_counted(failure) | (self._stores_from(failure) & self._kept)))
         return failure.input and replace(failure.input, counted=counted, has_results=True)
 
-    def can_replay(self, letter: Letter, given: StepInput) -> bool:
+    def can_replay(self, letter: Letter, step_input: StepInput) -> bool:
         """False if the letter owes results that a replay cannot write without counting it twice."""
-        if given.obstacle or given.has_results or not self._topology.dead_letter_topics:
+        if step_input.obstacle or step_input.has_results or not self._topology.dead_letter_topics:
             return True
-        steps = [one for one in self.steps_of(letter) if one.takes_replays or one.decodes_stream]
+        steps = [
+            step for step in self.steps_of(letter) if step.takes_replays or step.decodes_stream
+        ]
         return all(
-            steps_done(self._topology, one, given.counted, False) is not None for one in steps
+            steps_done(self._topology, step, step_input.counted, False) is not None
+            for step in steps
         )
 
     def may_be_missed(self, letter: Letter, facts: InputFacts) -> bool:
@@ -196,15 +207,16 @@ class LetterCarrier:
         if (held := facts.ranges.get(Partition(topic, number))) is not None:
             return topic in compacted or (topic in streams and offset < held.start)
         # A record in a repartition topic does not name its place in the input.
-        expired = streams & {part.topic for part, one in facts.ranges.items() if one.start}
+        expired = streams & {part.topic for part, offsets in facts.ranges.items() if offsets.start}
         inputs = {name for step in self.steps_of(letter) for name in source_topics(step)}
         return not inputs.isdisjoint(compacted | expired)
 
     def _is_missed(self, letter: Letter) -> bool:
-        at = letter.origin
-        return at is not None and any(
-            (one.topic, one.partition) == at[:2] and one.start <= at[2] < one.end
-            for one in self._missed
+        origin = letter.origin
+        return origin is not None and any(
+            (missed.topic, missed.partition) == origin[:2]
+            and missed.start <= origin[2] < missed.end
+            for missed in self._missed
         )
 
     def _stores_from(self, letter: Letter) -> set[str]:
@@ -222,17 +234,21 @@ def inputs_after_reset(
     owed = defaultdict[object, set[str]](set)
     for letter in letters:
         owed[letter.origin].update(letter.input.only if letter.input else ())
-    ranges = {x for one in positions for x in one.backfilled}
-    sinks = {topic for one in positions for topic in one.sinks}
+    ranges = {backfill for position in positions for backfill in position.backfilled}
+    sinks = {topic for position in positions for topic in position.sinks}
     inputs = {}
     for letter in letters:
-        given, origin = letter.input, letter.origin
-        if origin is None or (given and given.only):
+        step_input, origin = letter.input, letter.origin
+        if origin is None or (step_input and step_input.only):
             continue
-        reached = {name for one in ranges if one.includes(origin) for name in one.targets}
+        reached = {
+            name for backfill in ranges if backfill.includes(origin) for name in backfill.targets
+        }
         if filled := owed[origin] | (reached & sinks):
-            given = given or StepInput(app, *origin[:2], obstacle=_FILLED_BEFORE_RESET)
-            inputs[letter.identity] = replace(given, filled=tuple(sorted({*filled, *given.filled})))
+            step_input = step_input or StepInput(app, *origin[:2], obstacle=_FILLED_BEFORE_RESET)
+            inputs[letter.identity] = replace(
+                step_input, filled=tuple(sorted({*filled, *step_input.filled}))
+            )
     return inputs
 
 

@@ -77,24 +77,28 @@ class ChangePlan:
 
 def advised_findings(topology: Topology, inventory: Inventory) -> list[ChangeFinding]:
     """What a worker of the inventory's version says at its start."""
-    found = _findings(topology, inventory)
-    route = _route(topology, inventory, found)
-    return _all_advised(topology, inventory, found, route)
+    change_findings = _findings(topology, inventory)
+    route = _route(topology, inventory, change_findings)
+    return _all_advised(topology, inventory, change_findings, route)
 
 
 def problems(topology: Topology, inventory: Inventory) -> list[FlowlogError]:
     """The errors that keep a worker from starting."""
-    return [one.error() for one in _distinct(advised_findings(topology, inventory)) if one.code]
+    return [
+        finding.error()
+        for finding in _distinct(advised_findings(topology, inventory))
+        if finding.code
+    ]
 
 
 def doubts(topology: Topology, inventory: Inventory, option: str = "") -> list[str]:
     """The warnings with which a worker starts. `option`: see `ClientSettings`."""
     return [
-        f"{one.message}. Hint: {one.hint}"
-        + (". APP is the app's file or module" if "APP" in one.command.split() else "")
-        + (one.command and f". Try: {one.command}{option}")
-        for one in _distinct(advised_findings(topology, inventory))
-        if not one.code
+        f"{finding.message}. Hint: {finding.hint}"
+        + (". APP is the app's file or module" if "APP" in finding.command.split() else "")
+        + (finding.command and f". Try: {finding.command}{option}")
+        for finding in _distinct(advised_findings(topology, inventory))
+        if not finding.code
     ]
 
 
@@ -112,29 +116,35 @@ def plan_change(
         refusals: of the checks that ask the cluster.
     """
     is_raised = topology.app != live.app
-    found = _findings(topology, live, refusals)
-    route = _route(topology, live, found)
-    parts = planned_parts(topology, live, found, route.kept, route.way)
+    change_findings = _findings(topology, live, refusals)
+    route = _route(topology, live, change_findings)
+    parts = planned_parts(topology, live, change_findings, route.kept, route.way)
     blocked = _blocking_letter(topology, live, route, open_letters)
     if is_raised:  # A rebuild has its own checks, and leaves the live version's state alone.
         route = replace(route, obstacle=route.obstacle or next(iter(refusals), blocked))
-        hint = _raised_hint(route, found)
-        found = [ChangeFinding.of(route.obstacle)] if route.obstacle else []
-        command = found[0].command if found and route.way == "rebuild" else route.command
+        hint = _raised_hint(route, change_findings)
+        change_findings = [ChangeFinding.of(route.obstacle)] if route.obstacle else []
+        command = (
+            change_findings[0].command
+            if change_findings and route.way == "rebuild"
+            else route.command
+        )
     else:
-        found = _all_advised(topology, live, found, route)
-        urgent = [x for x in found if x.code and not x.recomputes] or [
-            x for x in found if x.recomputes
-        ]
+        change_findings = _all_advised(topology, live, change_findings, route)
+        urgent = [
+            finding for finding in change_findings if finding.code and not finding.recomputes
+        ] or [finding for finding in change_findings if finding.recomputes]
         hint, command = (urgent[0].hint, urgent[0].command) if urgent else ("", route.command)
         if blocked:
             message = f"the rebuild would be refused, because {blocked}"
-            found.append(ChangeFinding("", message, "", blocked.hint, blocked.try_command))
+            change_findings.append(
+                ChangeFinding("", message, "", blocked.hint, blocked.try_command)
+            )
             if command == route.command:
                 hint, command = blocked.hint, blocked.try_command
-    found += column_warnings(topology, live, parts)
-    can_start = not is_raised and not any(one.code for one in found)
-    filled = {one.name for one in parts if one.action == "fill"}
+    change_findings += column_warnings(topology, live, parts)
+    can_start = not is_raised and not any(finding.code for finding in change_findings)
+    filled = {part.name for part in parts if part.action == "fill"}
     from_rows = {node.name for _, node in topology.stores() if node.derived_from}
     unread = route.kept - (filled - from_rows)
     reads = {topic: inputs.records_to_read(topic) for topic in history_topics(topology, unread)}
@@ -144,12 +154,15 @@ def plan_change(
         if topic in reads:
             costs.append(f"earlier records of {topic} may fail or be misread: {reason}")
     costs += _other_costs(topology, live, route, len(open_letters))
-    parts, found = by_view(parts, ViewNames(topology, live.definition.stores)), _distinct(found)
-    return ChangePlan(parts, found, can_start, hint, command, reads, costs)
+    parts, change_findings = (
+        by_view(parts, ViewNames(topology, live.definition.stores)),
+        _distinct(change_findings),
+    )
+    return ChangePlan(parts, change_findings, can_start, hint, command, reads, costs)
 
 
 def plan_return(topology: Topology, versions: Versions) -> ChangePlan:
-    """For the code of a version that a later one has replaced."""
+    """The plan for the code of a version that a later one has replaced."""
     (app, version), previous = name_and_version(topology.app), versions.previous
     hint = (
         f"to go back to this code, give it version={versions.live + 1}, and ask for the plan again"
@@ -168,7 +181,7 @@ def plan_return(topology: Topology, versions: Versions) -> ChangePlan:
 
 
 def rebuild_parts(topology: Topology, live: Inventory, kept: Collection[str]) -> list[PlannedPart]:
-    """For a rebuild whose tables the user has chosen."""
+    """The rows of the plan for a rebuild whose tables the user has chosen."""
     parts = planned_parts(topology, live, _findings(topology, live), kept, "rebuild")
     return by_view(parts, ViewNames(topology, live.definition.stores))
 
@@ -176,28 +189,40 @@ def rebuild_parts(topology: Topology, live: Inventory, kept: Collection[str]) ->
 def _findings(
     topology: Topology, live: Inventory, refusals: Sequence[FlowlogError] = ()
 ) -> list[ChangeFinding]:
-    """A store that is refused needs no warning."""
-    found = list(
+    """All findings for this code, without the warnings about stores that are refused anyway."""
+    change_findings = list(
         findings(topology, live if live.app == topology.app else _as_version(live, topology.app))
     )
-    refused = {one.subject for one in found if one.code and one.recomputes}
-    found = [x for x in found if x.code or not (x.recomputes and x.subject in refused)]
-    found += map(ChangeFinding.of, refusals)
+    refused = {
+        finding.subject for finding in change_findings if finding.code and finding.recomputes
+    }
+    change_findings = [
+        finding
+        for finding in change_findings
+        if finding.code or not (finding.recomputes and finding.subject in refused)
+    ]
+    change_findings += map(ChangeFinding.of, refusals)
     views = ViewNames(topology, live.definition.stores)
     edited = views.edited & {views.view_of(name) for name in refused}
-    return [_about_view(x, views) for x in found if not _follows_edit(x, views, edited)]
+    return [
+        _about_view(finding, views)
+        for finding in change_findings
+        if not _follows_edit(finding, views, edited)
+    ]
 
 
 def _follows_edit(finding: ChangeFinding, views: ViewNames, edited: set[str]) -> bool:
-    """Whether it only says that a refused view now has other parts, which its rebuild mends."""
+    """Whether a finding only says that a refused view has other parts, which its rebuild mends."""
     words = finding.message.split()
-    is_internal = finding.code == "OFFSETS_MOVED" and any(x.endswith("-repartition") for x in words)
+    is_internal = finding.code == "OFFSETS_MOVED" and any(
+        word.endswith("-repartition") for word in words
+    )
     tables = (views.view_of(name) for word, name in pairwise(words) if word == "table")
     return (is_internal or finding.code == "STORE_RENAMED") and not edited.isdisjoint(tables)
 
 
 def _about_view(finding: ChangeFinding, views: ViewNames) -> ChangeFinding:
-    """In the same words for all stores of a view, so that it is said once."""
+    """Word a finding alike for all stores of a view, so that it is shown only once."""
     if not (finding.recomputes and (view := views.view_of(finding.subject))):
         return finding
     if view in views.edited and finding.code:
@@ -206,10 +231,10 @@ def _about_view(finding: ChangeFinding, views: ViewNames) -> ChangeFinding:
     return replace(finding, message=finding.message.replace(finding.subject, view))
 
 
-def _distinct(found: Sequence[ChangeFinding]) -> list[ChangeFinding]:
+def _distinct(change_findings: Sequence[ChangeFinding]) -> list[ChangeFinding]:
     first: dict[tuple[str, str], ChangeFinding] = {}
-    for one in found:
-        first.setdefault((one.message, one.hint), one)
+    for finding in change_findings:
+        first.setdefault((finding.message, finding.hint), finding)
     return list(first.values())
 
 
@@ -223,28 +248,44 @@ def _as_version(live: Inventory, app: str) -> Inventory:
     crons = live.cron_topics
     positions = {
         (renamed(topic), number): structs.replace(
-            one, sent={renamed(x): at for x, at in one.sent.items()}
+            position, sent={renamed(written): sent_ms for written, sent_ms in position.sent.items()}
         )
-        for (topic, number), one in live.positions.items()
+        for (topic, number), position in live.positions.items()
     }
     counts = {
-        renamed(x): count for x, count in live.partition_counts.items() if not kind_of(app, x)
+        renamed(topic): count
+        for topic, count in live.partition_counts.items()
+        if not kind_of(app, topic)
     }
     return replace(live, app=app, positions=positions, partition_counts=counts, topic_ids={})
 
 
-def _route(topology: Topology, live: Inventory, found: Sequence[ChangeFinding]) -> ChangeRoute:
-    """Tables that were stale already are recomputed too, unless only they stand in a rebuild's way."""
-    route, new = _route_for(topology, live, found), [x for x in found if not x.is_remembered]
-    if route.way == "reset" and len(new) < len(found) and any(one.recomputes for one in new):
+def _route(
+    topology: Topology, live: Inventory, change_findings: Sequence[ChangeFinding]
+) -> ChangeRoute:
+    """Choose the way to the new code.
+
+    Tables that were stale already are recomputed too, unless only they stand in a rebuild's way.
+    """
+    route, new = (
+        _route_for(topology, live, change_findings),
+        [finding for finding in change_findings if not finding.is_remembered],
+    )
+    if (
+        route.way == "reset"
+        and len(new) < len(change_findings)
+        and any(finding.recomputes for finding in new)
+    ):
         return _route_for(topology, live, new)
     return route
 
 
-def _route_for(topology: Topology, live: Inventory, found: Sequence[ChangeFinding]) -> ChangeRoute:
+def _route_for(
+    topology: Topology, live: Inventory, change_findings: Sequence[ChangeFinding]
+) -> ChangeRoute:
     """A rebuild of as few tables as possible; a reset only if the app cannot be rebuilt."""
     names = frozenset(node.name for _, node in topology.stores())
-    tables = {one.subject for one in found if one.recomputes}
+    tables = {finding.subject for finding in change_findings if finding.recomputes}
     if not tables and topology.app == live.app:
         return ChangeRoute("restart", "flowlog worker APP", names)
     tables, kept = tables if tables <= names else set(), frozenset[str]()
@@ -259,7 +300,7 @@ def _route_for(topology: Topology, live: Inventory, found: Sequence[ChangeFindin
         if error.code == "CANNOT_REBUILD" and not live.has_first_format:
             return ChangeRoute("reset", f"flowlog app reset {live.app}", obstacle=error)
         return ChangeRoute("rebuild", rebuild_command(shown(tables)), kept, error)
-    if unfit and topology.app == live.app and not any(one.code for one in found):
+    if unfit and topology.app == live.app and not any(finding.code for finding in change_findings):
         kept = stores_to_keep(topology, live, tables)
         return ChangeRoute("rebuild", rebuild_command(shown(tables)), kept, restarts_first=True)
     return ChangeRoute("rebuild", rebuild_command(shown({*tables, *unfit})), kept)
@@ -287,13 +328,25 @@ def _blocking_letter(
 
 
 def _all_advised(
-    topology: Topology, live: Inventory, found: Sequence[ChangeFinding], route: ChangeRoute
+    topology: Topology,
+    live: Inventory,
+    change_findings: Sequence[ChangeFinding],
+    route: ChangeRoute,
 ) -> list[ChangeFinding]:
-    """A stale table that the route leaves as it is gets a route of its own."""
-    left = [one for one in found if one.is_remembered and one.subject in route.kept]
+    """Add the remedy to each finding.
+
+    A stale table that the route leaves as it is gets a route of its own.
+    """
+    left = [
+        finding
+        for finding in change_findings
+        if finding.is_remembered and finding.subject in route.kept
+    ]
     return [
-        _advised(one, _route_for(topology, live, [one]) if one in left else route, live.app)
-        for one in found
+        _advised(
+            finding, _route_for(topology, live, [finding]) if finding in left else route, live.app
+        )
+        for finding in change_findings
     ]
 
 
@@ -311,8 +364,8 @@ def _advised(finding: ChangeFinding, route: ChangeRoute, app: str) -> ChangeFind
     return replace(finding, hint=hint, command=route.command)
 
 
-def _raised_hint(route: ChangeRoute, found: Sequence[ChangeFinding]) -> str:
-    if not any(one.code or one.recomputes for one in found):
+def _raised_hint(route: ChangeRoute, change_findings: Sequence[ChangeFinding]) -> str:
+    if not any(finding.code or finding.recomputes for finding in change_findings):
         return (
             "no change was found that needs a rebuild: with the live version=, a restart is enough"
         )

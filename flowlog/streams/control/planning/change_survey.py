@@ -26,7 +26,7 @@ from .rebuild_input import survey_input
 
 
 def survey_change(admin: Admin, topology: Topology) -> ChangePlan:
-    """`topology`: as placed."""
+    """Survey the cluster, and plan the change to this code. `topology` must come from `as_placed`."""
     name, version = name_and_version(topology.app)
     versions = VersionLog(admin, name, refuses_hidden=True).refresh()
     if version < versions.live:
@@ -43,7 +43,9 @@ def survey_change(admin: Admin, topology: Topology) -> ChangePlan:
     refusals += history_problems(admin, topology, is_live=live.app == topology.app)
     letters = AppLetters(admin, live.app, topology).of_version(live.app)
     inputs = survey_input(admin, topology, resumes=False)
-    plan = plan_change(topology, live, inputs, [x for x in letters if not x.is_settled], refusals)
+    plan = plan_change(
+        topology, live, inputs, [letter for letter in letters if not letter.is_settled], refusals
+    )
     if versions.next == version:
         hint = f"version {version} is held or being built: flowlog app promote switches to it, and a rebuild starts over"
         return replace(plan, hint=hint)
@@ -51,7 +53,7 @@ def survey_change(admin: Admin, topology: Topology) -> ChangePlan:
 
 
 def live_inventory(admin: Admin, name: str, version: int) -> Inventory:
-    """That of a version whose code is not at hand, with its definitions."""
+    """The inventory of a version whose code is not at hand, with its definitions."""
     app = application_id(name, version)
     return replace(version_inventory(admin, app), definitions=read_definitions(admin, app))
 
@@ -72,8 +74,11 @@ def cluster_problems(admin: Admin, topology: Topology, inventory: Inventory) -> 
 def _returned_rows(
     admin: Admin, topology: Topology, inventory: Inventory
 ) -> Iterator[FlowlogError]:
-    """For tables that were removed and come back. A task refuses them once it has restored the rows."""
-    has_erased = any(one.erasure.number for one in inventory.positions.values())
+    """Errors for tables that were removed and come back.
+
+    A task refuses them once it has restored the rows.
+    """
+    has_erased = any(position.erasure.number for position in inventory.positions.values())
     for _, node in topology.stores() if inventory.positions else ():
         changelog = topology.changelog_of(node)
         if node.name in inventory.tables or not _has_had_rows(admin, changelog):
@@ -88,4 +93,4 @@ def _returned_rows(
 
 def _has_had_rows(admin: Admin, changelog: str) -> bool:
     ranges = admin.offset_ranges(admin.partitions([changelog]))
-    return any(one.value() is not None for one in row_messages(admin, ranges))
+    return any(message.value() is not None for message in row_messages(admin, ranges))

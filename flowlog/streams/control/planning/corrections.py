@@ -43,10 +43,10 @@ def plan_corrections(topology: Topology, earlier: Inventory) -> list[Resync]:
     for _, node in topology.tables():
         topics, table = output_topics(node), _earlier_table(node, now, earlier)
         known = earlier.definition.stores.get(node.name, StoreDefinition()).outputs
-        kept = tuple(one for one in topics if table and (known is None or one in known))
+        kept = tuple(topic for topic in topics if table and (known is None or topic in known))
         if kept:
             resyncs.append(Resync(node.name, kept, table))
-        if new := tuple(one for one in topics if one not in kept):
+        if new := tuple(topic for topic in topics if topic not in kept):
             resyncs.append(Resync(node.name, new))
     return resyncs
 
@@ -89,7 +89,7 @@ def refuse_stale_windows(
 ) -> None:
     """Raises StateError, CANNOT_REBUILD, if a sink's target would mix the windows of old and new code."""
     changes = compare(earlier.definition, define(topology, {}))
-    names = {one.store for one in changes if one.kind != "output"}.difference(kept)
+    names = {change.store for change in changes if change.kind != "output"}.difference(kept)
     changed = {node for _, node in topology.stores() if node.name in names}
     for sink, node in _sinks_of_live_tables(topology, earlier):
         if (
@@ -111,23 +111,28 @@ def _sinks_of_live_tables(
     topology: Topology, earlier: Inventory
 ) -> Iterator[tuple[DeclaredSink, StoreNode]]:
     """Each sink that gets the rows of a table which the earlier version has too, with that table."""
-    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
+    for sink in (
+        connector for connector in topology.connectors if isinstance(connector, DeclaredSink)
+    ):
         node = sink.table
         if node and node.name in earlier.tables and sink.topic.name in output_topics(node):
             yield sink, node
 
 
 def _depends_on(node: Node, stores: Collection[Node]) -> bool:
-    return node in stores or any(_depends_on(one, stores) for one in node.parents)
+    return node in stores or any(_depends_on(parent, stores) for parent in node.parents)
 
 
 def _has_expired_rows(admin: Admin, topic: str, node: StoreNode, earlier: Inventory) -> bool:
     """Whether a sink may have had windows that the new table does not keep."""
     window = node.window or node.window_of_rows
     held = admin.offset_ranges(admin.partitions([topic])).values()
-    if window is None or any(one.start for one in held):
+    if window is None or any(offsets.start for offsets in held):
         return bool(held)
-    times = (one.stream_time_ms for one in last_positions(earlier.positions, node.name).values())
+    times = (
+        position.stream_time_ms
+        for position in last_positions(earlier.positions, node.name).values()
+    )
     limit_ms = max(times, default=-1) - window.retention_ms
     every_ms = window.every_ms if isinstance(window, GridWindow) else 1
     keys = (key for key, _, _ in first_records(admin, topic) if key)
@@ -136,14 +141,21 @@ def _has_expired_rows(admin: Admin, topic: str, node: StoreNode, earlier: Invent
 
 
 def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> EarlierTable | None:
-    """None if there is none, or if the readers of the outputs could not decode its keys."""
+    """The table that this one replaces.
+
+    None if there is none, or if the readers of the outputs could not decode its keys.
+    """
     before, changelog = earlier.definition, changelog_topic(earlier.app, node.name)
     if changelog not in earlier.partition_counts:
         return None
     if is_removed := node.name not in earlier.tables:  # Its outputs still have its last rows.
-        if not (found := [one for one in earlier.definitions if node.name in one.stores]):
+        if not (
+            definitions := [
+                definition for definition in earlier.definitions if node.name in definition.stores
+            ]
+        ):
             return None
-        before = found[-1]
+        before = definitions[-1]
     old, new = before.stores.get(node.name), now.stores[node.name]
     layout = row_layout(node.name, before if old else now)
     if _KEY_TIMES[layout] != _KEY_TIMES[row_layout(node.name, now)]:
@@ -162,7 +174,7 @@ def _earlier_table(node: StoreNode, now: Definition, earlier: Inventory) -> Earl
         layout,
         is_comparable=is_same and not has_other_windows and closes == node.emits_on_close,
         has_other_windows=has_other_windows,
-        closed_at_ms={number: one.stream_time_ms for number, one in positions.items()},
+        closed_at_ms={number: position.stream_time_ms for number, position in positions.items()},
     )
 
 

@@ -37,14 +37,14 @@ class PlannedPart(NamedTuple):
 def planned_parts(
     topology: Topology,
     live: Inventory,
-    found: Sequence[ChangeFinding],
+    findings: Sequence[ChangeFinding],
     kept: Collection[str],
     way: Way,
 ) -> list[PlannedPart]:
-    """`kept`: the stores that are not recomputed."""
-    reasons = {one.subject: one.message for one in reversed(found)}
+    """The plan's rows for all stores, steps and sinks. `kept`: the stores that are not recomputed."""
+    reasons = {finding.subject: finding.message for finding in reversed(findings)}
     parts = list(_stores(topology, live, reasons, kept, way))
-    actions = {one.name: one.action for one in parts}
+    actions = {part.name: part.action for part in parts}
     repeated = repeated_calls(topology, kept) if way == "rebuild" else ()
     off = steps_off(topology, kept)
     for node in all_steps(topology):
@@ -57,13 +57,17 @@ def planned_parts(
                 else "gets the earlier records again"
             )
             parts.append(PlannedPart(node.name, "step", "recompute", calls))
-        elif way == "restart" and any(actions.get(one.name) == "fill" for one in in_order([node])):
+        elif way == "restart" and any(
+            actions.get(step.name) == "fill" for step in in_order([node])
+        ):
             parts.append(PlannedPart(node.name, "step", "keep", "a backfill may call it again"))
         else:
             parts.append(PlannedPart(node.name, "step", "keep", "makes no call again"))
     corrections = plan_corrections(topology, live) if way == "rebuild" else []
-    compared = {topic for one in corrections if one.earlier for topic in one.topics}
-    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
+    compared = {topic for resync in corrections if resync.earlier for topic in resync.topics}
+    for sink in (
+        connector for connector in topology.connectors if isinstance(connector, DeclaredSink)
+    ):
         action, reason = _sink_action(sink, live, actions, way)
         if action == "correct" and sink.topic.name in compared:
             reason = "gets the rows that differ, and deletes"
@@ -79,9 +83,9 @@ def by_view(parts: Sequence[PlannedPart], views: ViewNames) -> list[PlannedPart]
     """One row for each view, with the greatest action among its parts."""
     order = "remove", "keep", "migrate", "fill", "recompute"
     rows: dict[object, PlannedPart] = {}
-    for at, part in enumerate(parts):
+    for index, part in enumerate(parts):
         if part.kind == "sink" or not (view := views.view_of(part.name)):
-            rows[at] = part
+            rows[index] = part
         elif view not in rows or order.index(part.action) > order.index(rows[view].action):
             rows[view] = part._replace(name=view, kind="view")
     return list(rows.values())
@@ -90,10 +94,15 @@ def by_view(parts: Sequence[PlannedPart], views: ViewNames) -> list[PlannedPart]
 def column_warnings(
     topology: Topology, live: Inventory, parts: Sequence[PlannedPart]
 ) -> Iterator[ChangeFinding]:
-    """For the SQL sinks that get their table's rows again with another type. No target is opened."""
-    corrected = {one.name for one in parts if one.action == "correct"}
+    """Warnings for the SQL sinks that get their table's rows again with another type.
+
+    No target is opened.
+    """
+    corrected = {part.name for part in parts if part.action == "correct"}
     before, now = live.definition.stores, define(topology, {}).stores
-    for sink in (one for one in topology.connectors if isinstance(one, DeclaredSink)):
+    for sink in (
+        connector for connector in topology.connectors if isinstance(connector, DeclaredSink)
+    ):
         if not sink.table or sink.name not in corrected or sink.info.kind != "sql":
             continue
         old, new = before.get(sink.table.name), now[sink.table.name]

@@ -18,7 +18,7 @@ from flowlog.streams.topology.upkeep.build_scope import steps_off
 
 @dataclass(frozen=True, slots=True)
 class InputFacts:
-    """Of the topics that a version reads and does not own.
+    """What the cluster says about the topics that a version reads and does not own.
 
     policies: each topic's `cleanup.policy`.
     read: the version's committed offsets, if it goes on from them.
@@ -37,13 +37,13 @@ class InputFacts:
                 yield MissedRange(part.topic, part.number, offset, held.start)
 
     def records_to_read(self, topic: str) -> int:
-        """At most: markers of transactions and compacted records count too."""
-        own = ((part, one) for part, one in self.ranges.items() if part.topic == topic)
-        return sum(max(0, one.end - max(one.start, self.read.get(part, 0))) for part, one in own)
+        """An upper bound on the unread records: transaction markers and compacted records count too."""
+        own = ((part, held) for part, held in self.ranges.items() if part.topic == topic)
+        return sum(max(0, held.end - max(held.start, self.read.get(part, 0))) for part, held in own)
 
 
 def survey_input(admin: Admin, topology: Topology, *, resumes: bool) -> InputFacts:
-    """Ask the cluster; nothing changes."""
+    """Gather the facts about the app's input, and change nothing."""
     topics = set(topology.source_topics()) - topology.own_topics()
     ranges = admin.offset_ranges(admin.partitions(topics))
     policies = {topic: admin.topic_settings(topic).get("cleanup.policy", "") for topic in topics}
@@ -51,16 +51,23 @@ def survey_input(admin: Admin, topology: Topology, *, resumes: bool) -> InputFac
     keyed = () if resumes else sorted(keyed_inputs(topology) | topology.table_topics())
     grown = {topic: growth for topic in keyed if (growth := find_growth(admin, topic))}
     return InputFacts(
-        ranges, policies, {Partition(x.topic, x.partition): x.offset for x in commits}, grown
+        ranges,
+        policies,
+        {Partition(commit.topic, commit.partition): commit.offset for commit in commits},
+        grown,
     )
 
 
 def history_topics(topology: Topology, kept: Collection[str]) -> list[str]:
     """The topics whose old records the recomputed stores need. An aggregate needs only its events."""
     off = steps_off(topology, kept)
-    roots = {one.node for sub in topology.sub_topologies for one in sub.sources}
-    read = {one.topic.name for one in roots if one not in off and not one.is_router}
-    read -= {topic for one in topology.aggregate_topics() for topic in (one.commands, one.outcomes)}
+    roots = {source.node for sub in topology.sub_topologies for source in sub.sources}
+    read = {node.topic.name for node in roots if node not in off and not node.is_router}
+    read -= {
+        topic
+        for aggregate in topology.aggregate_topics()
+        for topic in (aggregate.commands, aggregate.outcomes)
+    }
     return sorted(read - topology.own_topics())
 
 
@@ -70,10 +77,10 @@ def input_gaps(topology: Topology, kept: Collection[str], facts: InputFacts) -> 
 
 
 def gaps_in(topology: Topology, topics: Collection[str], facts: InputFacts) -> Iterator[str]:
-    """Compaction takes nothing from a table's topic."""
+    """What is missing from these topics. Compaction takes nothing from a table's topic."""
     for topic in topics:
         policy, is_table = facts.policies.get(topic, ""), topic in topology.table_topics()
-        deleted = sum(one.end - one.start for one in facts.missed([topic]))
+        deleted = sum(missed.end - missed.start for missed in facts.missed([topic]))
         if deleted and not (is_table and policy == "compact"):
             yield f"up to {plural(deleted, 'record')} of {topic} expired or got deleted"
         elif "compact" in policy and not is_table and facts.records_to_read(topic):

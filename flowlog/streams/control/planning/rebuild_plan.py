@@ -128,7 +128,10 @@ class RebuildPlan:
 
 
 def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOptions) -> RebuildPlan:
-    """Raises StateError if this app cannot be rebuilt, or not now; ConfigError for an unknown table."""
+    """Plan a rebuild, a promotion or a rollback.
+
+    Raises StateError if this app cannot be rebuilt, or not now; ConfigError for an unknown table.
+    """
     versions, inventory, followed = facts.versions, facts.inventory, facts.followed
     (app, version), live = name_and_version(topology.app), inventory.app
     if options.kind == "rebuild":
@@ -182,9 +185,9 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
         repeated_calls(topology, kept),
         missed,
         frozenset(
-            x.detail
-            for x in compare(inventory.definition, define(topology, {}))
-            if x.kind == "time"
+            change.detail
+            for change in compare(inventory.definition, define(topology, {}))
+            if change.kind == "time"
         ),
     )
 
@@ -196,7 +199,10 @@ def checked_carrier(
     letters: Sequence[Letter],
     missed: Collection[MissedRange] = (),
 ) -> LetterCarrier:
-    """Raises StateError if one of these open letters must be replayed or dropped before a rebuild."""
+    """The carrier for a rebuild's letters.
+
+    Raises StateError if one of these open letters must be replayed or dropped before a rebuild.
+    """
     carrier = LetterCarrier(topology, live.app, kept, missed, live.positions.values())
     carrier.refuse_backfilled(letters)
     refuse_unsent_commands(name_and_version(live.app)[0], carrier.stranded(letters), "rebuild")
@@ -215,10 +221,13 @@ def _check_new_version(app: str, version: int, versions: Versions) -> None:
 
 
 def stores_to_keep(topology: Topology, live: Inventory, tables: Collection[str]) -> frozenset[str]:
-    """For `--table`. A store that the live version lacks is computed too."""
+    """The stores that are copied when `--table` names these tables.
+
+    A store that the live version lacks is computed too.
+    """
     names = {node.name for _, node in topology.stores()}
     views = ViewNames(topology)  # A view that is a stream has only the stores of its parts.
-    parts = {one for one in names if views.view_of(one) in tables}
+    parts = {name for name in names if views.view_of(name) in tables}
     tables = {*tables, *parts} - ({*views.shown(parts)} - names)
     if unknown := sorted(set(tables) - names):
         raise ConfigError(
@@ -243,7 +252,7 @@ def _kept_by_held(topology: Topology, facts: RebuildFacts) -> frozenset[str]:
 
 
 def _kept_in_rollback(topology: Topology, facts: RebuildFacts) -> frozenset[str]:
-    """The stores that were copied at the switch are copied back."""
+    """The stores that a rollback copies back, which are those that were copied at the switch."""
     (app, version), previous = name_and_version(topology.app), facts.versions.previous
     hint = f"give the earlier code version={facts.versions.live + 1}, and run flowlog app rebuild"
     if previous is None or not previous.until_ms:
@@ -265,27 +274,31 @@ def _kept_in_rollback(topology: Topology, facts: RebuildFacts) -> frozenset[str]
 
 
 def repeated_calls(topology: Topology, kept: Collection[str]) -> tuple[str, ...]:
-    """See `RebuildPlan`."""
+    """The steps that a rebuild runs again, and that call other systems."""
     return calling_steps(topology, steps_off(topology, kept))
 
 
 def calling_steps(topology: Topology, off: Collection[object]) -> tuple[str, ...]:
-    """Except those in `off`. A plain function may call the outside too, but nothing shows that."""
+    """The steps that are async or use a resource, except those in `off`.
+
+    A plain function may call other systems too, but nothing shows that.
+    """
     return tuple(
         node.name
         for node in all_steps(topology)
-        if node not in off and (node.concurrency or any(x.resources for x in node.functions))
+        if node not in off
+        and (node.concurrency or any(function.resources for function in node.functions))
     )
 
 
 def unfit_stores(topology: Topology, live: Inventory, kept: Collection[str]) -> dict[str, str]:
-    """Those of these stores that cannot take over the live version's rows, each with the reason."""
+    """The kept stores that cannot take over the live version's rows, each with the reason."""
     old, new = live.definition, define(topology, {})
     changes = compare(old, new)
     unfit = {
-        one.store: "its type or its steps have changed"
-        for one in changes
-        if one.kind in ("form", "wiring", "row function")
+        change.store: "its type or its steps have changed"
+        for change in changes
+        if change.kind in ("form", "wiring", "row function")
     }
     unfit |= dict.fromkeys(set(kept) - live.tables, "the live version lacks it")
     for name in old.stores.keys() & new.stores.keys():
@@ -297,11 +310,13 @@ def unfit_stores(topology: Topology, live: Inventory, kept: Collection[str]) -> 
         if position.walks:
             unfit |= dict.fromkeys(kept, "a migration or a backfill of the app is not complete")
         unfit |= {
-            x: "its backfill is not complete" for one in position.backfills for x in one.targets
+            target: "its backfill is not complete"
+            for backfill in position.backfills
+            for target in backfill.targets
         }
     counts = live.partition_counts
     if kept and counts.keys() >= set(topology.source_topics()) - topology.own_topics():
-        crons = {one: 1 for one in topology.own_topics() if one.endswith(CRON_SUFFIX)}
+        crons = {topic: 1 for topic in topology.own_topics() if topic.endswith(CRON_SUFFIX)}
         wanted = internal_partition_counts(topology, {**crons, **counts})
         for name in kept:
             if wanted[changelog_topic(topology.app, name)] != counts.get(
@@ -326,9 +341,9 @@ def check_handover(topology: Topology, inventory: Inventory, kept: Collection[st
     """Raises StateError if the live version, whose inventory this is, cannot hand over to this code."""
     live = inventory.app
     refuse(topology, kept)
-    written = {topic for one in inventory.positions.values() for topic in one.own_inputs}
+    written = {topic for position in inventory.positions.values() for topic in position.own_inputs}
     off = steps_off(topology, kept)  # `VersionGuard` sees only what the running steps send.
-    if any(None in sent_topics(one) for node in off for one in node.senders):
+    if any(None in sent_topics(sender) for node in off for sender in node.senders):
         for topic in sorted(written.intersection(history_topics(topology, kept))):
             raise reads_what_it_writes(topic)
     if inventory.is_resetting:
@@ -408,14 +423,24 @@ def refuse(topology: Topology, kept: Collection[str] = ()) -> None:
             code="CANNOT_REBUILD",
             hint=f"list the topics in the new version; or keep the version, {RESET}",
         )
-    sent = {t for node in all_steps(topology) for one in node.senders for t in sent_topics(one)}
-    both = topology.own_inputs() | {one for one in history_topics(topology, kept) if one in sent}
+    sent = {
+        topic
+        for node in all_steps(topology)
+        for sender in node.senders
+        for topic in sent_topics(sender)
+    }
+    both = topology.own_inputs() | {
+        topic for topic in history_topics(topology, kept) if topic in sent
+    }
     if both:
         raise reads_what_it_writes(min(both))
 
 
 def _refuse_wall_timers(live: Definition, version: int, kept: Collection[str]) -> None:
-    """Its workers would refuse too, but only after the new version has done all its work."""
+    """Refuse to recompute a step that has wall-clock timers in the live version.
+
+    Its workers would refuse too, but only after the new version has done all its work.
+    """
     for store in live.stores:
         step = store.removesuffix(WALL_TIMERS_SUFFIX)
         if step != store and step in live.stores and store not in kept:
@@ -450,7 +475,10 @@ def wall_clock_steps(topology: Topology) -> list[str]:
 
 
 def _is_alone(cron: SubTopology) -> bool:
-    """Then no state depends on earlier ticks, and the task's stream time is its last tick."""
+    """Whether a cron has its task to itself, and writes no repartition topic.
+
+    Then no state depends on earlier ticks, and the task's stream time is its last tick.
+    """
     return len(cron.sources) == len(cron.stores) == 1 and not cron.writes
 
 

@@ -44,9 +44,11 @@ def app_acls(
         if not topic.startswith(own):
             creating = () if topic in existing_topics else (Operation.CREATE,)
             operations = *reading, Operation.WRITE, *creating
-            grants += ((Resource.TOPIC, topic, Pattern.LITERAL, one) for one in operations)
+            grants += (
+                (Resource.TOPIC, topic, Pattern.LITERAL, operation) for operation in operations
+            )
     for prefix in read_prefixes:
-        grants += ((Resource.TOPIC, prefix, Pattern.PREFIXED, one) for one in reading)
+        grants += ((Resource.TOPIC, prefix, Pattern.PREFIXED, operation) for operation in reading)
     return sorted(
         {
             Acl(resource, name, pattern, principal, host, operation, Permission.ALLOW)

@@ -70,18 +70,20 @@ class ChangelogPair:
                 f" SET {side} = excluded.{side}, {side}_ms = excluded.{side}_ms",
                 self._read_rows(ranges, on_record),
             )
-            self.offsets |= {part: one.end for part, one in ranges.items()}
+            self.offsets |= {part: offsets.end for part, offsets in ranges.items()}
 
     def _read_rows(
         self, ranges: Mapping[Partition, OffsetRange], on_record: Callable[[], None]
     ) -> Iterator[tuple[bytes | None, int, bytes | None, int]]:
-        for one in changelog_messages(self._admin, ranges):
+        for message in changelog_messages(self._admin, ranges):
             on_record()
-            rows: Iterable[ChangelogRow] = [(one.key(), one.value(), one.timestamp()[1])]
+            rows: Iterable[ChangelogRow] = [
+                (message.key(), message.value(), message.timestamp()[1])
+            ]
             if self._sessions is not None:
-                rows = logged_rows([one], self._sessions[one.topic()])
+                rows = logged_rows([message], self._sessions[message.topic()])
             for key, value, time_ms in rows:
-                yield key, one.partition() * self._by_partition, value, time_ms
+                yield key, message.partition() * self._by_partition, value, time_ms
 
     def forget_unread(self, keys: Iterator[bytes | None], topic: str) -> int:
         """Leave out those of these keys for which one topic has had no record; return how many."""

@@ -16,18 +16,20 @@ from flowlog.streams.windows.session_log import SessionRecords
 def changelog_messages(admin: Admin, ranges: Mapping[Partition, OffsetRange]) -> Iterator[Any]:
     """All that is left in these ranges: rows, deletes, and each commit's input offsets."""
     messages = BoundedReader(admin, ranges, on_deleted=skip_deleted)
-    return (one for one in messages if one.key() is not None)
+    return (message for message in messages if message.key() is not None)
 
 
 def row_messages(admin: Admin, ranges: Mapping[Partition, OffsetRange]) -> Iterator[Any]:
-    """Only the rows and deletes."""
-    return (one for one in changelog_messages(admin, ranges) if one.key() != INPUTS_KEY)
+    """The rows and deletes in these ranges, without the commits' input offsets."""
+    return (message for message in changelog_messages(admin, ranges) if message.key() != INPUTS_KEY)
 
 
 def logged_rows(messages: Iterable[Any], sessions: SessionRecords) -> Iterator[ChangelogRow]:
     """Key, value and timestamp of each record, with each session under its end."""
-    for one in messages:
-        yield from sessions.of(one.partition(), (one.key(), one.value(), one.timestamp()[1]))
+    for message in messages:
+        yield from sessions.of(
+            message.partition(), (message.key(), message.value(), message.timestamp()[1])
+        )
 
 
 def row_batches(

@@ -27,13 +27,17 @@ RUNTIME_POSITION: Final = "\0"
 
 def stored_positions(admin: Admin, source: DeclaredSource) -> dict[str, Any]:
     ranges = stable_ranges(admin, admin.partitions([source.positions_topic]))
-    latest = {one.key: one.value for one in read_records(admin, ranges)}
-    return {k.decode(): msgspec.json.decode(v) for k, v in latest.items() if k and v}
+    latest = {record.key: record.value for record in read_records(admin, ranges)}
+    return {
+        key.decode(): msgspec.json.decode(value) for key, value in latest.items() if key and value
+    }
 
 
 def own_positions(stored: Mapping[str, Any]) -> dict[str, Any]:
-    """Those that the source has set."""
-    return {name: one for name, one in stored.items() if not name.startswith(RUNTIME_POSITION)}
+    """The positions that the source has set, without those of the worker."""
+    return {
+        name: position for name, position in stored.items() if not name.startswith(RUNTIME_POSITION)
+    }
 
 
 def source_run(admin: Admin, source: DeclaredSource, data_folder: Path | None = None) -> SourceRun:
@@ -51,14 +55,17 @@ def outside_run(admin: Admin, connector: DeclaredConnector) -> tuple[Any, Any]:
     """The source with its `SourceRun`, or the sink with a `SinkRun` for all partitions."""
     if not isinstance(connector, DeclaredSink):
         return connector.source, source_run(admin, connector)
-    found = admin.describe_topics([connector.topic.name]).get(connector.topic.name)
-    topic_id, count = (found.topic_id, found.partition_count) if found else ("", 0)
+    identity = admin.describe_topics([connector.topic.name]).get(connector.topic.name)
+    topic_id, count = (identity.topic_id, identity.partition_count) if identity else ("", 0)
     return connector.sink, run_of(connector, topic_id, range(count))
 
 
 @contextmanager
 def outside_errors(connector: DeclaredConnector) -> Iterator[None]:
-    """A connector's driver may raise anything. A worker would retry it, or apply `on_error`."""
+    """Turn whatever a connector's driver raises into a ConnectorError.
+
+    A worker would retry instead, or apply `on_error`.
+    """
     try:
         yield
     except FlowlogError:

@@ -103,7 +103,7 @@ class Inventory:
     @property
     def producers(self) -> tuple[str, ...]:
         """The transactional ids of the workers that did not release their tasks."""
-        return tuple(sorted({one.producer for one in self.positions.values()} - {""}))
+        return tuple(sorted({position.producer for position in self.positions.values()} - {""}))
 
     @property
     def tables(self) -> set[str]:
@@ -131,7 +131,11 @@ class Inventory:
         """The unused topics that its commits or definitions name, so that they are surely the app's."""
         named = _named(self.app, self.positions.values())
         named |= {topic for topic, _ in self.positions if kind_of(self.app, topic) == "repartition"}
-        named |= {changelog_topic(self.app, x) for one in self.definitions for x in one.stores}
+        named |= {
+            changelog_topic(self.app, store)
+            for definition in self.definitions
+            for store in definition.stores
+        }
         return sorted(named.intersection(self.unused_topics))
 
     @property
@@ -148,7 +152,7 @@ class Inventory:
 
     @property
     def last_logged(self) -> Definition:
-        """That of the last worker to start, which need not have committed."""
+        """The definition of the last worker to start, which need not have committed."""
         return self.definitions[-1] if self.definitions else Definition()
 
     @property
@@ -159,7 +163,7 @@ class Inventory:
     @cached_property
     def _last_definition(self) -> tuple[Definition, Mapping[str, str]]:
         if self.positions or not self.definitions:
-            by_id = {one.id: one for one in self.definitions}
+            by_id = {definition.id: definition for definition in self.definitions}
             return last_definition(self.positions.values(), by_id.get)
         last, stores = self.definitions[-1], {}  # The commits have expired, or were overwritten.
         for name, store in last.stores.items():
@@ -174,8 +178,8 @@ class Inventory:
 
     def topics_of_commits(self, sources: Collection[str]) -> Iterator[str]:
         """The internal topics that are named by the commits of the tasks that read these topics."""
-        found = [self.positions[part] for part in self.positions if part[0] in sources]
-        return iter(sorted(_named(self.app, found)))
+        positions = [self.positions[part] for part in self.positions if part[0] in sources]
+        return iter(sorted(_named(self.app, positions)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,11 +230,11 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
         for name in counts
         if kind_of(app, name) and not name.endswith((*_OF_EVERY_APP, TYPES_SUFFIX))
     } - named
-    found = named | similar
-    used = found if topology is None else {topic.name for topic in topology.internal_topics}
+    candidates = named | similar
+    used = candidates if topology is None else {topic.name for topic in topology.internal_topics}
     owners = _other_owners(admin, app, similar | (named - used))
     owners |= _hidden_owners(admin, app, similar if topology is None else similar - used, counts)
-    own, unused = used - owners.keys(), found - used - owners.keys()
+    own, unused = used - owners.keys(), candidates - used - owners.keys()
     watched = set() if topology is None else own | set(topology.source_topics())
     described = admin.describe_topics(watched & counts.keys())
     inventory = Inventory(
@@ -241,7 +245,7 @@ def take_inventory(admin: Admin, app: str, topology: Topology | None = None) -> 
         tuple(sorted(unused & counts.keys())),
         commits.foreign,
         {} if topology is None else {name: owners[name] for name in used & owners.keys()},
-        {name: one.topic_id for name, one in described.items()},
+        {name: identity.topic_id for name, identity in described.items()},
         frozenset(commits.fresh),
         () if topology is None or reset_topic(app) in counts else read_definitions(admin, app),
         frozenset({*named, *watched, definition_topic(app)} - counts.keys()),
@@ -270,7 +274,7 @@ def _changelog_ends(admin: Admin, topology: Topology, inventory: Inventory) -> d
 
 
 def version_inventory(admin: Admin, app: str) -> Inventory:
-    """Raises NOT_ALLOWED if ACLs hide a part of it."""
+    """Fetch a version's inventory without its code. Raises NOT_ALLOWED if ACLs hide a part of it."""
     inventory = take_inventory(admin, app)
     admin.refuse_hidden({*inventory.unlisted_topics, reset_topic(app), failure_topic(app)})
     return inventory
@@ -283,7 +287,7 @@ def _moving_to(admin: Admin, app: str) -> int:
 
 
 def kind_of(app: str, topic: str) -> str | None:
-    """ "changelog" or "repartition" if a topic's name is like those that the app makes."""
+    """The kind of a topic that is named like the app's own: "changelog", "repartition" or None."""
     if not topic.startswith(f"{app}-"):
         return None
     return next((kind for kind in _KINDS if topic.endswith(f"-{kind}")), None)
@@ -291,28 +295,28 @@ def kind_of(app: str, topic: str) -> str | None:
 
 def _named(app: str, positions: Collection[TaskPosition]) -> set[str]:
     """The internal topics named in commits."""
-    changelogs = {changelog_topic(app, name) for one in positions for name in one.stores}
-    return changelogs | {topic for one in positions for topic in one.sent}
+    changelogs = {changelog_topic(app, name) for position in positions for name in position.stores}
+    return changelogs | {topic for position in positions for topic in position.sent}
 
 
 def _other_owners(admin: Admin, app: str, topics: Collection[str]) -> dict[str, str]:
     """The given topics that another app uses, with its name: shop and shop-eu may collide."""
     if not topics:
         return {}
-    found: dict[str, str] = {}
+    owners: dict[str, str] = {}
     for name in admin.group_names():
         if name != app and any(topic.startswith(f"{name}-") for topic in topics):
             named = _named(name, admin.positions(name).values())
-            found |= dict.fromkeys(named.intersection(topics), name)
-    return found
+            owners |= dict.fromkeys(named.intersection(topics), name)
+    return owners
 
 
 def _hidden_owners(
     admin: Admin, app: str, topics: Collection[str], listed: Collection[str]
 ) -> dict[str, str]:
     """Like `_other_owners`, for apps whose groups the ACLs hide: their definition logs show them."""
-    found: dict[str, str] = {}
-    for name in (one.removesuffix(DEFINITION_SUFFIX) for one in listed):
+    owners: dict[str, str] = {}
+    for name in (topic.removesuffix(DEFINITION_SUFFIX) for topic in listed):
         if not name.startswith(f"{app}-") or definition_topic(name) not in listed:
             continue
         if theirs := [topic for topic in topics if kind_of(name, topic)]:
@@ -321,8 +325,8 @@ def _hidden_owners(
             except ClientError as error:
                 if error.code != NOT_ALLOWED:
                     raise
-                found |= dict.fromkeys(theirs, name)
-    return found
+                owners |= dict.fromkeys(theirs, name)
+    return owners
 
 
 def state_folders(state_dir: Path | None, app: str) -> tuple[Path, ...]:
@@ -332,6 +336,6 @@ def state_folders(state_dir: Path | None, app: str) -> tuple[Path, ...]:
 
 
 def filled_topics(admin: Admin, topics: Iterable[str]) -> set[str]:
-    """Those that exist and are not empty."""
+    """The given topics that exist and are not empty."""
     ranges = admin.offset_ranges(admin.partitions(topics))
-    return {part.topic for part, found in ranges.items() if found.record_count > 0}
+    return {part.topic for part, offsets in ranges.items() if offsets.record_count > 0}

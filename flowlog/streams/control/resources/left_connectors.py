@@ -17,22 +17,25 @@ from .findings import ChangeFinding
 def find_left_connectors(
     admin: Admin, topology: Topology, topics: Collection[str]
 ) -> dict[str, str]:
-    """Their kinds, by name. A topic's name alone could also be that of another app, such as shop-eu."""
-    app, found = name_and_version(topology.app)[0], {}
-    declared = {one.name for one in topology.connectors}
-    for topic in sorted(one for one in topics if one.startswith(f"{app}-")):
+    """By name, the kind of each connector that has left the code.
+
+    A topic's name alone proves nothing: it could be that of another app, such as shop-eu.
+    """
+    app, kinds = name_and_version(topology.app)[0], {}
+    declared = {connector.name for connector in topology.connectors}
+    for topic in sorted(topic for topic in topics if topic.startswith(f"{app}-")):
         name, _, suffix = topic.removeprefix(f"{app}-").rpartition("-")
         if name in declared:
             continue
         if suffix == "positions" and name in topics:
-            found[name] = "source"
+            kinds[name] = "source"
         elif suffix == "sink" and _has_offsets(admin, sink_group(app, name)):
-            found[name] = "sink"
-    if not found:
+            kinds[name] = "sink"
+    if not kinds:
         return {}
     log = ConnectorLog(admin, app).read()
-    removed = {name for name in found if (one := log.removal_of(name)) and one.is_done}
-    return {name: kind for name, kind in found.items() if name not in removed}
+    removed = {name for name in kinds if (removal := log.removal_of(name)) and removal.is_done}
+    return {name: kind for name, kind in kinds.items() if name not in removed}
 
 
 def _has_offsets(admin: Admin, group: str) -> bool:

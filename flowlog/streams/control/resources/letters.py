@@ -38,7 +38,10 @@ READ_AGAIN: Final = "the app was reset, and reads the record again"
 
 
 class AppLetters:
-    """Its methods raise `ClientError` when the cluster refuses or is away."""
+    """An app's dead letters, with the log of their replays.
+
+    Its methods raise `ClientError` when the cluster refuses or is away.
+    """
 
     def __init__(
         self, admin: Admin, app: str, topology: Topology | None, topics: Collection[str] = ()
@@ -69,8 +72,8 @@ class AppLetters:
         ranges = self._admin.offset_ranges(parts) if waits else stable_ranges(self._admin, parts)
         if offsets_max is not None:
             ranges = {
-                part: OffsetRange(one.start, min(one.end, one.start + offsets_max))
-                for part, one in ranges.items()
+                part: OffsetRange(offsets.start, min(offsets.end, offsets.start + offsets_max))
+                for part, offsets in ranges.items()
             }
         return letters_of(self.app, read_records(self._admin, ranges), self._log.replays)
 
@@ -79,18 +82,24 @@ class AppLetters:
 
         A sink's letters belong to no version.
         """
-        found = [self._log.replays.as_seen_by(app, one) for one in self.read(waits=waits)]
-        return [one for one in found if (one.app or self.app) == app and not one.sink_record]
+        letters = [self._log.replays.as_seen_by(app, letter) for letter in self.read(waits=waits)]
+        return [
+            letter
+            for letter in letters
+            if (letter.app or self.app) == app and not letter.sink_record
+        ]
 
     def has_workers(self, app: str, letters: Iterable[Letter]) -> bool:
         """Whether a worker runs that would replay one of the letters. `app`: the application id."""
-        sinks = {sink_group(self.app, one.step) for one in letters if one.sink_record}
+        sinks = {sink_group(self.app, letter.step) for letter in letters if letter.sink_record}
         return any(self._admin.members(group) for group in (app, *sorted(sinks)))
 
     def carry(self, inputs: Mapping[str, StepInput]) -> None:
         """Give letters, by their identities, their inputs in the next version or after a reset."""
         if inputs:
-            self._log.append(*(Entry("refused", name, carried=x) for name, x in inputs.items()))
+            self._log.append(
+                *(Entry("refused", name, carried=step_input) for name, step_input in inputs.items())
+            )
 
     def ask(
         self, letters: Sequence[Letter], state: Literal["waiting", "dropped"], note: str = ""
@@ -100,16 +109,19 @@ class AppLetters:
             part, copies = self._log.part, state == "waiting"
             self._log.append(
                 *(
-                    Entry(state, x.identity, x.record if copies else None, note=note)
-                    for x in letters
+                    Entry(state, letter.identity, letter.record if copies else None, note=note)
+                    for letter in letters
                 )
             )
             self._unread_end = self._admin.end_offsets([part])[part]
             self._unread |= {letter.identity: state for letter in letters}
 
     def replay(self, letters: Sequence[Letter], wait_s: float) -> list[Letter]:
-        """Ask for those that can be replayed and do not wait yet; return the `outcomes` of all."""
-        self.ask([one for one in letters if not one.obstacle and one.state != "waiting"], "waiting")
+        """Request a replay of each letter that allows one and has none waiting; return all `outcomes`."""
+        self.ask(
+            [letter for letter in letters if not letter.obstacle and letter.state != "waiting"],
+            "waiting",
+        )
         return self.outcomes(letters, wait_s)
 
     def outcomes(self, letters: Sequence[Letter], wait_s: float = 0.0) -> list[Letter]:
@@ -120,7 +132,7 @@ class AppLetters:
                 end_s = self._admin.clock.monotonic_s() + wait_s
             current = list(map(self._current, letters))
             if (
-                all(one.state != "waiting" for one in current)
+                all(letter.state != "waiting" for letter in current)
                 or self._admin.clock.monotonic_s() >= end_s
             ):
                 return current
@@ -133,7 +145,7 @@ class AppLetters:
         return letter
 
     def _read_log(self) -> bool:
-        """Whether it has grown."""
+        """Read the replay log, and return whether it has grown."""
         before = self._log.next_offset
         if self._log.read().next_offset >= self._unread_end:
             self._unread.clear()
@@ -141,8 +153,8 @@ class AppLetters:
 
 
 def open_letters(admin: Admin, app: str, topology: Topology | None) -> list[Letter]:
-    """Those that were neither replayed nor dropped."""
-    return [one for one in AppLetters(admin, app, topology).read() if not one.is_settled]
+    """The letters that were neither replayed nor dropped."""
+    return [letter for letter in AppLetters(admin, app, topology).read() if not letter.is_settled]
 
 
 def drop_erased_letters(admin: Admin, topology: Topology, request: Erasure, *, waits: bool) -> int:
@@ -150,18 +162,25 @@ def drop_erased_letters(admin: Admin, topology: Topology, request: Erasure, *, w
     erased, store = ErasedKeys(topology, {}), AppLetters(admin, topology.app, topology)
     erased.add(request)
     steps = {
-        (one.name, one.replay_role): one for one in all_steps(topology) if not one.written_topic
+        (step.name, step.replay_role): step
+        for step in all_steps(topology)
+        if not step.written_topic
     }
 
     def is_erased(letter: Letter) -> bool:
         if letter.sink_record and letter.value is None and not letter.field("omitted"):
             return False  # The target still needs this delete.
-        given, message = letter.input, letter.origin and LetterMessage(letter, letter.origin)
-        key = letter.key if given is None or given.key is UNSET else given.key
-        step = steps.get((letter.exact_step, given.role)) if given else None
-        return erased.erasure_of_letter(step, key, message, given.row_keys if given else ()) > 0
+        step_input, message = letter.input, letter.origin and LetterMessage(letter, letter.origin)
+        key = letter.key if step_input is None or step_input.key is UNSET else step_input.key
+        step = steps.get((letter.exact_step, step_input.role)) if step_input else None
+        return (
+            erased.erasure_of_letter(step, key, message, step_input.row_keys if step_input else ())
+            > 0
+        )
 
-    letters = [one for one in store.read(waits=waits) if not one.is_settled and is_erased(one)]
+    letters = [
+        letter for letter in store.read(waits=waits) if not letter.is_settled and is_erased(letter)
+    ]
     store.ask(letters, "dropped", ERASED)
     return len(letters)
 
@@ -171,7 +190,9 @@ def refuse_unsent_commands(app: str, letters: Iterable[Letter], command: str) ->
 
     Keeping such a letter would not do: its replay would add the event to the state twice.
     """
-    if steps := {one.step for one in letters if one.input and one.input.may_owe_commands}:
+    if steps := {
+        letter.step for letter in letters if letter.input and letter.input.may_owe_commands
+    }:
         raise StateError(
             f"{', '.join(sorted(steps))} failed on events that may lead to commands: after a"
             f" {command} these dead letters cannot be replayed, and old events send no commands",
@@ -188,12 +209,12 @@ def read_again(letters: Iterable[Letter], starts: Mapping[Partition, int]) -> li
     event: it names the event's command, which may have expired, but all events are read again.
     """
     return [
-        one
-        for one in letters
-        if not (one.input and one.input.outlives_reset)
+        letter
+        for letter in letters
+        if not (letter.input and letter.input.outlives_reset)
         and (
-            (origin := one.origin) is None
+            (origin := letter.origin) is None
             or origin[2] >= starts.get(Partition(*origin[:2]), 0)
-            or (origin[0].endswith("-commands") and VERSION in dict(one.headers))
+            or (origin[0].endswith("-commands") and VERSION in dict(letter.headers))
         )
     ]

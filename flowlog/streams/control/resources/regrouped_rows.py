@@ -43,15 +43,22 @@ def unaffected_groups(admin: Admin, topology: Topology, before: Definition) -> f
     """The regrouped tables whose functions have changed, and whose states are still right."""
     changes = list(compare(before, define(topology, {}))) if before.stores else []
     # The release 02b56778 recorded only the checksum of all the code.
-    changed = {one.store for one in changes if one.kind in ("row function", "code")}
-    changed -= {one.store for one in changes if one.kind in ("form", "wiring")}
-    found = (regrouping_of(node) for _, node in topology.stores() if node.name in changed)
-    checked = (one for one in found if one and _can_check(one))
-    return frozenset(one.fold.name for one in checked if _GroupCheck(admin, topology, one).fits())
+    changed = {change.store for change in changes if change.kind in ("row function", "code")}
+    changed -= {change.store for change in changes if change.kind in ("form", "wiring")}
+    regroupings = (regrouping_of(node) for _, node in topology.stores() if node.name in changed)
+    checked = (regrouping for regrouping in regroupings if regrouping and _can_check(regrouping))
+    return frozenset(
+        regrouping.fold.name
+        for regrouping in checked
+        if _GroupCheck(admin, topology, regrouping).fits()
+    )
 
 
 def _can_check(regrouping: Regrouping) -> bool:
-    """Rows that are windows expire without being subtracted, and a `ctx` exists only in a task."""
+    """Whether the groups can be computed outside a task.
+
+    Rows that are windows expire without being subtracted, and a `ctx` exists only in a task.
+    """
     table, _, fold = regrouping
     has_windows, migrates = (
         table.window or table.window_of_rows,
@@ -61,6 +68,8 @@ def _can_check(regrouping: Regrouping) -> bool:
 
 
 class _GroupCheck:
+    """Compares a regrouped table's stored states with those that the new functions compute."""
+
     def __init__(self, admin: Admin, topology: Topology, regrouping: Regrouping) -> None:
         table, by, node = regrouping
         self._admin, self._app, self._node, self._table = admin, topology.app, node, table
@@ -69,25 +78,31 @@ class _GroupCheck:
         self._fold = node.row_fold()
         self._init = node.init if node.aggregation is None else node.aggregation.init
         self._decode_row = by.row_serde.decode
-        writes = (one for sub_topology in topology.sub_topologies for one in sub_topology.writes)
-        self._changes = next(one.topic for one in writes if one.node is by)
+        writes = (
+            write for sub_topology in topology.sub_topologies for write in sub_topology.writes
+        )
+        self._changes = next(write.topic for write in writes if write.node is by)
         self._rows, self._groups = topology.changelog_of(table), topology.changelog_of(node)
 
     def fits(self) -> bool:
-        """Raises ClientError if the topics cannot be read."""
+        """Whether both give the same states. Raises ClientError if the topics cannot be read."""
         admin, last = self._admin, None
         topics = {self._rows, self._changes.name, self._groups}
         if not admin.partition_counts().keys() >= topics:
             return False
         for _ in range(ATTEMPTS):
             committed = {
-                Partition(one.topic, one.partition): one.offset for one in admin.commits(self._app)
+                Partition(commit.topic, commit.partition): commit.offset
+                for commit in admin.commits(self._app)
             }
             held = admin.offset_ranges(admin.partitions(topics))
             ends = admin.stable_offsets(held)
             if ends == last:
                 break
-            last, ranges = ends, {p: OffsetRange(one.start, ends[p]) for p, one in held.items()}
+            last, ranges = (
+                ends,
+                {part: OffsetRange(offsets.start, ends[part]) for part, offsets in held.items()},
+            )
             try:
                 stored, wanted = self._stored(ranges, committed), self._computed(ranges)
             except _CodeFailedError as error:
@@ -96,7 +111,7 @@ class _GroupCheck:
                 )
                 break
             if all(
-                _is_same(*(_plain(one.get(key, self._init())) for one in (stored, wanted)))
+                _is_same(*(_plain(states.get(key, self._init())) for states in (stored, wanted)))
                 for key in stored.keys() | wanted.keys()
             ):
                 return True
@@ -111,7 +126,9 @@ class _GroupCheck:
             _, read_to = inputs.get(changes.topic, ("", 0))
             start = max(read_to, committed.get(changes, 0), ranges[changes].start)
             with _users_code():
-                states |= {k: self._node.state_serde.decode(v) for k, v in latest.items()}
+                states |= {
+                    key: self._node.state_serde.decode(value) for key, value in latest.items()
+                }
             left = {changes: OffsetRange(start, max(start, ranges[changes].end))}
             for message in changelog_messages(self._admin, left):
                 with _users_code():
@@ -139,9 +156,9 @@ class _GroupCheck:
 
     def _latest(self, ranges: Ranges, topic: str) -> Iterator[tuple[Partition, dict[bytes, bytes]]]:
         """The rows of a changelog, one partition at a time."""
-        for part in (one for one in ranges if one.topic == topic):
+        for part in (part for part in ranges if part.topic == topic):
             messages = changelog_messages(self._admin, {part: ranges[part]})
-            latest = {one.key(): one.value() for one in messages}
+            latest = {message.key(): message.value() for message in messages}
             yield part, {key: value for key, value in latest.items() if value is not None}
 
 
@@ -161,19 +178,23 @@ def _plain(state: Any) -> Any:
     return msgspec.to_builtins(
         state,
         builtin_types=(Decimal, bytes, datetime),
-        enc_hook=lambda x: getattr(x, "__dict__", repr(x)),
+        enc_hook=lambda value: getattr(value, "__dict__", repr(value)),
     )
 
 
-def _is_same(one: Any, other: Any) -> bool:
+def _is_same(state: Any, other: Any) -> bool:
     """Whether two states differ at most as the order in which their rows came can explain."""
-    if isinstance(one, dict) and isinstance(other, dict):
-        names = (x for x in one.keys() | other.keys() if not str(x).startswith(NO_COLUMNS))
-        return all(_is_same(one.get(name), other.get(name)) for name in names)
-    if isinstance(one, list | tuple) and isinstance(other, list | tuple):
-        if isinstance(one, list) and Counter(map(repr, one)) == Counter(map(repr, other)):
+    if isinstance(state, dict) and isinstance(other, dict):
+        names = (
+            name for name in state.keys() | other.keys() if not str(name).startswith(NO_COLUMNS)
+        )
+        return all(_is_same(state.get(name), other.get(name)) for name in names)
+    if isinstance(state, list | tuple) and isinstance(other, list | tuple):
+        if isinstance(state, list) and Counter(map(repr, state)) == Counter(map(repr, other)):
             return True
-        return len(one) == len(other) and all(map(_is_same, one, other))
-    if {type(one), type(other)} in ({float}, {float, int}):
-        return isclose(one, other, rel_tol=ROUNDING, abs_tol=ROUNDING) or repr(one) == repr(other)
-    return bool(one == other)
+        return len(state) == len(other) and all(map(_is_same, state, other))
+    if {type(state), type(other)} in ({float}, {float, int}):
+        return isclose(state, other, rel_tol=ROUNDING, abs_tol=ROUNDING) or repr(state) == repr(
+            other
+        )
+    return bool(state == other)

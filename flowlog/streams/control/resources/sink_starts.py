@@ -90,25 +90,36 @@ def run_of(sink: DeclaredSink, topic_id: str, partitions: Sequence[int]) -> Sink
 def read_sink_commits(admin: Admin, sink: DeclaredSink, topic_id: str) -> dict[int, SinkCommit]:
     """What the sink's group has committed, by partition."""
     topics = admin.describe_topics([sink.topic.name]).items()
-    parts = [(name, number) for name, one in topics for number in range(one.partition_count)]
+    parts = [
+        (name, number) for name, identity in topics for number in range(identity.partition_count)
+    ]
     own = admin.commits(sink.group, parts)  # Asking for all would list the cluster's topics.
-    found = {one.partition: SinkCommit.decode(one.offset, one.metadata, topic_id) for one in own}
-    return {number: commit for number, commit in found.items() if commit is not None}
+    decoded = {
+        commit.partition: SinkCommit.decode(commit.offset, commit.metadata, topic_id)
+        for commit in own
+    }
+    return {number: commit for number, commit in decoded.items() if commit is not None}
 
 
 def survey_sink(
     admin: Admin, sink: DeclaredSink, writer: SinkWriter, topic_id: str, numbers: Collection[int]
 ) -> list[SinkPartition]:
-    """Ask the target first: another worker may move it, but only after telling the cluster."""
+    """Gather what the target and the cluster say about these partitions.
+
+    The target is asked first: another worker may move it, but only after telling the cluster.
+    """
     stored, topic = writer.stored_offsets(), sink.topic.name
     positions = dict(stored or {})
     checksums = writer.stored_checksums() if isinstance(writer, ChecksumWriter) else {}
     commits, log = read_sink_commits(admin, sink, topic_id), ConnectorLog(admin, sink.app).read()
     resets = log.find(ResultsRepeated, topic, topic_id) if sink.repeats_after_reset else []
     held = admin.offset_ranges([Partition(topic, number) for number in numbers])
-    written = {n: (at % GENERATION_SIZE, checksums.get(n, 0)) for n, at in positions.items()}
-    claimed = {n: (one.claimed or 0, one.checksum) for n, one in commits.items()}
-    has_written, has_claimed = (_has_records(admin, held, one) for one in (written, claimed))
+    written = {
+        number: (position % GENERATION_SIZE, checksums.get(number, 0))
+        for number, position in positions.items()
+    }
+    claimed = {number: (commit.claimed or 0, commit.checksum) for number, commit in commits.items()}
+    has_written, has_claimed = (_has_records(admin, held, wanted) for wanted in (written, claimed))
     return [
         SinkPartition(
             part.number,
@@ -128,11 +139,14 @@ def survey_sink(
 def _has_records(
     admin: Admin, held: Mapping[Partition, OffsetRange], wanted: Mapping[int, tuple[int, int]]
 ) -> dict[int, bool]:
-    """`wanted`: the offset after a record, and its checksum. Deleted records get no answer."""
+    """By partition, whether the topic has the wanted record.
+
+    `wanted`: the offset after a record, and its checksum. Deleted records get no answer.
+    """
     ranges = {}
-    for part, one in held.items():
+    for part, offsets in held.items():
         offset, checksum = wanted.get(part.number, (0, 0))
-        if is_checksum_for(checksum, offset) and one.start < offset <= one.end:
+        if is_checksum_for(checksum, offset) and offsets.start < offset <= offsets.end:
             ranges[part] = OffsetRange(offset - 1, offset)
     if not ranges:
         return {}
@@ -140,12 +154,15 @@ def _has_records(
         if stable_offset < ranges[part].end:
             raise ClientError(f"a transaction is open in {part}", code=TIMED_OUT)
     messages = BoundedReader(admin, ranges, on_deleted=skip_deleted)
-    found = {one.partition(): checksum_of(one) == wanted[one.partition()][1] for one in messages}
-    absent = [part for part in ranges if part.number not in found]
+    has_record = {
+        message.partition(): checksum_of(message) == wanted[message.partition()][1]
+        for message in messages
+    }
+    absent = [part for part in ranges if part.number not in has_record]
     if absent and admin.topic_settings(absent[0].topic).get("cleanup.policy") == "delete":
         now = admin.offset_ranges(absent)
-        found |= {part.number: False for part in absent if now[part].start < ranges[part].end}
-    return found
+        has_record |= {part.number: False for part in absent if now[part].start < ranges[part].end}
+    return has_record
 
 
 def start_of(sink: DeclaredSink, facts: SinkPartition) -> SinkStart:
@@ -163,8 +180,8 @@ def start_of(sink: DeclaredSink, facts: SinkPartition) -> SinkStart:
         problem = f"the target needs {where} from offset {offset}, but it starts at {held.start}"
         return SinkStart(replace(commit, offset=held.start), problem)
     is_blank = facts.keeps_positions and facts.position is None
-    later = (one for one in facts.moves if is_blank or one.generation > commit.generation)
-    if any(one.after_absence and facts.number in one.starts for one in later):
+    later = (move for move in facts.moves if is_blank or move.generation > commit.generation)
+    if any(move.after_absence and facts.number in move.starts for move in later):
         problem = f"the target is from before the app ran without the sink, and {where} lacks the changes of that time"
         return SinkStart(commit, problem)
     is_unchecked = commit.is_placeholder and _lacks_evidence(facts, offset)
@@ -185,7 +202,7 @@ def _lacks_evidence(facts: SinkPartition, offset: int) -> bool:
 def _wanted_start(sink: DeclaredSink, facts: SinkPartition) -> SinkCommit:
     number, position, held = facts.number, facts.position, facts.held
     last = facts.commit or SinkCommit(held.start, is_placeholder=True)
-    moves = {one.generation: one for one in facts.moves if number in one.starts}
+    moves = {move.generation: move for move in facts.moves if number in move.starts}
     if not facts.keeps_positions:
         if (generation := max(moves, default=0)) > last.generation:
             return SinkCommit(moves[generation].starts[number], generation=generation)
@@ -215,8 +232,8 @@ def _fork_offset(sink: DeclaredSink, facts: SinkPartition, commit: SinkCommit) -
     offset, end = commit.written_offset, facts.held.end
     if facts.position is None:
         return end if offset > end else None
-    later = (one for one in facts.moves if one.generation > commit.generation)
-    limits = [end, *(one.forks.get(facts.number, end) for one in later)]
+    later = (move for move in facts.moves if move.generation > commit.generation)
+    limits = [end, *(move.forks.get(facts.number, end) for move in later)]
     # Results that are computed again may end with the same record, after other ones.
     if commit.claimed is not None and (sink.owns_topic or not facts.has_target_record):
         limits.append(commit.claimed)

@@ -43,18 +43,18 @@ class WriterRecord(msgspec.Struct, frozen=True):
 
 
 class WriterRecords:
-    """Those of one app, started in the current folder."""
+    """The record files of one app that is started in the current folder."""
 
     def __init__(self, app: str) -> None:
         name = sha256(os.fsencode(Path.cwd() / app)).hexdigest()[:16]
         self._folder = _root_folder() / name
 
     def read(self) -> dict[str, WriterRecord]:
-        """By the data's id."""
+        """The records, by the data's id."""
         return {record.data_id: record for record in _read_records(self._paths())}
 
     def write(self, record: WriterRecord) -> None:
-        """Does nothing if the folder cannot be written."""
+        """Store a record, and delete the oldest ones. Does nothing if the folder cannot be written."""
         path = self._folder / f"{record.data_id}.json"
         with suppress(OSError, UnicodeError):
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -92,7 +92,7 @@ def _read_records(paths: Iterable[Path]) -> Iterator[WriterRecord]:
 
 
 def blank_record(record_dir: Path) -> WriterRecord:
-    """For the data that has this folder. It gives the data an id if it has none."""
+    """An empty record for the data that has this folder. The data gets an id if it has none."""
     path = record_dir.absolute() / "data-id"
     if not (path.exists() and path.read_text()):
         record_dir.mkdir(parents=True, exist_ok=True)

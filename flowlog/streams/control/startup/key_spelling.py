@@ -42,7 +42,7 @@ def choose_spelling(admin: Admin, topology: Topology, inventory: Inventory) -> N
     topic, serdes = spelling_topic(topology.app), _serdes(topology)
     is_first = topic in inventory.partition_counts
     is_just_converted = any(
-        one.format > 1 and not one.at_ms for one in inventory.positions.values()
+        position.format > 1 and not position.at_ms for position in inventory.positions.values()
     )
     if serdes and is_just_converted and not is_first:
         admin.clock.sleep(RECHECK_AFTER_S)  # This broker may not know the new topic yet.
@@ -56,5 +56,5 @@ def _serdes(topology: Topology) -> list[TwoSpellings]:
     nodes += (node for _, node in topology.stores())
     holders = [*nodes, *(getattr(node, "topic", None) for node in nodes), *topology.external_topics]
     names = "key_serde", "state_key_serde", "input_key_serde"
-    found = (getattr(holder, name, None) for holder in holders for name in names)
-    return [serde for serde in found if isinstance(serde, TwoSpellings)]
+    serdes = (getattr(holder, name, None) for holder in holders for name in names)
+    return [serde for serde in serdes if isinstance(serde, TwoSpellings)]

@@ -100,7 +100,10 @@ def _inventory(admin: Admin, topology: Topology) -> Inventory:
 
 
 def _start_without_commits(admin: Admin, topology: Topology, inventory: Inventory) -> bool:
-    """Returns whether the app has state, and the inventory may have changed."""
+    """Prepare an app that has no commits.
+
+    Returns whether the app has state, and the inventory may have changed.
+    """
     has_offsets = bool(inventory.foreign_offsets or inventory.fresh)
     ends = read_changelog_ends(admin, topology, inventory)
     if not ends:

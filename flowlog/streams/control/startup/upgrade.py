@@ -43,6 +43,8 @@ OTHER_WORKER_WAIT_S: Final = 30.0
 
 @dataclass(frozen=True, slots=True)
 class _Commit:
+    """A partition's commit in format 1."""
+
     offset: int
     metadata: FirstCommit
 
@@ -76,7 +78,10 @@ def upgrade(admin: Admin, topology: Topology) -> None:
 
 
 def _wait_for_other_worker(admin: Admin, app: str) -> bool:
-    """Whether it finishes in time. Another attempt would fence it in turn."""
+    """Wait for another worker's conversion, and return whether it ends in time.
+
+    Another attempt of this worker would fence that one.
+    """
     deadline_s = admin.clock.monotonic_s() + OTHER_WORKER_WAIT_S
     while _first_commits(admin, app):
         if admin.clock.monotonic_s() > deadline_s:
@@ -102,8 +107,14 @@ class UpgradePlan:
         """Raises StateError, UPGRADE_BLOCKED."""
         self.topology, self.commits, self.counts = topology, commits, counts
         self.tables = topology.table_topics()
-        self.readers = {topic: one for one in topology.sub_topologies for topic in one.topics}
-        self.repartitions = [p for p in commits if kind_of(topology.app, p.topic) == "repartition"]
+        self.readers = {
+            topic: sub_topology
+            for sub_topology in topology.sub_topologies
+            for topic in sub_topology.topics
+        }
+        self.repartitions = [
+            part for part in commits if kind_of(topology.app, part.topic) == "repartition"
+        ]
         self._repeated_from = dict(self._first_repeated_positions())
         self._check_nothing_is_ahead()
 
@@ -134,7 +145,10 @@ class UpgradePlan:
         return stamp.position >= self._repeated_from.get(stamp.source, stamp.position + 1)
 
     def _check_nothing_is_ahead(self) -> None:
-        """Only the stamps keep such records from counting twice, and format 2 has none."""
+        """Refuse if a task has counted records that their writer will send again.
+
+        Only the stamps keep such records from counting twice, and format 2 has none.
+        """
         for part in self.repartitions:
             if any(map(self.will_be_repeated, self.commits[part].metadata.stamps().values())):
                 raise StateError(
@@ -148,6 +162,8 @@ class UpgradePlan:
 
 
 class _Migration:
+    """Writes the conversion of an `UpgradePlan` in one transaction."""
+
     def __init__(self, admin: Admin, plan: UpgradePlan, writes: AdminTransaction) -> None:
         self._admin, self._plan, self._writes = admin, plan, writes
         self._topology, self._app = plan.topology, plan.topology.app
@@ -186,10 +202,12 @@ class _Migration:
         ends = self._admin.end_offsets(committed)
         rows: dict[tuple[Partition, bytes | None], tuple[bytes | None, int]] = {}
         for record in read_records(
-            self._admin, {p: OffsetRange(committed[p], ends[p]) for p in ends}
+            self._admin, {part: OffsetRange(committed[part], ends[part]) for part in ends}
         ):
             rows[Partition(record.topic, record.partition), record.key] = None, record.timestamp_ms
-        for record in read_records(self._admin, {p: OffsetRange(0, committed[p]) for p, _ in rows}):
+        for record in read_records(
+            self._admin, {part: OffsetRange(0, committed[part]) for part, _ in rows}
+        ):
             if (row := (Partition(record.topic, record.partition), record.key)) in rows:
                 rows[row] = record.value, record.timestamp_ms
         for (changelog, key), (value, timestamp_ms) in rows.items():
@@ -198,7 +216,9 @@ class _Migration:
     def _copy_source_tables(self) -> None:
         """Fill the changelog of each topic that is read as a table; format 1 has none."""
         read = {
-            p: OffsetRange(0, at) for p, at in self._offsets.items() if p.topic in self._plan.tables
+            part: OffsetRange(0, offset)
+            for part, offset in self._offsets.items()
+            if part.topic in self._plan.tables
         }
         changelogs = {changelog_topic(self._app, part.topic): part.topic for part in read}
         for internal in self._topology.internal_topics:
@@ -228,8 +248,8 @@ class _Migration:
         taken = {part: self._plan.commits[part].metadata.stamps() for part in ends}
         changes = {
             written.topic.name: change_serde(written.node.row_serde)
-            for one in self._topology.sub_topologies
-            for written in one.writes
+            for sub_topology in self._topology.sub_topologies
+            for written in sub_topology.writes
             if isinstance(written.node, TableKeyNode)
         }
         for part in ends:
@@ -267,10 +287,14 @@ class _Migration:
                     read = encode_inputs({part.topic: (ids[part.topic], offset)})
                     self._writes.write(changelog, (INPUTS_KEY, read, 0, None, None))
             reader = self._plan.readers.get(part.topic)
-            written = {one.topic.name for one in reader.writes} if reader else set()
+            written = {write.topic.name for write in reader.writes} if reader else set()
             position = TaskPosition(
                 time_ms,
-                sent={t: min(time_ms, ms) for t, ms in self._sent_ms.items() if t in written},
+                sent={
+                    topic: min(time_ms, sent_ms)
+                    for topic, sent_ms in self._sent_ms.items()
+                    if topic in written
+                },
                 stores=tuple(stores),
                 commit_number=now_ms,
                 offset=offset,

@@ -49,7 +49,9 @@ Found = Mapping[str, TopicIdentity]
 
 
 class AppTopics:
-    """Its checks raise when a topic was deleted, recreated or given more partitions.
+    """Prepares, watches and trims a worker's topics.
+
+    Its checks raise when a topic was deleted, recreated or given more partitions.
 
     Clients track only names and offsets, so in a recreated topic they would silently skip the
     records below the old offset.
@@ -99,16 +101,22 @@ class AppTopics:
         self.may_migrate = bool(self.migrations_id) and (
             not inventory.positions or is_migrating(topology, inventory.positions)
         )
-        has_sinks = any(one.kind == "sink" and one.is_table for one in topology.connectors)
+        has_sinks = any(
+            connector.kind == "sink" and connector.is_table for connector in topology.connectors
+        )
         if self.may_migrate and inventory.positions and has_sinks:
             # A worker that has only a sink reads no commit, and so would not see their format.
             VersionLog(admin, name_and_version(topology.app)[0]).lock_out_earlier_releases()
         self._definitions: dict[str, Definition | None] = {
-            one.id: one for one in (*inventory.definitions, definition)
+            logged.id: logged for logged in (*inventory.definitions, definition)
         }
-        self._watched = names | {one.name for one in topology.external_topics if one.partitioner}
+        self._watched = names | {
+            topic.name for topic in topology.external_topics if topic.partitioner
+        }
         """A partitioner needs the current partition count of its topic."""
-        self._repartitions = {t.name for t in topology.internal_topics if t.kind == "repartition"}
+        self._repartitions = {
+            topic.name for topic in topology.internal_topics if topic.kind == "repartition"
+        }
         stateful = {name for sub in topology.sub_topologies if sub.stores for name in sub.topics}
         self._placed = (stateful & names) - self._repartitions
         """The topics whose producers decide which task's state a key meets."""
@@ -132,7 +140,9 @@ class AppTopics:
         """The definition that a commit names; None if the log has lost it."""
         if definition_id not in self._definitions:  # A worker with other code has started since.
             logged = read_definitions(self._admin, self.topology.app)
-            self._definitions |= {definition_id: None} | {one.id: one for one in logged}
+            self._definitions |= {definition_id: None} | {
+                definition.id: definition for definition in logged
+            }
         return self._definitions[definition_id]
 
     def check(self) -> None:
@@ -161,7 +171,9 @@ class AppTopics:
         return has_grown
 
     def check_before_commit(self) -> None:
-        """In a topic that has grown, keys come to tasks that do not have their state.
+        """Check that no input of a task with state has grown.
+
+        In a topic that has grown, keys come to tasks that do not have their state.
 
         A broker that is slow to respond does not hold up commits.
 
@@ -171,8 +183,13 @@ class AppTopics:
         if self._placed and (self._asked is None or self._asked.done()):
             self._asked = self._describe(self._placed)
             with suppress(ClientError, TimeoutError):
-                found = self._asked.result(COUNTS_WAIT_S).items()
-                self._take_counts({t: max(one.partition_count, self.counts[t]) for t, one in found})
+                identities = self._asked.result(COUNTS_WAIT_S).items()
+                self._take_counts(
+                    {
+                        topic: max(identity.partition_count, self.counts[topic])
+                        for topic, identity in identities
+                    }
+                )
 
     def maybe_trim(self, committed: Sequence[Committed] = ()) -> None:
         """Periodically delete the processed records of repartition topics, without waiting.
@@ -196,8 +213,10 @@ class AppTopics:
     def _trim(self, before: Mapping[Partition, int]) -> None:
         try:
             # If the worker was frozen since its commit, a reset may have replaced the topics.
-            found = self._admin.describe_topics({part.topic for part in before})
-            if any(ids_differ(topic.topic_id, self.ids[name]) for name, topic in found.items()):
+            identities = self._admin.describe_topics({part.topic for part in before})
+            if any(
+                ids_differ(topic.topic_id, self.ids[name]) for name, topic in identities.items()
+            ):
                 return
             self._admin.delete_records(before)
             self._trimmed.update(before)
@@ -211,27 +230,36 @@ class AppTopics:
         return self._admin.in_background(lambda: self._admin.describe_topics(names))
 
     def _take_counts(self, counts: dict[str, int]) -> None:
-        """Counts that do not fit are not kept, so that every later check raises too."""
+        """Take over new partition counts.
+
+        Counts that do not fit are not kept, so that every later check raises too.
+        """
         if any(self.counts.get(name, count) != count for name, count in counts.items()):
             check_partition_counts(self.topology, self.counts | counts)
-            writing = (t for sub in self.topology.sub_topologies if sub.writes for t in sub.topics)
-            self.has_new_writers |= any(counts.get(t, 0) > self.counts[t] for t in writing)
+            writing = (
+                topic for sub in self.topology.sub_topologies if sub.writes for topic in sub.topics
+            )
+            self.has_new_writers |= any(
+                counts.get(topic, 0) > self.counts[topic] for topic in writing
+            )
             self.counts.update(counts)
             self._has_grown = True
 
     def _take_answer(self, answer: Future[Found]) -> None:
         app, missing = self.topology.app, ""
         try:
-            found = answer.result()
+            identities = answer.result()
         except ClientError as error:  # The tasks report a cluster that is away.
             if error.code == WRONG_CLUSTER:
                 raise
         else:
-            for name, one in found.items():
-                if ids_differ(one.topic_id, self.ids.get(name, "")):
+            for name, identity in identities.items():
+                if ids_differ(identity.topic_id, self.ids.get(name, "")):
                     raise replaced(app, name, self._admin.settings.option)
-            self._take_counts({name: one.partition_count for name, one in found.items()})
-            missing = min(self._watched - found.keys(), default="")
+            self._take_counts(
+                {name: identity.partition_count for name, identity in identities.items()}
+            )
+            missing = min(self._watched - identities.keys(), default="")
         if missing and missing == self._missing:
             raise StateError(
                 f"topic {missing}, which {app} uses, was deleted",

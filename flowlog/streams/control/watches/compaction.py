@@ -48,7 +48,9 @@ class CompactionWatch:
     def check(
         self, topic: str, number: int, offset: int, messages: Sequence[Any], *, behind_s: float
     ) -> None:
-        """These messages came when `offset` was expected, after the table's first load.
+        """Check a gap in the offsets for signs of compaction.
+
+        These messages came when `offset` was expected, after the table's first load.
 
         `behind_s`: for how long the task may have lacked a record of this partition.
         """
@@ -65,7 +67,10 @@ class CompactionWatch:
     def _check_deletes(
         self, part: Partition, offset: int, end_offset: int, behind_s: float
     ) -> None:
-        """A removed delete leaves no trace, so any compaction counts once the lag is too long."""
+        """Report deletes that may have been lost.
+
+        A removed delete leaves no trace, so any compaction counts once the lag is too long.
+        """
         now_s = self._admin.clock.monotonic_s()
         if now_s < self._next_deletes_check_s.get(part, -inf):
             return
@@ -93,7 +98,10 @@ class CompactionWatch:
         )
 
     def _lag_s(self, part: Partition, offset: int, behind_s: float) -> float:
-        """The broker also knows the lag from before the task started. Timestamps say nothing of it."""
+        """How long the record at this offset has waited.
+
+        The broker also knows the lag from before the task started. Timestamps say nothing of it.
+        """
         if part.topic in self._routed:  # A router does not know whether this is the first load.
             return behind_s
         return max(behind_s, self._admin.waited_s(part, offset) or 0.0)

@@ -19,7 +19,10 @@ RECHECK_S: Final = 300.0
 
 
 class RetentionWatch:
-    """It never blocks, and reports a topic at most once in `RECHECK_S`."""
+    """Compares the age of results with their topic's retention.
+
+    It never blocks, and reports a topic at most once in `RECHECK_S`.
+    """
 
     def __init__(self, admin: Admin) -> None:
         self._admin, self._clock = admin, admin.clock
@@ -27,7 +30,10 @@ class RetentionWatch:
         """By topic, the age in ms up to which results need no check, and until when that holds."""
 
     def check(self, topic: str, timestamp_ms: int) -> None:
-        """Call it for one record of each batch: a broker deletes only whole segments of old records."""
+        """Check a result's age in the background.
+
+        Call it for one record of each batch: a broker deletes only whole segments of old records.
+        """
         age_ms, now_s = self._clock.now_ms() - timestamp_ms, self._clock.monotonic_s()
         limit_ms, until_s = self._quiet.get(topic, (FRESH_MS, inf))
         if timestamp_ms > 0 and age_ms > (limit_ms if now_s < until_s else FRESH_MS):

@@ -29,12 +29,20 @@ from .forget_remains import list_remains
 def prepare_forget(
     admin: Admin, topology: Topology, plan: ForgetPlan, pause: Pause, report: Report
 ) -> PlannedCommand[ForgetPlan, int]:
-    """It returns, when all tasks have committed their deletes, how many letters it has dropped."""
+    """Plan an erasure.
+
+    Applying it waits until all tasks have committed their deletes, and returns the number of
+    letters that it dropped.
+    """
 
     def apply(plan: ForgetPlan) -> int:
         request = _checked(admin, topology, plan.request)
         log = ErasureLog(admin, topology.app, refuses_hidden=True).read()
-        positions = [one.positions_topic for one in topology.connectors if one.kind == "source"]
+        positions = [
+            connector.positions_topic
+            for connector in topology.connectors
+            if connector.kind == "source"
+        ]
         ends = admin.end_offsets(admin.partitions([*_inputs(admin, topology), *positions]))
         request = replace(request, ends=input_ends(admin, ends), number=admin.clock.now_ms())
         log.append(request)
@@ -67,8 +75,11 @@ def survey_forget(admin: Admin, topology: Topology, plan: ForgetPlan) -> ForgetP
 
 
 def _waits_for(admin: Admin, topology: Topology, log: ErasureLog, request: Erasure) -> str:
-    stored = (one for one in log.read().requests if one.number >= request.number)
-    own = next((one for one in stored if replace(one, number=request.number) == request), None)
+    """What the erasure still waits for, as a progress message; "" once it has ended."""
+    stored = (erasure for erasure in log.read().requests if erasure.number >= request.number)
+    own = next(
+        (erasure for erasure in stored if replace(erasure, number=request.number) == request), None
+    )
     if own is not None and own not in log.unfinished:
         return ""
     if not admin.members(topology.app):
@@ -90,9 +101,11 @@ def _checked(admin: Admin, topology: Topology, request: Erasure) -> Erasure:
             hint="finish the rebuild first, or end it with flowlog app rebuild APP --abort",
         )
     role_of(name, version, versions)
-    logs = (one for one in admin.partition_counts() if one.endswith(DEFINITION_SUFFIX))
-    apps = {one.removesuffix(DEFINITION_SUFFIX) for one in logs} - {topology.app}
-    return replace(request, others=tuple(sorted(x for x in apps if name_and_version(x)[0] == name)))
+    logs = (topic for topic in admin.partition_counts() if topic.endswith(DEFINITION_SUFFIX))
+    apps = {topic.removesuffix(DEFINITION_SUFFIX) for topic in logs} - {topology.app}
+    return replace(
+        request, others=tuple(sorted(app for app in apps if name_and_version(app)[0] == name))
+    )
 
 
 def _differences(topology: Topology, inventory: Inventory, request: Erasure) -> Iterator[str]:
@@ -107,7 +120,7 @@ def _differences(topology: Topology, inventory: Inventory, request: Erasure) -> 
 
 
 def _inputs(admin: Admin, topology: Topology) -> list[str]:
-    named = set(topology.source_topics()) - {one.name for one in topology.internal_topics}
+    named = set(topology.source_topics()) - {topic.name for topic in topology.internal_topics}
     existing = admin.partition_counts()
     admin.refuse_hidden(named - existing.keys())
-    return sorted(one for one in existing if one in named or pattern_of(topology, one))
+    return sorted(topic for topic in existing if topic in named or pattern_of(topology, topic))

@@ -35,6 +35,8 @@ class ForgetStep(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ForgetPlan:
+    """The request to append to the erasure log, and its effects as they are shown to the user."""
+
     request: Erasure
     steps: tuple[ForgetStep, ...]
 
@@ -51,7 +53,7 @@ def plan_forget(
     if not text:
         raise ConfigError("the key is empty", hint="give the key to forget")
     stores = lineage.keyed_stores(topology)
-    for node in (one for one in stores if not tables or one.public_name in tables):
+    for node in (store for store in stores if not tables or store.public_name in tables):
         if not (node.rows and node.rows.is_total) and (holder := lineage.unerasable_records(node)):
             raise StateError(
                 f"{node.public_name} has the records of {_topics_of(holder)} as rows that nothing retracts",
@@ -61,7 +63,7 @@ def plan_forget(
     keys = _chosen_keys(stores, encode, tables)
     origins: dict[str, bytes] = {}
     spared: set[str] = set()
-    for node in (one for one in stores if not one.follows_tables):
+    for node in (store for store in stores if not store.follows_tables):
         for earlier in lineage.stores_before(node, keeping_keys=True):
             if earlier.name in keys:
                 keys.setdefault(node.name, keys[earlier.name])
@@ -72,13 +74,17 @@ def plan_forget(
         else:
             spared |= {node.name, *lineage.origins_of(node)}
     sinks = lineage.stream_sinks(topology)
-    for sink in (one for one in sinks if not (tables or one.window_bytes)):
+    for sink in (sink for sink in sinks if not (tables or sink.window_bytes)):
         new = lineage.origins_of_sink(sink) - origins.keys() - spared
         try:
             origins |= dict.fromkeys(new, encode(sink))
         except ConfigError:
             spared |= new
-    secrets = {x.name: x.events.secrets_topic for x in stores if x.events and x.name in keys}
+    secrets = {
+        store.name: store.events.secrets_topic
+        for store in stores
+        if store.events and store.name in keys
+    }
     if plain := [name for name, topic in secrets.items() if not topic]:
         raise StateError(
             f"aggregate {plain[0]} is not erasable: its events would bring the key back",
@@ -95,17 +101,20 @@ def plan_forget(
     )
     rewritten = lineage.rewritten_topics(topology)
     steps = [_step(node, request, rewritten) for node in stores if _is_shown(node)]
-    return ForgetPlan(request, (*steps, *(_sink_step(one, request, rewritten) for one in sinks)))
+    return ForgetPlan(request, (*steps, *(_sink_step(sink, request, rewritten) for sink in sinks)))
 
 
 def _is_shown(node: StoreNode) -> bool:
-    """Of the stores that only follow tables, those that the user has named."""
+    """Whether the plan lists a store. One that only follows tables must be named by the user."""
     is_named = node.is_table and node.name == node.public_name
     return is_named or not node.follows_tables
 
 
 def _has_own_keys(node: StoreNode) -> bool:
-    """No user can spell the keys that a view packs from several values."""
+    """Whether a key can be erased from this store directly.
+
+    No user can spell the keys that a view packs from several values.
+    """
     return not (node.follows_tables or node.window_bytes or lineage.has_packed_keys(node))
 
 
@@ -116,14 +125,16 @@ def _topics_of(node: Node) -> str:
 def _chosen_keys(
     stores: list[StoreNode], encode: EncodeKey, tables: Collection[str]
 ) -> dict[str, bytes]:
-    choices = {one.name: one for one in stores if _has_own_keys(one)}
+    choices = {store.name: store for store in stores if _has_own_keys(store)}
     # The name of a view stands for all its stores that can have such a key.
     parts = {
-        name: one for name, one in choices.items() if one.in_view and one.public_name in tables
+        name: store
+        for name, store in choices.items()
+        if store.in_view and store.public_name in tables
     }
-    views = {one.public_name for one in parts.values()}
+    views = {store.public_name for store in parts.values()}
     is_everywhere, tables = not tables, [name for name in tables if name not in views]
-    for node in (one for one in stores if one.name in tables and one.name not in choices):
+    for node in (store for store in stores if store.name in tables and store.name not in choices):
         raise StateError(
             f"{node.name} is computed from the rows of {_sources_of(node)}",
             code="CANNOT_FORGET",
@@ -155,15 +166,17 @@ def _step(node: StoreNode, request: Erasure, rewritten: Collection[str]) -> Forg
             return ForgetStep("keep", kind, node.name, f"computed from {_sources_of(node)}")
         detail = f"computed from the rows that {_sources_of(node)} still has, whatever their keys"
         holders = map(lineage.unerasable_records, (node, *lineage.steps_before(node)))
-        if kept := sorted({_topics_of(one) for one in holders if one}):
+        if kept := sorted({_topics_of(holder) for holder in holders if holder}):
             detail += f"; it keeps what it has of the records of {' and '.join(kept)}"
         return ForgetStep("follow", kind, node.name, detail)
     detail = f"keys of {', '.join(sorted(lineage.origins_of(node)))}"
     earlier = (
-        one for one in lineage.steps_before(node) if one.has_store and one.name in request.tables
+        step
+        for step in lineage.steps_before(node)
+        if step.has_store and step.name in request.tables
     )
     if others := sorted(
-        x.name for x in earlier if lineage.origins_of(x) != lineage.origins_of(node)
+        step.name for step in earlier if lineage.origins_of(step) != lineage.origins_of(node)
     ):
         detail += (
             f"; a rebuild or reset leaves out what the key gave it through {', '.join(others)}"
@@ -191,10 +204,10 @@ def _sink_step(sink: DeclaredSink, request: Erasure, rewritten: Collection[str])
 
 def is_affected(node: StoreNode, erased: Mapping[str, bytes]) -> bool:
     """Whether the store loses the key, or follows a table that does."""
-    return any(one.name in erased for one in (node, *lineage.followed_stores(node)))
+    return any(store.name in erased for store in (node, *lineage.followed_stores(node)))
 
 
 def _sources_of(node: StoreNode) -> str:
     return " or ".join(
-        sorted({one.name for one in lineage.stores_before(node, keeping_keys=False)})
+        sorted({store.name for store in lineage.stores_before(node, keeping_keys=False)})
     )

@@ -38,7 +38,10 @@ def list_remains(
     inputs: Collection[str],
     unused_topics: Collection[str],
 ) -> Iterator[ForgetStep]:
-    """It reads the topics' settings, and does not search their records for the key."""
+    """The places that may still hold the key.
+
+    They follow from the topics' settings. No records are searched.
+    """
     places = *_topics(admin, topology, request, inputs), *_other_places(topology, request)
     views, grouped = ViewNames(topology), defaultdict[tuple[str, str, str], list[str]](list)
     for kind, name, detail in places:
@@ -77,22 +80,26 @@ def _topics(
 ) -> Iterator[tuple[str, str, str]]:
     affected = [node for _, node in topology.stores() if is_affected(node, request.tables)]
     changelogs = [
-        topology.changelog_of(one) for node in affected for one in (node, *node.side_stores)
+        topology.changelog_of(store) for node in affected for store in (node, *node.side_stores)
     ]
     changelogs += (
-        topology.changelog_of(one)
-        for _, one in topology.stores()
-        if any(x.name in request.tables for step in one.failing_steps for x in steps_before(step))
+        topology.changelog_of(store)
+        for _, store in topology.stores()
+        if any(
+            earlier.name in request.tables
+            for step in store.failing_steps
+            for earlier in steps_before(step)
+        )
     )
     changelogs.append(calls_topic(topology.app))
     outputs = [topic for node in affected for topic in output_topics(node)]
     deleted = {*changelogs, *outputs, *request.secrets.values()}
     letters = *topology.dead_letter_topics, replay_topic(topology.app), failure_topic(topology.app)
-    sinks = [one for one in topology.connectors if isinstance(one, DeclaredSink)]
+    sinks = [connector for connector in topology.connectors if isinstance(connector, DeclaredSink)]
     kinds = dict.fromkeys(inputs, "input")
-    kinds |= {one.name: "topic" for one in topology.external_topics if one.name not in kinds}
-    kinds |= {one.topic.name: "global table" for one in topology.global_tables}
-    kinds |= {one.topic.name: "sink topic" for one in sinks if one.owns_topic}
+    kinds |= {topic.name: "topic" for topic in topology.external_topics if topic.name not in kinds}
+    kinds |= {table.topic.name: "global table" for table in topology.global_tables}
+    kinds |= {sink.topic.name: "sink topic" for sink in sinks if sink.owns_topic}
     kinds |= dict.fromkeys(request.secrets.values(), "secrets")
     kinds |= dict.fromkeys(changelogs, "changelog") | dict.fromkeys(sorted(letters), "dead letters")
     events = {node.events.topic for node in affected if node.events}
@@ -108,7 +115,7 @@ def _topics(
                 f"for ever: the key, times, command ids and encrypted values{plain}",
             )
         elif kind == "sink topic":
-            sink = next(one for one in sinks if one.topic.name == topic)
+            sink = next(sink for sink in sinks if sink.topic.name == topic)
             yield kind, topic, _kept_results(sink, request)
         elif topic in existing:
             yield kind, topic, kept_until(admin.topic_settings(topic), has_delete=topic in deleted)
@@ -129,16 +136,16 @@ def _topics(
 
 def _kept_results(sink: DeclaredSink, request: Erasure) -> str:
     detail = f"until {to_text(sink.keep_ms)} (keep=) after the sink has written their whole segment"
-    earlier = {one.name for one in steps_before(sink.node)} if sink.node else set()
+    earlier = {step.name for step in steps_before(sink.node)} if sink.node else set()
     if aggregates := sorted(earlier & request.secrets.keys()):
         detail += f"; what it has of the events of {', '.join(aggregates)} is not encrypted"
     return detail
 
 
 def _other_places(topology: Topology, request: Erasure) -> Iterator[tuple[str, str, str]]:
-    for topic in (one for one in topology.internal_topics if one.kind == "repartition"):
+    for topic in (topic for topic in topology.internal_topics if topic.kind == "repartition"):
         yield "repartition", topic.name, "until the workers have trimmed their whole segment"
-    for source in (one for one in topology.connectors if one.kind == "source"):
+    for source in (connector for connector in topology.connectors if connector.kind == "source"):
         again = (
             "it keeps no positions, so a record that is delivered again"
             if source.info.on_every_worker

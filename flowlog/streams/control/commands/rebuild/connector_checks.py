@@ -27,24 +27,26 @@ def check_connectors(admin: Admin, topology: Topology) -> None:
         StateError: SWITCH_BLOCKED, one of them cannot start.
     """
     log = ConnectorLog(admin, topology.app)
-    for one in topology.connectors:
+    for connector in topology.connectors:
         try:
-            refuse_removed(log.read(), one)
+            refuse_removed(log.read(), connector)
         except ConnectorError as error:
-            raise _cannot_start(one, error) from error
-        if isinstance(one, DeclaredSink):
-            found = admin.describe_topics([one.topic.name]).get(one.topic.name)
+            raise _cannot_start(connector, error) from error
+        if isinstance(connector, DeclaredSink):
+            description = admin.describe_topics([connector.topic.name]).get(connector.topic.name)
             try:
-                with one.sink.open(run_of(one, found.topic_id if found else "", ())):
+                with connector.sink.open(
+                    run_of(connector, description.topic_id if description else "", ())
+                ):
                     pass
             except Exception as error:
-                raise _cannot_start(one, error) from error
-        elif isinstance(one.source, CheckedSource):
-            run = source_run(admin, one)
+                raise _cannot_start(connector, error) from error
+        elif isinstance(connector.source, CheckedSource):
+            run = source_run(admin, connector)
             try:
-                one.source.check_start(run)
+                connector.source.check_start(run)
             except Exception as error:
-                raise _cannot_start(one, error) from error
+                raise _cannot_start(connector, error) from error
 
 
 def _cannot_start(connector: DeclaredSink | DeclaredSource, error: Exception) -> StateError:
@@ -59,22 +61,34 @@ def sinks_behind(admin: Admin, topology: Topology) -> Iterator[str]:
     This version lacks the sink, or does not read these results as they were written.
     """
     app = name_and_version(topology.app)[0]
-    sinks = {one.group: one for one in topology.connectors if isinstance(one, DeclaredSink)}
+    sinks = {
+        connector.group: connector
+        for connector in topology.connectors
+        if isinstance(connector, DeclaredSink)
+    }
     for group in sorted(admin.group_names()):
         if not (group.startswith(f"{app}.") and group.endswith("-sink")):
             continue
         name, sink = group.removeprefix(f"{app}.").removesuffix("-sink"), sinks.get(group)
         if sink is None and not admin.members(group):
             continue  # The live version lacks it too.
-        done = {Partition(one.topic, one.partition): one.offset for one in admin.commits(group)}
+        done = {
+            Partition(commit.topic, commit.partition): commit.offset
+            for commit in admin.commits(group)
+        }
         ends = admin.end_offsets(admin.partitions([sink_topic(app, name)]))
         ranges = {part: OffsetRange(done.get(part, 0), end) for part, end in ends.items()}
-        if not all(sink and _fits(sink, one.key, one.value) for one in read_records(admin, ranges)):
+        if not all(
+            sink and _fits(sink, record.key, record.value) for record in read_records(admin, ranges)
+        ):
             yield name
 
 
 def _fits(sink: DeclaredSink, key: bytes | None, value: bytes | None) -> bool:
-    """Decoding alone would not do: a renamed field with a default loses its value in silence."""
+    """Whether the sink's serdes decode a record and encode it to the same bytes.
+
+    Decoding alone would not do: a renamed field with a default loses its value in silence.
+    """
     parts = (sink.topic.key_serde_or_text, key), (sink.topic.value_serde, value)
     try:
         return all(raw is None or serde.encode(serde.decode(raw)) == raw for serde, raw in parts)

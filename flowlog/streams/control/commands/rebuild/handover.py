@@ -62,13 +62,17 @@ class ProgressPair:
 
     def shared(self, followed: tuple[str, ...]) -> dict[Partition, int]:
         """The live version's offsets in the topics that both versions read."""
-        return {part: at for part, at in self.live.offsets.items() if part.topic in followed}
+        return {
+            part: offset for part, offset in self.live.offsets.items() if part.topic in followed
+        }
 
     def goal(self, followed: tuple[str, ...]) -> dict[Partition, int]:
         """How far the new version may read."""
         ends = {part: end for part, end in self.new.ends.items() if part.topic not in followed}
         goal = ends | self.shared(followed)
-        return {part: at for part, at in goal.items() if part.topic not in self.new.commands}
+        return {
+            part: offset for part, offset in goal.items() if part.topic not in self.new.commands
+        }
 
     def is_level(self, number: int, followed: tuple[str, ...]) -> bool:
         """Whether both have finished at the same offsets."""
@@ -139,11 +143,18 @@ def lagging_topic(
             have moved its time, so only the code shows whether the inputs have the same times.
     """
     topics = now.disagreeing(timed)
-    for topic in sorted(topics, key=lambda x: -len(steps_behind(topology.sub_topology_of(x))))[:1]:
-        times = {part.number: ms for part, ms in now.new.times.items() if part.topic == topic}
-        live = {n: now.live.times.get(Partition(timed[topic], n), ms) for n, ms in times.items()}
+    for topic in sorted(
+        topics, key=lambda name: -len(steps_behind(topology.sub_topology_of(name)))
+    )[:1]:
+        times = {
+            part.number: time_ms for part, time_ms in now.new.times.items() if part.topic == topic
+        }
+        live = {
+            number: now.live.times.get(Partition(timed[topic], number), time_ms)
+            for number, time_ms in times.items()
+        }
         is_split = topology.placement.number and max(live.values()) <= max(times.values())
-        if all(ms <= live[n] for n, ms in times.items()) and (
+        if all(time_ms <= live[number] for number, time_ms in times.items()) and (
             is_split or _has_same_input_times(topology, now, topic, retimed, has_failures)
         ):
             return topic
@@ -163,9 +174,12 @@ def _has_same_input_times(
         return True
     direct = {
         name
-        for sub in topology.sub_topologies
-        if not (sub.shares_time or any(one.is_repartition for one in sub.sources))
-        for name in inputs.intersection(sub.topics)
+        for sub_topology in topology.sub_topologies
+        if not (
+            sub_topology.shares_time
+            or any(source.is_repartition for source in sub_topology.sources)
+        )
+        for name in inputs.intersection(sub_topology.topics)
     }
     shared = [part for part in now.new.times if part.topic in direct and part in now.live.times]
     return (inputs - direct).isdisjoint(retimed) and all(
@@ -184,8 +198,8 @@ def timed_topics(topology: Topology, live: str) -> dict[str, str]:
         for sub_topology in topology.sub_topologies
         for source in sub_topology.sources
         if any(
-            x.time.affects_results
-            for x in steps_from(source.node).intersection(sub_topology.stores)
+            store.time.affects_results
+            for store in steps_from(source.node).intersection(sub_topology.stores)
         )
     }
 
@@ -198,19 +212,19 @@ def progress_of(
     Raises:
         ClientError: the cluster does not respond.
     """
-    found = admin.describe_group(group)
-    if found is None or found.state != "stable":
+    description = admin.describe_group(group)
+    if description is None or description.state != "stable":
         return VersionProgress()
-    offsets = {part: 0 for member in found.members for part in member.partitions}
+    offsets = {part: 0 for member in description.members for part in member.partitions}
     finished: dict[Partition, int] = {}
     times: dict[Partition, int] = {}
     clock_ms = 0
-    own = {topic for one in aggregates for topic in (one.events, one.outcomes)}
+    own = {topic for aggregate in aggregates for topic in (aggregate.events, aggregate.outcomes)}
     for entry in admin.commits(group):
         part = Partition(entry.topic, entry.partition)
         position = decode_position(entry.metadata)
         if part in offsets and position is not None:
-            if position.due or any(one.partition >= 0 for one in position.backfills):
+            if position.due or any(backfill.partition >= 0 for backfill in position.backfills):
                 return VersionProgress()  # Its offsets do not show what it has yet to do.
             offsets[part] = entry.offset
             finished[part] = 0 if position.unreported else position.finished
@@ -223,6 +237,6 @@ def progress_of(
         times,
         admin.end_offsets(offsets),
         frozenset(own),
-        frozenset(one.commands for one in aggregates),
+        frozenset(aggregate.commands for aggregate in aggregates),
         clock_ms,
     )

@@ -18,11 +18,16 @@ TRANSACTION_ROWS: Final = 200_000
 
 
 class KeptState:
-    """It stores no progress: the next run of the command finds out what differs."""
+    """Keeps the next version's copies of changelogs up to date.
+
+    It stores no progress: the next run of the command finds out what differs.
+    """
 
     def __init__(self, admin: Admin, live: str, app: str, stores: Collection[str]) -> None:
         self._admin, self._writer = admin, f"{app}.copy"
-        self._targets = {changelog_topic(live, one): changelog_topic(app, one) for one in stores}
+        self._targets = {
+            changelog_topic(live, store): changelog_topic(app, store) for store in stores
+        }
         self._copied: dict[Partition, int] = {}
         self._copied_ms = 0
 
@@ -52,9 +57,9 @@ class KeptState:
     def _later_rows(
         self, ranges: dict[Partition, OffsetRange]
     ) -> Iterator[tuple[Partition, OutRow]]:
-        for one in changelog_messages(self._admin, ranges):
-            part = Partition(self._targets[one.topic()], one.partition())
-            yield part, (one.key(), one.value(), one.timestamp()[1], None, None)
+        for message in changelog_messages(self._admin, ranges):
+            part = Partition(self._targets[message.topic()], message.partition())
+            yield part, (message.key(), message.value(), message.timestamp()[1], None, None)
 
     def _differing_rows(self, ends: dict[Partition, int]) -> Iterator[tuple[Partition, OutRow]]:
         admin = self._admin
@@ -63,6 +68,6 @@ class KeptState:
                 ChangelogPair(admin, source, target, by_partition=True, is_raw=True)
             ) as pair:
                 pair.read(ends | admin.end_offsets(admin.partitions([target])))
-                for one in pair.differences():
-                    time_ms = admin.clock.now_ms() if one.old_ms is None else one.old_ms
-                    yield Partition(target, one.partition), (one.key, one.old, time_ms, None, None)
+                for row in pair.differences():
+                    time_ms = admin.clock.now_ms() if row.old_ms is None else row.old_ms
+                    yield Partition(target, row.partition), (row.key, row.old, time_ms, None, None)

@@ -60,10 +60,10 @@ def earlier_failures(
 ) -> Counter[tuple[str, str]]:
     """By step and record, the failures of a version that were skipped, or whose letters were dropped."""
     dropped, others = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
-    for one in letters:
-        if one.note != READ_AGAIN:
-            (dropped if one.state == "dropped" else others)[one.step, record_of(one)] += 1
-    skipped = Counter((one.step, record_of(one)) for one in noted if not one.field("switch"))
+    for letter in letters:
+        if letter.note != READ_AGAIN:
+            (dropped if letter.state == "dropped" else others)[letter.step, record_of(letter)] += 1
+    skipped = Counter((note.step, record_of(note)) for note in noted if not note.field("switch"))
     return (skipped - others) | dropped
 
 
@@ -82,15 +82,18 @@ def match_failures(
     for node in all_steps(topology):
         alike[node.name] |= {*_steps_before(node), *_only_steps_after(node)}
     unmatched: defaultdict[tuple[str, str], list[Letter]] = defaultdict(list)
-    for one in letters:
-        unmatched[one.step, record_of(one)].append(one)
+    for letter in letters:
+        unmatched[letter.step, record_of(letter)].append(letter)
     removed = {step for step, _ in (*earlier, *unmatched)} - alike.keys()
     for failure in failures:
         record = record_of(failure)
         for step in failure.step, *sorted(alike[failure.step] | removed):
-            if found := unmatched.get((step, record)):
-                same = next((one for one in found if _has_same_value(one, failure)), found[0])
-                found.remove(same)
+            if candidates := unmatched.get((step, record)):
+                same = next(
+                    (letter for letter in candidates if _has_same_value(letter, failure)),
+                    candidates[0],
+                )
+                candidates.remove(same)
                 yield failure, same
                 break
             if earlier[step, record] > 0:
@@ -100,8 +103,8 @@ def match_failures(
             yield failure, None
 
 
-def _has_same_value(one: Letter, other: Letter) -> bool:
-    return (one.value, one.step_value) == (other.value, other.step_value)
+def _has_same_value(letter: Letter, other: Letter) -> bool:
+    return (letter.value, letter.step_value) == (other.value, other.step_value)
 
 
 def _steps_before(node: Node) -> set[str]:
@@ -127,7 +130,7 @@ class BuildFailures:
         )
         self._store = AppLetters(admin, live, topology)
         self._letters = self._store.of_version(live)
-        self._open = [one for one in self._letters if not one.is_settled]
+        self._open = [letter for letter in self._letters if not letter.is_settled]
         previous = versions.previous if versions.is_rollback else None
         self._start, self._switch = (
             (previous.failure_offset, previous.switch) if previous else (0, "")
@@ -149,26 +152,32 @@ class BuildFailures:
         if counts.total() - newer.total() <= max(1, _read_count(admin, live) // 2):
             self._unnoted_count, counts = counts.total() - newer.total(), +newer
         self._may_be_unnoted = counts != +newer
-        self.new = [FailedStep(step, n, examples[step]) for step, n in counts.most_common()]
+        self.new = [FailedStep(step, count, examples[step]) for step, count in counts.most_common()]
         self.new += [
-            FailedStep("unknown steps", one.start - self._start, f"{part.topic} no longer has them")
-            for part, one in _ranges(admin, failure_topic(topology.app)).items()
-            if one.start > self._start
+            FailedStep(
+                "unknown steps", offsets.start - self._start, f"{part.topic} no longer has them"
+            )
+            for part, offsets in _ranges(admin, failure_topic(topology.app)).items()
+            if offsets.start > self._start
         ]
-        self._passed = [one for one in self._open if one.input and one.identity not in again]
+        self._passed = [
+            letter for letter in self._open if letter.input and letter.identity not in again
+        ]
         partitions = admin.partition_counts()
         self._carried = {
-            one.identity: self._carrier.carried(one, again.get(one.identity), partitions)
-            for one in self._open
-            if one.input
+            letter.identity: self._carrier.carried(letter, again.get(letter.identity), partitions)
+            for letter in self._open
+            if letter.input
         }
 
     def refuse_new(self) -> None:
         """Raises StateError, REBUILD_FAILURES, if the next version has committed any new failure."""
-        if found := "; ".join(f"{x.count:,} in {x.step} ({x.error})" for x in self.new):
+        if summary := "; ".join(
+            f"{failed.count:,} in {failed.step} ({failed.error})" for failed in self.new
+        ):
             known = "are not known to have failed" if self._may_be_unnoted else "did not fail"
             raise StateError(
-                f"records fail in {self._topology.app} that {known} in {self._live}: {found}",
+                f"records fail in {self._topology.app} that {known} in {self._live}: {summary}",
                 code="REBUILD_FAILURES",
                 hint="make the new code read the old records, and rebuild again; or pass"
                 " --accept-failures to switch to tables that lack these records",
@@ -178,22 +187,24 @@ class BuildFailures:
         """Raises StateError if an open letter could not write its results after the switch."""
         self._carrier.refuse_backfilled(self._open)
         refuse_unsent_commands(self._live, self._carrier.stranded(self._open), "rebuild")
-        for one in self._open:
-            if one.input and not self._carrier.can_replay(one, self._carried[one.identity]):
+        for letter in self._open:
+            if letter.input and not self._carrier.can_replay(
+                letter, self._carried[letter.identity]
+            ):
                 raise switch_blocked(
-                    f"{one.step} has a dead letter, {one.id}, whose record {self._topology.app} has"
+                    f"{letter.step} has a dead letter, {letter.id}, whose record {self._topology.app} has"
                     " processed: its results cannot be written without counting the record twice",
                     f"replay or drop that step's letters now (flowlog dlq list {self._store.app}"
-                    f" --step {one.step}); or rebuild again, which leaves their records to a replay",
+                    f" --step {letter.step}); or rebuild again, which leaves their records to a replay",
                 )
 
     def refuse_uncertain_letters(self) -> None:
         """Raises StateError if a letter's record may be among the input that the build has missed."""
         facts = survey_input(self._admin, self._topology, resumes=True)
-        for one in self._passed:
-            if self._carrier.may_be_missed(one, facts):
+        for letter in self._passed:
+            if self._carrier.may_be_missed(letter, facts):
                 raise switch_blocked(
-                    f"the record of dead letter {one.id}, of {one.step}, may be among the missing"
+                    f"the record of dead letter {letter.id}, of {letter.step}, may be among the missing"
                     " input: after the switch, its replay could count it twice or not at all",
                     "first have a worker replay the letters, or drop them",
                 )
@@ -208,25 +219,28 @@ class BuildFailures:
             log.warning(_UNNOTED, self._topology.app, self._unnoted_count, self._live)
         self._store.carry(self._carried)
         accepted = (
-            failure.with_fields(input=given, switch=switch)
+            failure.with_fields(input=step_input, switch=switch)
             for failure, letter in (self._matches() if self.new or self._unnoted_count else ())
             if not letter
             and failure.field("destination")
-            and (given := self._carrier.accepted(failure))
+            and (step_input := self._carrier.accepted(failure))
         )
         _append(admin, failure_topic(self._topology.app), accepted)
-        offset = sum(one.end for one in _ranges(admin, old).values())
-        if lacking := [one for one in self._open if one.input and not one.obstacle]:
+        offset = sum(offsets.end for offsets in _ranges(admin, old).values())
+        if lacking := [letter for letter in self._open if letter.input and not letter.obstacle]:
             _create(admin, old)
             _append(
                 admin,
                 old,
-                (x.with_fields(destination=x.record.topic, switch=switch) for x in lacking),
+                (
+                    letter.with_fields(destination=letter.record.topic, switch=switch)
+                    for letter in lacking
+                ),
             )
         return offset
 
     def _noted_from_ms(self) -> int | None:
-        """The live version may have skipped records up to this time without a note.
+        """The time up to which the live version may have skipped records without a note.
 
         None if it has noted all, or if the new types explain why old records fail.
         """
@@ -239,9 +253,9 @@ class BuildFailures:
 
     def _matches(self) -> Iterator[tuple[Letter, Letter | None]]:
         failures = (
-            one
-            for one in _read(self._admin, failure_topic(self._topology.app), self._start)
-            if one.field("switch") in ("", self._switch) and not self._carrier.is_off(one)
+            failure
+            for failure in _read(self._admin, failure_topic(self._topology.app), self._start)
+            if failure.field("switch") in ("", self._switch) and not self._carrier.is_off(failure)
         )
         if (first := next(failures, None)) is not None:
             earlier = earlier_failures(_read(self._admin, failure_topic(self._live)), self._letters)
@@ -252,15 +266,23 @@ def release_letters(admin: Admin, app: str, switch: str) -> int:
     """After a switch, write the dead letters of its new failures, each once; return how many."""
 
     def held() -> Iterator[Letter]:
-        return (one for one in _read(admin, failure_topic(app)) if one.field("switch") == switch)
+        return (
+            letter
+            for letter in _read(admin, failure_topic(app))
+            if letter.field("switch") == switch
+        )
 
-    counts = Counter(one.field("destination") for one in held())
+    counts = Counter(letter.field("destination") for letter in held())
     for topic in counts:
-        written = {x.field("held") for x in _read(admin, topic) if x.field("switch") == switch}
+        written = {
+            letter.field("held")
+            for letter in _read(admin, topic)
+            if letter.field("switch") == switch
+        }
         letters = (
-            one.with_fields(held=str(one.record.offset))
-            for one in held()
-            if one.field("destination") == topic and str(one.record.offset) not in written
+            letter.with_fields(held=str(letter.record.offset))
+            for letter in held()
+            if letter.field("destination") == topic and str(letter.record.offset) not in written
         )
         _append(admin, topic, letters)
     return counts.total()
@@ -268,7 +290,9 @@ def release_letters(admin: Admin, app: str, switch: str) -> int:
 
 def _read_count(admin: Admin, app: str) -> int:
     """How many offsets of its inputs a version has read."""
-    return sum(max(0, one.offset) for one in admin.commits(app) if not kind_of(app, one.topic))
+    return sum(
+        max(0, commit.offset) for commit in admin.commits(app) if not kind_of(app, commit.topic)
+    )
 
 
 def _create(admin: Admin, topic: str) -> None:
@@ -277,16 +301,25 @@ def _create(admin: Admin, topic: str) -> None:
 
 
 def _ranges(admin: Admin, topic: str) -> dict[Partition, OffsetRange]:
-    """To the high watermarks: an open transaction may hide what a later one has committed."""
+    """The topic's offsets, up to the high watermarks.
+
+    An open transaction may hide what a later one has committed, so stable offsets would not do.
+    """
     return admin.offset_ranges(admin.partitions([topic]))
 
 
 def _read(admin: Admin, topic: str, start: int = 0) -> Iterator[Letter]:
-    ranges = {p: OffsetRange(max(start, x.start), x.end) for p, x in _ranges(admin, topic).items()}
-    return (Letter("", one) for one in read_records(admin, ranges))
+    ranges = {
+        part: OffsetRange(max(start, offsets.start), offsets.end)
+        for part, offsets in _ranges(admin, topic).items()
+    }
+    return (Letter("", record) for record in read_records(admin, ranges))
 
 
 def _append(admin: Admin, topic: str, letters: Iterator[Letter]) -> None:
     while batch := list(islice(letters, _APPENDED_AT_ONCE)):
         now_ms = admin.clock.now_ms()
-        admin.append(topic, [(x.key, x.value, now_ms, x.record.headers, None) for x in batch])
+        admin.append(
+            topic,
+            [(letter.key, letter.value, now_ms, letter.record.headers, None) for letter in batch],
+        )

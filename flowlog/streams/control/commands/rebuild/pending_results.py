@@ -27,14 +27,14 @@ class PendingResults:
         self._admin, self._app = admin, topology.app
         self._pairs: list[tuple[str, Stage, ChangelogPair]] = []
         topics = admin.partition_counts()
-        for sub in topology.sub_topologies:
-            for stage in sub.stages:
+        for sub_topology in topology.sub_topologies:
+            for stage in sub_topology.stages:
                 node, store = stage.node, stage.node.time.pending_store
                 has_results = bool(node.children or may_send(node)) and node.name not in kept
                 if store and has_results and changelog_topic(live, store) in topics:
                     old, new = changelog_topic(live, store), changelog_topic(self._app, store)
                     pair = ChangelogPair(admin, old, new, by_partition=node.window is not None)
-                    self._pairs.append((sub.topics[0], stage, pair))
+                    self._pairs.append((sub_topology.topics[0], stage, pair))
 
     def close(self) -> None:
         for _, _, pair in self._pairs:
@@ -58,20 +58,21 @@ class PendingResults:
                 )
 
     def _count(self, topic: str, stage: Stage, pair: ChangelogPair) -> tuple[int, int]:
+        """How many of a step's results would be lost, and how many repeated."""
         rows = (
-            one
-            for one in pair.differences()
-            if one.key != INPUTS_KEY and (one.old is None or one.new is None)
+            row
+            for row in pair.differences()
+            if row.key != INPUTS_KEY and (row.old is None or row.new is None)
         )
         if not isinstance(window := stage.node.window, SessionWindow):
-            in_old = Counter(one.new is None for one in rows)
+            in_old = Counter(row.new is None for row in rows)
             return in_old[True], in_old[False]
         positions, decode = self._admin.positions(self._app), session_serde(BYTES).decode
         # A session that is open in both with the same start is written once, wherever it ends.
         surplus = Counter[tuple[bytes, int]]()
-        for one in rows:
-            session, position = decode(one.key), positions.get((topic, one.partition))
+        for row in rows:
+            session, position = decode(row.key), positions.get((topic, row.partition))
             now_ms = position.stream_time_ms - (stage.delay_ms or 0) if position else -1
             if (session.end or 0) + window.wait_ms >= now_ms:
-                surplus[session.key, session.start] += 1 if one.new is None else -1
+                surplus[session.key, session.start] += 1 if row.new is None else -1
         return (+surplus).total(), (-surplus).total()

@@ -50,11 +50,17 @@ def open_resyncs(admin: Admin, app: str) -> list[Resync]:
     if not requests:
         return []
     positions = admin.positions(app).values()
-    tables = {name for one in positions for name in one.stores}
-    definition, _ = last_definition(positions, {x.id: x for x in read_definitions(admin, app)}.get)
+    tables = {name for position in positions for name in position.stores}
+    definition, _ = last_definition(
+        positions, {logged.id: logged for logged in read_definitions(admin, app)}.get
+    )
     # Workers whose tables have no outputs do not read the requests.
     tables -= {name for name, store in definition.stores.items() if store.outputs == ()}
-    return [x for x in requests if x.table in tables and unfinished_partitions(admin, app, x)]
+    return [
+        request
+        for request in requests
+        if request.table in tables and unfinished_partitions(admin, app, request)
+    ]
 
 
 def delete_local_state(admin: Admin, app: str, state_dir: Path | None) -> None:
@@ -99,7 +105,7 @@ def delete_previous(admin: Admin, app: str, versions: Versions) -> None:
 
 
 class LetterRelease:
-    """A worker writes the letters of a switch's accepted failures, if the command has not done it in time."""
+    """Writes the letters of a switch's accepted failures, if the command has not done so in time."""
 
     def __init__(self, admin: Admin, app: str) -> None:
         """`app`: the worker's application id."""
@@ -107,7 +113,10 @@ class LetterRelease:
         self._due_s: float | None = None
 
     def maybe_release(self, versions: Versions) -> None:
-        """Call it while the version is live."""
+        """Write the letters in the background once they are overdue.
+
+        Call it while the version is live.
+        """
         previous, clock = versions.previous, self._admin.clock
         if not (versions.replaced and previous):
             return
@@ -126,14 +135,17 @@ class LetterRelease:
 
 
 class VersionExpiry:
-    """A worker deletes the replaced version in the background, once the time for a rollback is over."""
+    """Deletes the replaced version from within a worker, once the time for a rollback is over."""
 
     def __init__(self, admin: Admin, app: str) -> None:
         self._admin, self._app = admin, app
         self._due_s: float | None = None
 
     def maybe_delete(self, versions: Versions) -> None:
-        """It leaves a higher version to the commands, because a rebuild may use that number again."""
+        """Delete the replaced version in the background, if that is due.
+
+        A higher version is left to the commands, because a rebuild may use its number again.
+        """
         previous, clock = versions.previous, self._admin.clock
         if not previous or previous.version > versions.live or clock.now_ms() < previous.until_ms:
             return

@@ -1,6 +1,20 @@
 """Leads a new version of an app through its rebuild, until it takes over from the live one.
 
-For the sequence, and why no result is lost or duplicated, see docs/decisions, 0012.
+The command appends each step to the version log, which the workers of both versions follow. In this
+example, version 1 has read its input up to offset 900 when the rebuild of version 2 begins:
+
+    step       version 1                        version 2
+    building   goes on, and writes results      reads from 0, never past version 1; writes no outputs
+    stopping   stops at 950, finishes its work  has nearly caught up
+    handover   waits at 950                     reads up to 950, finishes its work
+    (switch)   ends, and is kept for rollback   is live, and writes the results from 950 on
+
+So only one version writes each record's results. After the switch, version 2 corrects the rows in
+the outputs that differ from its tables. If `stopping` or `handover` takes too long, the log goes back
+to `building`: version 1 resumes, and the command tries again later.
+
+`handover.py` decides when a step is due, and `switch.py` makes the last checks. For the reasons behind
+this design, see docs/decisions/0012-rebuilding.md.
 """
 
 from __future__ import annotations
@@ -122,11 +136,13 @@ class Rebuild:
         admin, topology = self._admin, self._topology
         inventory = live_inventory(admin, self.app, versions.live)
         letters = [
-            x for x in AppLetters(admin, live, topology).of_version(live) if not x.is_settled
+            letter
+            for letter in AppLetters(admin, live, topology).of_version(live)
+            if not letter.is_settled
         ]
         own = take_inventory(admin, topology.app, topology)
-        found = survey_input(admin, topology, resumes=self.options.kind != "rebuild")
-        facts = RebuildFacts(versions, inventory, followed, letters, state, own, found)
+        input_facts = survey_input(admin, topology, resumes=self.options.kind != "rebuild")
+        facts = RebuildFacts(versions, inventory, followed, letters, state, own, input_facts)
         plan = plan_rebuild(topology, facts, self.options)
         if not self.options.accepts_stale_rows:
             refuse_stale_rows(admin, topology, inventory)
@@ -185,7 +201,7 @@ class Rebuild:
             self._report(f"the old version is not cleaned up yet: {error}; run this command again")
 
     def _wait_for_tasks(self, pause: Pause) -> None:
-        """The workers start again with all steps. Give them a while, until they answer queries."""
+        """Wait a while until the workers, which start again with all steps, answer queries."""
         end_s = self._clock.monotonic_s() + GIVE_UP_S
         with suppress(ClientError):
             while self._clock.monotonic_s() < end_s:
@@ -252,7 +268,9 @@ class Rebuild:
         unused = self._topology.stream_topics().intersection(plan.sources) - plan.reads.keys()
         commits = self._admin.commits(application_id(self.app, plan.live))
         if offsets := {
-            Partition(x.topic, x.partition): x.offset for x in commits if x.topic in unused
+            Partition(commit.topic, commit.partition): commit.offset
+            for commit in commits
+            if commit.topic in unused
         }:
             self._admin.set_offsets(
                 self._topology.app, offsets, dict.fromkeys(offsets, NOTHING_READ)
@@ -298,10 +316,10 @@ class Rebuild:
                 self._report(self._describe_rest(versions, now))
 
     def _check_input(self, versions: Versions) -> None:
-        """Retention goes on during a build."""
+        """Refuse to go on if retention has deleted input during the build."""
         if not self.options.accepts_missing_input:
-            found = survey_input(self._admin, self._topology, resumes=True)
-            refuse_gaps(list(input_gaps(self._topology, versions.kept, found)))
+            input_facts = survey_input(self._admin, self._topology, resumes=True)
+            refuse_gaps(list(input_gaps(self._topology, versions.kept, input_facts)))
 
     def abort(self) -> None:
         """Abandon the version being built, and delete what an interrupted abort has left of this one."""
@@ -423,7 +441,10 @@ class Rebuild:
     def _hand_over(
         self, versions: Versions, now: ProgressPair, switch: VersionSwitch, *, waited_s: float
     ) -> None:
-        """Both versions have finished. If the live one resumes meanwhile, no entry takes effect."""
+        """Switch or hold, now that both versions have finished.
+
+        If the live one resumes meanwhile, no entry takes effect.
+        """
         if self.options.holds:
             self._log.propose(versions.then(step="building", cut=switch.cut(versions)))
         elif (reason := next(switch.waits_for(), None)) is None:

@@ -32,7 +32,7 @@ SHORT_ROUND_S: Final = 5.0
 
 
 class VersionSwitch:
-    """For one run of a command. A switch may be tried several times."""
+    """Makes a rebuilt version live. One run of a command may try that several times."""
 
     def __init__(
         self, admin: Admin, topology: Topology, plan: RebuildPlan, options: RebuildOptions
@@ -67,7 +67,10 @@ class VersionSwitch:
             yield f"{self._live} is still writing the rows of {request.table} to its outputs"
 
     def new_failures(self, versions: Versions) -> BuildFailures:
-        """Call it while both versions stand at the same offsets."""
+        """Compare the failures of the two versions.
+
+        Call it while both versions stand at the same offsets.
+        """
         return BuildFailures(self._admin, self._topology, versions)
 
     def cut(self, versions: Versions) -> HeldCut:
@@ -86,15 +89,25 @@ class VersionSwitch:
             tuple(tables),
             {topic: tuple(end for part, end in ends if part.topic == topic) for topic in topics},
             # A message may quote a record, and the version log is kept forever.
-            tuple(structs.replace(one, error=one.error.partition(":")[0]) for one in failures),
+            tuple(
+                structs.replace(failure, error=failure.error.partition(":")[0])
+                for failure in failures
+            ),
             tuple(self._pending.differences()),
         )
 
     def _keep_staleness(self, live: Inventory, kept: Collection[str]) -> None:
-        """A copied store is stale if it was, or if the next version has other functions for it."""
+        """Record which of the copied stores are stale.
+
+        A copied store is stale if it was, or if the next version has other functions for it.
+        """
         known = read_definitions(self._admin, self._topology.app)
         for last in known[-1:] if kept else ():
-            own = {name: one for name, one in (last.stale or {}).items() if name not in kept}
+            own = {
+                name: staleness
+                for name, staleness in (last.stale or {}).items()
+                if name not in kept
+            }
             stale = own | stale_copies(live, last, kept)
             record_definition(
                 self._admin, self._topology.app, structs.replace(last, stale=stale), known
@@ -113,9 +126,9 @@ class VersionSwitch:
         failures.refuse_lost_results()
         if options.accepts_missing_input or versions.missed:
             failures.refuse_uncertain_letters()
-        if not options.accepts_pending and (found := "; ".join(self._pending.differences())):
+        if not options.accepts_pending and (differences := "; ".join(self._pending.differences())):
             raise switch_blocked(
-                found,
+                differences,
                 "try again when they have fired or closed; or pass --accept-pending. To keep a"
                 " step's timers, rebuild only other tables, with --table",
             )
@@ -136,9 +149,10 @@ class VersionSwitch:
             name,
             failure_offset,
             tuple(
-                x
-                for x in corrections
-                if x.table not in versions.kept or not (x.earlier and x.earlier.is_comparable)
+                correction
+                for correction in corrections
+                if correction.table not in versions.kept
+                or not (correction.earlier and correction.earlier.is_comparable)
             ),
             topology.placement.number,
         )

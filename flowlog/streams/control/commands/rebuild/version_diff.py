@@ -39,7 +39,10 @@ RowChange = Literal["added", "changed", "removed"]
 
 @dataclass(frozen=True, slots=True)
 class BuildProgress:
-    """`records_left`: offsets that the live version has passed and the next one has not."""
+    """How far the next version has come.
+
+    `records_left`: offsets that the live version has passed and the next one has not.
+    """
 
     versions: Versions
     step: Step | Literal["held"]
@@ -49,6 +52,8 @@ class BuildProgress:
 
 @dataclass(frozen=True, slots=True)
 class DiffSample:
+    """One row that differs between the versions, as text."""
+
     change: RowChange
     key: str
     old: str | None
@@ -57,7 +62,9 @@ class DiffSample:
 
 @dataclass(frozen=True, slots=True)
 class TableDiff:
-    """`not_compared`: rows that were written after the cut, and whose history is compacted.
+    """How a table's rows differ between the versions.
+
+    `not_compared`: rows that were written after the cut, and whose history is compacted.
 
     The panes that differ count there too, in place of their open windows.
     """
@@ -83,16 +90,19 @@ class VersionDiff:
 
 
 def build_progress(admin: Admin, app: str) -> BuildProgress:
-    """`app`: the name without a version. The step is "" if no version is being built."""
+    """Fetch the progress of a rebuild.
+
+    `app`: the name without a version. The step is "" if no version is being built.
+    """
     versions = VersionLog(admin, app).refresh()
     if not versions.next:
         return BuildProgress(versions, "", 0, has_workers=False)
     new = application_id(app, versions.next)
-    read = {(one.topic, one.partition): one.offset for one in admin.commits(new)}
+    read = {(commit.topic, commit.partition): commit.offset for commit in admin.commits(new)}
     left = sum(
-        max(0, one.offset - read.get((one.topic, one.partition), 0))
-        for one in admin.commits(application_id(app, versions.live))
-        if one.topic in versions.followed
+        max(0, commit.offset - read.get((commit.topic, commit.partition), 0))
+        for commit in admin.commits(application_id(app, versions.live))
+        if commit.topic in versions.followed
     )
     return BuildProgress(
         versions, "held" if versions.is_held else versions.step, left, bool(admin.members(new))
@@ -124,11 +134,14 @@ def diff_versions(
     tables = []
     for name in cut.tables:
         old, new = (
-            changelog_topic(application_id(app, n), name) for n in (versions.live, versions.next)
+            changelog_topic(application_id(app, version), name)
+            for version in (versions.live, versions.next)
         )
         with closing(ChangelogPair(admin, old, new)) as pair:
             pair.read({**_ends(cut, old), **_ends(cut, new)}, on_record)
-            unknown = sum(pair.forget_unread(_overwritten(admin, cut, x), x) for x in (old, new))
+            unknown = sum(
+                pair.forget_unread(_overwritten(admin, cut, topic), topic) for topic in (old, new)
+            )
             tables.append(_compare(name, pair, nodes.get(name), unknown, samples))
     return VersionDiff(
         versions.live, versions.next, cut.at_ms, tuple(tables), cut.failures, cut.pending
@@ -136,7 +149,7 @@ def diff_versions(
 
 
 def _ends(cut: HeldCut, topic: str) -> Mapping[Partition, int]:
-    return {Partition(topic, n): end for n, end in enumerate(cut.ends.get(topic, ()))}
+    return {Partition(topic, number): end for number, end in enumerate(cut.ends.get(topic, ()))}
 
 
 def _overwritten(admin: Admin, cut: HeldCut, topic: str) -> Iterator[bytes | None]:
@@ -146,7 +159,7 @@ def _overwritten(admin: Admin, cut: HeldCut, topic: str) -> Iterator[bytes | Non
     """
     for part, end in _ends(cut, topic).items():
         before = changelog_messages(admin, {part: OffsetRange(0, end)})
-        if end and all(one.key() != INPUTS_KEY for one in before):
+        if end and all(message.key() != INPUTS_KEY for message in before):
             later = {part: OffsetRange(end, stable_ranges(admin, [part])[part].end)}
             yield from (
                 key for key, _, _ in logged_rows(row_messages(admin, later), SessionRecords())
@@ -159,7 +172,7 @@ def _compare(
     counts, samples = Counter[RowChange](), list[DiffSample]()
     prefix = node.stored_key(b"") if node else b""
     cursor_key = changelog_key_of_store(CURSOR_KEY)
-    cursor = min((one[len(UNREADABLE) :] for one in pair.values_of(cursor_key)), default=None)
+    cursor = min((value[len(UNREADABLE) :] for value in pair.values_of(cursor_key)), default=None)
     for row in pair.differences():
         if cursor and row.key != INPUTS_KEY and store_key_of_changelog(row.key) >= cursor:
             unknown += row.key != cursor_key and row.old != row.new
@@ -187,8 +200,8 @@ def _result(node: StoreNode | None, state: bytes | None) -> bytes | None:
 def _key_text(node: StoreNode | None, key: bytes) -> str:
     if node is not None and node.window is not None and node.key_serde is not None:
         with suppress(Exception):  # The live version may have other keys.
-            if isinstance(found := node.key_serde.decode(key), Windowed):
-                return f"{found.key} from {format_time(found.start)}"
+            if isinstance(decoded := node.key_serde.decode(key), Windowed):
+                return f"{decoded.key} from {format_time(decoded.start)}"
     return _text(key) or ""
 
 

@@ -55,20 +55,23 @@ class CodeRecord(msgspec.Struct, frozen=True):
 
 
 class RecordFile:
-    """It is replaced as a whole, so a kill leaves the old record or the new one."""
+    """The file of an app's `CodeRecord`.
+
+    It is replaced as a whole, so a kill leaves the old record or the new one.
+    """
 
     def __init__(self, folder: Path, app: str) -> None:
         self._path = folder / f"{app}.json"
 
     def read(self) -> CodeRecord | None:
-        """None for data that only `flowlog worker` or an earlier release has written."""
+        """The record; None for data that only `flowlog worker` or an earlier release has written."""
         try:
             return msgspec.json.decode(self._path.read_bytes(), type=CodeRecord)
         except (FileNotFoundError, msgspec.DecodeError):
             return None
 
     def update(self, **fields: object) -> None:
-        """Any thread may call it."""
+        """Change these fields of the record. Any thread may call it."""
         with _UPDATING:
             self.write(msgspec.structs.replace(self.read() or CodeRecord(), **fields))
 
@@ -84,11 +87,11 @@ class RecordFile:
 
 def has_unfinished(folder: Path) -> bool:
     """Whether a record shows a recompute that has not ended."""
-    records = (RecordFile(folder, one.stem).read() for one in folder.glob("*.json"))
-    return any(one and (one.begun or one.replacing) for one in records)
+    records = (RecordFile(folder, path.stem).read() for path in folder.glob("*.json"))
+    return any(record and (record.begun or record.replacing) for record in records)
 
 
 def unsafe_for_workers(folder: Path) -> list[str]:
     """The apps whose earlier results a worker that does not read the records would write again."""
-    records = {one.stem: RecordFile(folder, one.stem).read() for one in folder.glob("*.json")}
-    return [app for app, one in records.items() if one and (one.kept or one.replacing)]
+    records = {path.stem: RecordFile(folder, path.stem).read() for path in folder.glob("*.json")}
+    return [app for app, record in records.items() if record and (record.kept or record.replacing)]

@@ -18,7 +18,7 @@ from flowlog.streams.topology.upkeep.file_inputs import FileInputs
 
 @dataclass(frozen=True, slots=True)
 class InputChanges:
-    """By the names of sources.
+    """The changes of an app's files. The mappings are keyed by the names of sources.
 
     found: all changes of their files.
     pressing: those of them after which the results would not be those of a fresh run.
@@ -51,7 +51,7 @@ class InputChanges:
     @property
     def late_names(self) -> list[str]:
         """What the user calls `late_steps`."""
-        return sorted({one.public_name for one in self.late_steps})
+        return sorted({step.public_name for step in self.late_steps})
 
     @property
     def has_corrections(self) -> bool:
@@ -83,7 +83,7 @@ class InputChanges:
     def can_keep_state(self) -> bool:
         """Whether a worker could read all changes. It cannot take back the rows of a stream."""
         streams = (changes for name, changes in self.pressing.items() if name not in self.tables)
-        return not any(one.kind == "corrected" for changes in streams for one in changes)
+        return not any(change.kind == "corrected" for changes in streams for change in changes)
 
     def needs_reread(self, source: str) -> bool:
         """Whether its topic has other rows than its files, or in another order that can be put right."""
@@ -93,7 +93,12 @@ class InputChanges:
         )
 
     def _names(self, kind: str) -> list[str]:
-        return [shown_path(x.name) for one in self.pressing.values() for x in one if x.kind == kind]
+        return [
+            shown_path(change.name)
+            for changes in self.pressing.values()
+            for change in changes
+            if change.kind == kind
+        ]
 
 
 def survey_changes(
@@ -107,22 +112,28 @@ def survey_changes(
 
     `withdrawn`: see `Withdrawals`.
     """
-    inputs, found, positions = FileInputs(topology), {}, admin.positions(topology.app)
+    inputs, changes_by_source, positions = FileInputs(topology), {}, admin.positions(topology.app)
     for name, source in inputs.sources.items():
         assert isinstance(source.source, CorrectedSource), name
         if (run := source_run(admin, source, data_folder)).positions or positions:
             with outside_errors(source):
-                found[name] = _with_withdrawals(
+                changes_by_source[name] = _with_withdrawals(
                     source.source.changes(run), set(withdrawn.get(name, ()))
                 )
-    has_run = any(one.offset > 0 for one in positions.values())
+    has_run = any(position.offset > 0 for position in positions.values())
     pressing = {
-        name: some
-        for name, changes in found.items()
-        if (some := [x for x in changes if inputs.needs_recompute(name, x)])
-        if has_run or any(one.kind != "added" for one in some)
+        name: pressing_changes
+        for name, changes in changes_by_source.items()
+        if (
+            pressing_changes := [
+                change for change in changes if inputs.needs_recompute(name, change)
+            ]
+        )
+        if has_run or any(change.kind != "added" for change in pressing_changes)
     }
-    return InputChanges(found, pressing, late_steps(admin, topology), code_files, inputs.tables)
+    return InputChanges(
+        changes_by_source, pressing, late_steps(admin, topology), code_files, inputs.tables
+    )
 
 
 def _with_withdrawals(
@@ -140,10 +151,10 @@ def _with_withdrawals(
 def late_steps(admin: Admin, topology: Topology) -> list[Node]:
     """The steps for which a row of a file has come too late, as the commits say."""
     positions = admin.positions(topology.app).values()
-    late = {name for one in positions for name in one.late_steps}
-    return [one for one in FileInputs(topology).held if one.name in late] if late else []
+    late = {name for position in positions for name in position.late_steps}
+    return [step for step in FileInputs(topology).held if step.name in late] if late else []
 
 
 def shown_path(name: str) -> str:
-    """Relative if it is in the current folder."""
+    """A path as the user sees it: relative if it is in the current folder."""
     return name.removeprefix(os.getcwd() + os.sep)

@@ -44,19 +44,25 @@ class Outlet:
 
 
 def outlets_of(topology: Topology, digests: StepDigests) -> dict[str, Outlet]:
-    """By names such as "topic totals" or "step mail"; only those that a recompute could leave alone."""
+    """The outlets that a recompute could leave alone, by names such as "topic totals" or "step mail"."""
     if topology.patterns or topology.aggregates():
         return {}
-    upstream, found = Upstream(topology), dict[str, Outlet]()
-    read = {*topology.source_topics(), *(one.topic.name for one in topology.global_tables)}
-    of_sinks = {x.topic.name for x in topology.connectors if x.kind == "sink" and x.owns_topic}
+    upstream, outlets = Upstream(topology), dict[str, Outlet]()
+    read = {*topology.source_topics(), *(table.topic.name for table in topology.global_tables)}
+    of_sinks = {
+        connector.topic.name
+        for connector in topology.connectors
+        if connector.kind == "sink" and connector.owns_topic
+    }
 
     def add(name: str, last: Collection[Node], later: Collection[str | None] = ()) -> None:
         steps = upstream.of(last, digests.named_by)
         topics = upstream.topics_between(steps)
         if not any(map(_depends_on_commits, steps)):
             texts = digests.of_steps(steps), *_other_digests(topology, digests, name, steps)
-            found[name] = Outlet(steps, topics, sha256("".join(texts).encode()).hexdigest(), later)
+            outlets[name] = Outlet(
+                steps, topics, sha256("".join(texts).encode()).hexdigest(), later
+            )
 
     for topic, writers in upstream.writers.items():
         if topic and topic not in read and (topic in of_sinks or None not in upstream.writers):
@@ -65,8 +71,8 @@ def outlets_of(topology: Topology, digests: StepDigests) -> dict[str, Outlet]:
     for node in all_steps(topology):
         if node.name in calling and node.record_function and not has_state(node):
             later = steps_from(node)
-            add(f"step {node.name}", later, {x for one in later for x in written_by(one)})
-    return found
+            add(f"step {node.name}", later, {topic for step in later for topic in written_by(step)})
+    return outlets
 
 
 def _depends_on_commits(node: Node) -> bool:
@@ -80,15 +86,17 @@ def _other_digests(
 ) -> Iterator[str]:
     yield digests.parts[WHOLE_APP]
     if any(function.resources for node in steps for function in node.functions):
-        yield from (digests.parts[f"resource {one.name}"] for one in topology.resources)
-    sinks = [one for one in topology.connectors if one.kind == "sink"]
-    for source in (one for one in topology.connectors if one.kind == "source"):
+        yield from (digests.parts[f"resource {resource.name}"] for resource in topology.resources)
+    sinks = [connector for connector in topology.connectors if connector.kind == "sink"]
+    for source in (connector for connector in topology.connectors if connector.kind == "source"):
         if source.info.can_reread and source.name in topics_read_by(steps):
             yield from (digests.parts[part] for part in parts_of(source))
-    for sink in (x for x in sinks if x.owns_topic and name == f"topic {x.topic.name}"):
+    for sink in (sink for sink in sinks if sink.owns_topic and name == f"topic {sink.topic.name}"):
         if isinstance(sink.sink, ClearableSink):
             yield digests.parts[part_of(sink)]
-            yield from sorted(x.name for x in sinks if x.info.description == sink.info.description)
+            yield from sorted(
+                other.name for other in sinks if other.info.description == sink.info.description
+            )
 
 
 def find_kept(
@@ -98,51 +106,63 @@ def find_kept(
     changed_topics: Collection[str],
     unfinished: KeptResults | None,
 ) -> KeptResults | None:
-    """Those of the unchanged outlets that have had all results of what the app has read.
+    """The unchanged outlets that have had all results of what the app has read.
 
     `unfinished`: of an earlier recompute. The app's commits then say nothing of its outlets.
     """
-    outlets = {x: one for x, one in unchanged.items() if one.topics.isdisjoint(changed_topics)}
+    outlets = {
+        name: outlet
+        for name, outlet in unchanged.items()
+        if outlet.topics.isdisjoint(changed_topics)
+    }
     if unfinished is None:
         positions = admin.positions(topology.app)
         busy = _busy_topics(admin, topology, positions) if outlets else ()
         read = {topic for topic, _ in positions}
         outlets = {
-            name: one
-            for name, one in outlets.items()
-            if one.topics.isdisjoint(busy) and not one.topics.isdisjoint(read)
+            name: outlet
+            for name, outlet in outlets.items()
+            if outlet.topics.isdisjoint(busy) and not outlet.topics.isdisjoint(read)
         }
         offsets, times_ms = _progress(topology, positions)
     else:
         names = {
-            *(f"topic {x}" for x in unfinished.topics),
-            *(f"step {x}" for x in unfinished.steps),
+            *(f"topic {topic}" for topic in unfinished.topics),
+            *(f"step {step}" for step in unfinished.steps),
         }
-        outlets = {name: one for name, one in outlets.items() if name in names}
+        outlets = {name: outlet for name, outlet in outlets.items() if name in names}
         offsets, times_ms = unfinished.offsets, unfinished.times_ms
-    failed = {x.exact_step for x in open_letters(admin, topology.app, topology) if x.origin}
+    failed = {
+        letter.exact_step for letter in open_letters(admin, topology.app, topology) if letter.origin
+    }
     topics, steps = _consistent(topology, outlets, failed)
-    offsets = {topic: one for topic, one in offsets.items() if topic not in changed_topics}
+    offsets = {
+        topic: by_partition
+        for topic, by_partition in offsets.items()
+        if topic not in changed_topics
+    }
     return KeptResults(topics, steps, offsets, times_ms) if topics or steps else None
 
 
 def _consistent(
     topology: Topology, outlets: Mapping[str, Outlet], failed: Collection[str]
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """The topics and the steps.
+    """The topics and the steps among these outlets that can be left alone together.
 
     A record with a dead letter may not fail again, and its result would be lost, unless the step does
     not run. A target is emptied as a whole, so its sinks go together.
     """
-    sinks = [one for one in topology.connectors if one.kind == "sink"]
+    sinks = [connector for connector in topology.connectors if connector.kind == "sink"]
     kept = set(outlets)
     while True:
         off = steps_left_out(topology, _named("step", kept))
-        reached = {x.info.description for x in sinks if f"topic {x.topic.name}" not in kept}
-        lost = {f"topic {x.topic.name}" for x in sinks if x.info.description in reached}
+        reached = {
+            sink.info.description for sink in sinks if f"topic {sink.topic.name}" not in kept
+        }
+        lost = {f"topic {sink.topic.name}" for sink in sinks if sink.info.description in reached}
         for name in kept:
-            has_failed = any(one.name in failed for one in outlets[name].steps - off)
-            if has_failed or not kept.issuperset(f"topic {x}" for x in outlets[name].later):
+            has_failed = any(step.name in failed for step in outlets[name].steps - off)
+            if has_failed or not kept.issuperset(f"topic {topic}" for topic in outlets[name].later):
                 lost.add(name)
         if kept.isdisjoint(lost):
             break
@@ -151,28 +171,32 @@ def _consistent(
 
 
 def _named(kind: str, outlets: Collection[str]) -> tuple[str, ...]:
-    return tuple(x.removeprefix(f"{kind} ") for x in sorted(outlets) if x.startswith(f"{kind} "))
+    return tuple(
+        name.removeprefix(f"{kind} ") for name in sorted(outlets) if name.startswith(f"{kind} ")
+    )
 
 
 def _busy_topics(
     admin: Admin, topology: Topology, positions: Mapping[TopicPart, TaskPosition]
 ) -> set[str]:
-    """Those with records in flight, and the inputs of tasks that owe results."""
+    """The topics with records in flight, and the inputs of tasks that owe results."""
     busy = {
         topic
-        for (topic, _), one in positions.items()
-        if one.due or one.backfills or one.walks or one.loading or one.held or one.routed
-        or one.settled or not all(one.histories.values())
+        for (topic, _), position in positions.items()
+        if position.due or position.backfills or position.walks or position.loading or position.held or position.routed
+        or position.settled or not all(position.histories.values())
     }  # fmt: skip
-    between = {x.name for x in topology.internal_topics if x.kind == "repartition"}
+    between = {topic.name for topic in topology.internal_topics if topic.kind == "repartition"}
     between |= topology.own_inputs()
     for part, held in stable_ranges(admin, admin.partitions(between)).items():
-        at = positions.get((part.topic, part.number))
-        unread = OffsetRange(max(held.start, at.offset if at else 0), held.end)
+        position = positions.get((part.topic, part.number))
+        unread = OffsetRange(max(held.start, position.offset if position else 0), held.end)
         if unread.start < unread.end:
             records = BoundedReader(admin, {part: unread}, on_deleted=skip_deleted)
             is_own = part.topic in topology.own_topics()
-            if any(one.key() is not None or not is_own for one in records):  # A mark has no key.
+            if any(
+                message.key() is not None or not is_own for message in records
+            ):  # A mark has no key.
                 busy.add(part.topic)
     return busy
 
@@ -180,14 +204,14 @@ def _busy_topics(
 def _progress(
     topology: Topology, positions: Mapping[TopicPart, TaskPosition]
 ) -> tuple[dict[str, dict[int, int]], dict[str, dict[int, int]]]:
-    """See `KeptResults`."""
+    """The `offsets` and `times_ms` of `KeptResults`."""
     offsets, times_ms = (
         defaultdict[str, dict[int, int]](dict),
         defaultdict[str, dict[int, int]](dict),
     )
     inputs = set(topology.source_topics()) - topology.own_topics() - {*Upstream(topology).writers}
-    for (topic, number), one in positions.items():
-        times_ms[topic][number] = one.stream_time_ms
+    for (topic, number), position in positions.items():
+        times_ms[topic][number] = position.stream_time_ms
         if topic in inputs:
-            offsets[topic][number] = max(0, one.offset)
+            offsets[topic][number] = max(0, position.offset)
     return dict(offsets), dict(times_ms)

@@ -85,7 +85,10 @@ class Decision:
 
 
 class Recompute:
-    """One look at the code and the files. Nothing changes before `apply`, so a worker may still run."""
+    """Compares the state with the code and the files, and recomputes it if need be.
+
+    Nothing changes before `apply`, so a worker may still run.
+    """
 
     def __init__(
         self,
@@ -99,7 +102,9 @@ class Recompute:
         code_files: Callable[[bool], Sequence[str]] = lambda is_edited: (),
         is_run: bool = False,
     ) -> None:
-        """Raises ClientError if the cluster is away, and ConnectorError if a sink's target is.
+        """Survey the cluster, the files and the targets.
+
+        Raises ClientError if the cluster is away, and ConnectorError if a sink's target is.
 
         Args:
             earlier_ids: those of the sinks of earlier data, whose rows count as the app's own.
@@ -119,11 +124,11 @@ class Recompute:
         self._live = application_id(name, versions.live)
         self._is_switching = bool(versions.next)
         record = self._file.read() or self._as_computed(CodeRecord(), digests.parts)
-        topics = {**record.sinks, **{one.name: one.topic.name for one in sinks_of(topology)}}
+        topics = {**record.sinks, **{sink.name: sink.topic.name for sink in sinks_of(topology)}}
         ids = ids_of(admin, set(topics.values()) & admin.partition_counts().keys())
         now = (sink_id(name, sink, ids[topic]) for sink, topic in topics.items() if topic in ids)
         self._sink_ids = tuple(sorted({*record.sink_ids, *earlier_ids, *now}))
-        targets = {one.name: one.info.description for one in sinks_of(topology)}
+        targets = {sink.name: sink.info.description for sink in sinks_of(topology)}
         record = structs.replace(
             record,
             outputs=self._with_new_outputs(record.outputs),
@@ -131,7 +136,9 @@ class Recompute:
         )
         change, is_comparable = survey_change(admin, topology), record.digested_by == _VERSIONS
         # The digests know the values of constants, so another spelling of one is no edit here.
-        findings = [found for found in change.findings if found.stale_because != OTHER_DEPENDENCIES]
+        findings = [
+            finding for finding in change.findings if finding.stale_because != OTHER_DEPENDENCIES
+        ]
         change = replace(change, findings=findings)
         edit = Edit(topology, digests.parts, record, change, {}, self._sink_ids)
         inputs = survey_changes(
@@ -146,7 +153,7 @@ class Recompute:
         is_save: bool,
         asks_always: bool = False,
     ) -> Decision:
-        """Ask if something would be lost or repeated.
+        """Decide what becomes of the state, and ask if something would be lost or repeated.
 
         Args:
             agrees: gets the reason and the risks.
@@ -180,7 +187,7 @@ class Recompute:
     def decide_again(
         self, decision: Decision, agrees: Callable[[str, Collection[str]], bool]
     ) -> Decision:
-        """Once the earlier worker has stopped, it is known how far each output has got."""
+        """Check a decision once the earlier worker has stopped, and each output's progress is known."""
         if decision.action != "recompute" or decision.plan is None or decision.plan.kept is None:
             return decision
         self._wait_for_workers(())
@@ -188,23 +195,28 @@ class Recompute:
         inputs = replace(self.edit.inputs, late_steps=late_steps(self._admin, self._topology))
         self.edit = replace(self.edit, inputs=inputs)
         plan = plan_recompute(self._survey(decision.rereads))
-        risks = [one for one in plan.risks if one not in decision.plan.risks]
+        risks = [risk for risk in plan.risks if risk not in decision.plan.risks]
         is_agreed = not risks or agrees(decision.reason, risks)
         return replace(decision, action="recompute" if is_agreed else "keep", plan=plan)
 
     def added_since_consent(self, decision: Decision) -> list[str]:
         """The risks of replacing the targets of an earlier recompute that has not ended."""
         plan = decision.plan if decision.action == "recompute" else None
-        waiting = (x for x in sinks_of(self._topology) if x.name in self.edit.record.replacing)
+        waiting = (
+            sink for sink in sinks_of(self._topology) if sink.name in self.edit.record.replacing
+        )
         return [
-            added_rows(one, target.added_count)
-            for one in waiting
-            if not (plan and plan.risks and one in plan.cleared)
-            if (target := describe_target(self._admin, one, self._sink_ids)) and target.added_count
+            added_rows(sink, target.added_count)
+            for sink in waiting
+            if not (plan and plan.risks and sink in plan.cleared)
+            if (target := describe_target(self._admin, sink, self._sink_ids)) and target.added_count
         ]
 
     def apply(self, decision: Decision) -> None:
-        """Call it once the earlier worker has stopped. If it is interrupted, the next look goes on."""
+        """Carry out a decision, once the earlier worker has stopped.
+
+        If this is interrupted, the next `Recompute` goes on with it.
+        """
         self._note_finished_recompute()
         edit, record = self.edit, self.edit.record
         computed = self._as_computed(record, edit.digests)
@@ -216,7 +228,7 @@ class Recompute:
             views={**record.views, **computed.views},
             sink_ids=edit.sink_ids,
             begun=record.begun,
-            lineages={name: one.lineage for name, one in self._unchanged().items()},
+            lineages={name: outlet.lineage for name, outlet in self._unchanged().items()},
         )
         if decision.action != "recompute":
             is_mixed = decision.action == "keep" and edit.code_reason and not edit.may_keep_state
@@ -234,21 +246,21 @@ class Recompute:
             return
         plan = decision.plan
         assert plan is not None, "a recompute has a plan"
-        replacing = record.replacing | {one.name: one.info.description for one in plan.cleared}
+        replacing = record.replacing | {sink.name: sink.info.description for sink in plan.cleared}
         pending = {"kept": plan.kept, "replacing": replacing, "sink_ids": edit.sink_ids}
         reset = self._plan_reset(plan)
-        steps = [partial(self._forget_offsets, one) for one in plan.cleared]
-        started_over = {*(decision.rereads or ()), *(one.name for one in plan.cleared)}
+        steps = [partial(self._forget_offsets, sink) for sink in plan.cleared]
+        started_over = {*(decision.rereads or ()), *(sink.name for sink in plan.cleared)}
         steps.append(partial(self._drop_letters, started_over))
         self._write_record(structs.replace(mixed, begun=edit.code_id, **pending))
         apply_reset(self._admin, reset, steps)
         self._withdrawals.remove(self._withdrawn)
-        emptied = (one.info.description for one in plan.cleared)
+        emptied = (sink.info.description for sink in plan.cleared)
         outputs = record.outputs | dict.fromkeys(emptied, True)
         self._write_record(structs.replace(computed, outputs=outputs, **pending))
 
     def _note_finished_recompute(self) -> None:
-        """The earlier worker may have ended one since the record was read."""
+        """Read the record again, since the earlier worker may have ended a recompute meanwhile."""
         record = self.edit.record
         now = self._file.read() or record
         replacing = dict(record.replacing.items() & now.replacing.items())
@@ -268,89 +280,105 @@ class Recompute:
         return replace(
             reset,
             topics=tuple(sorted({*reset.topics, *plan.topics})),
-            cleared=tuple(one for one in reset.cleared if one.topic not in left_alone),
+            cleared=tuple(output for output in reset.cleared if output.topic not in left_alone),
             # With offsets, the worker does not warn that it writes the kept topics again.
-            offsets={x: one.start for x, one in facts.ranges.items() if x.topic in kept.offsets},
+            offsets={
+                part: offsets.start
+                for part, offsets in facts.ranges.items()
+                if part.topic in kept.offsets
+            },
             kept_topics=kept.topics,
-            kept_steps={one.name for one in steps_left_out(self._topology, kept.steps)},
+            kept_steps={step.name for step in steps_left_out(self._topology, kept.steps)},
         )
 
     def _as_computed(self, record: CodeRecord, digests: Mapping[str, str]) -> CodeRecord:
         """The record of state that is the result of this code."""
-        views, steps = ViewNames(self._topology), (one.removeprefix("step ") for one in digests)
+        views, steps = ViewNames(self._topology), (part.removeprefix("step ") for part in digests)
         return CodeRecord(
             dict(digests),
             tuple(node.name for _, node in self._topology.stores() if node.time.uses_wall_clock),
             record.outputs,
-            {one.name: one.topic.name for one in sinks_of(self._topology)},
+            {sink.name: sink.topic.name for sink in sinks_of(self._topology)},
             record.sink_ids,
             digested_by=_VERSIONS,
-            lineages={name: one.lineage for name, one in self._outlets.items()},
+            lineages={name: outlet.lineage for name, outlet in self._outlets.items()},
             kept=record.kept,
             replacing=record.replacing,
-            views={x: view for x in steps if (view := views.view_of(x))},
+            views={step: view for step in steps if (view := views.view_of(step))},
         )
 
     def _unchanged(self) -> dict[str, Outlet]:
         """The outlets that no edit, no change of a file and no late row has reached."""
         edit = self.edit
-        doubted = {x.subject for x in edit.change.findings if x.recomputes}
+        doubted = {finding.subject for finding in edit.change.findings if finding.recomputes}
         is_unexplained = doubted and not edit.differing
         if edit.inputs.code_files or is_unexplained or (edit.record.begun and not edit.record.kept):
             return {}
         return {
-            name: one
-            for name, one in self._outlets.items()
-            if edit.record.lineages.get(name) == one.lineage
-            if one.steps.isdisjoint(edit.inputs.late_steps)
-            if one.topics.isdisjoint(edit.inputs.pressing)
+            name: outlet
+            for name, outlet in self._outlets.items()
+            if edit.record.lineages.get(name) == outlet.lineage
+            if outlet.steps.isdisjoint(edit.inputs.late_steps)
+            if outlet.topics.isdisjoint(edit.inputs.pressing)
         }
 
     def _with_new_outputs(self, known: Mapping[str, bool]) -> dict[str, bool]:
-        """Only now can it be told whether a target holds more than the app's results."""
-        found = dict(known)
-        for sink in (one for one in sinks_of(self._topology) if one.info.description not in known):
+        """Add the new sinks' targets to `CodeRecord.outputs`.
+
+        Only now can it be told whether a target holds more than the app's results.
+        """
+        outputs = dict(known)
+        for sink in (
+            sink for sink in sinks_of(self._topology) if sink.info.description not in known
+        ):
             try:
                 target = describe_target(self._admin, sink, self._sink_ids)
             except FlowlogError:  # The worker waits for the target, or says what is wrong.
                 target = None
-            found[sink.info.description] = target is not None and not target.loses_other_rows
-        return found
+            outputs[sink.info.description] = target is not None and not target.loses_other_rows
+        return outputs
 
     def _survey(self, rereads: Mapping[str, Reread] | None = None) -> RecomputeFacts:
         admin, topology = self._admin, self._topology
         targets = {
-            x.name: facts
-            for x in sinks_of(topology)
-            if (facts := describe_target(admin, x, self._sink_ids))
+            sink.name: facts
+            for sink in sinks_of(topology)
+            if (facts := describe_target(admin, sink, self._sink_ids))
         }
         edit, reset = replace(self.edit, targets=targets), self._survey_reset()
         held = survey_input(admin, topology, resumes=False)
-        more = {one.topic.name for one in topology.connectors} - held.policies.keys()
+        more = {connector.topic.name for connector in topology.connectors} - held.policies.keys()
         held = replace(
             held,
             ranges={**held.ranges, **admin.offset_ranges(admin.partitions(more))},
-            policies={x: admin.topic_settings(x).get("cleanup.policy", "") for x in more}
+            policies={
+                topic: admin.topic_settings(topic).get("cleanup.policy", "") for topic in more
+            }
             | dict(held.policies),
         )
-        sources = [one for one in topology.connectors if isinstance(one, DeclaredSource)]
+        sources = [
+            connector for connector in topology.connectors if isinstance(connector, DeclaredSource)
+        ]
         if rereads is None:
-            stale = [one for one in sources if self._is_stale(one, held, reset)]
+            stale = [source for source in sources if self._is_stale(source, held, reset)]
             rereads = {
-                x.name: reread(
-                    admin, x, edit.inputs.found.get(x.name, ()), keeps_rows=not self._is_run
+                source.name: reread(
+                    admin,
+                    source,
+                    edit.inputs.found.get(source.name, ()),
+                    keeps_rows=not self._is_run,
                 )
-                for x in stale
+                for source in stale
             }
         changed = {*rereads, *edit.inputs.pressing}
         kept = find_kept(admin, topology, self._unchanged(), changed, edit.record.kept)
-        own = {topology.app, self._live, *(one.group for one in sources)}
+        own = {topology.app, self._live, *(source.group for source in sources)}
         deleted = {*rewritten_topics(topology), *rereads} - {*(kept.topics if kept else ())}
-        shared = {one for one in deleted if admin.writers(one) - own}
+        shared = {topic for topic in deleted if admin.writers(topic) - own}
         return RecomputeFacts(edit, reset, held, rereads, shared, kept, self._is_run)
 
     def _is_stale(self, source: DeclaredSource, held: InputFacts, reset: ResetFacts) -> bool:
-        """Whether it has to start over, because its topic lacks what it would give now."""
+        """Whether a source has to start over, because its topic lacks what it would give now."""
         edit = self.edit
         if reset.erased_count:  # That would bring erased keys back.
             if edit.inputs.takes_rows_back(source.name):
@@ -367,13 +395,16 @@ class Recompute:
         return source.info.can_reread and (is_other or edit.inputs.needs_reread(source.name))
 
     def _survey_reset(self) -> ResetFacts:
-        """After a higher `version=`, the state is that of the live version."""
+        """Gather the facts for a reset.
+
+        After a higher `version=`, the state is that of the live version.
+        """
         is_live = self._topology.app == self._live or not self._admin.positions(self._live)
         app, topology = (self._topology.app, self._topology) if is_live else (self._live, None)
         return survey_reset(self._admin, app, topology, state_dir=self._state_dir)
 
     def _wait_for_workers(self, sinks: Iterable[DeclaredSink]) -> None:
-        clock, groups = self._admin.clock, [self._live, *(one.group for one in sinks)]
+        clock, groups = self._admin.clock, [self._live, *(sink.group for sink in sinks)]
         end_s = clock.monotonic_s() + LEAVE_S
         while any(map(self._admin.members, groups)) and clock.monotonic_s() < end_s:
             clock.sleep(POLL_S)
@@ -391,16 +422,21 @@ class Recompute:
             self._admin.delete_group(sink.group)
 
     def _drop_letters(self, connectors: Collection[str]) -> None:
-        """Those of connectors that start over: a replay would write their rows twice."""
+        """Drop the letters of connectors that start over: a replay would write their rows twice."""
         store = AppLetters(self._admin, self._live, self._topology)
-        letters = [one for one in store.read() if one.step in connectors and not one.is_settled]
+        letters = [
+            letter for letter in store.read() if letter.step in connectors and not letter.is_settled
+        ]
         store.ask(letters, "dropped", READ_AGAIN)
 
 
 def describe_target(
     admin: Admin, sink: DeclaredSink, own_ids: Collection[str]
 ) -> TargetFacts | None:
-    """None if the sink cannot clear it. Raises ConnectorError if it is away."""
+    """Ask a sink about its target.
+
+    Returns None if the sink cannot clear it. Raises ConnectorError if it cannot be reached.
+    """
     if not isinstance(sink.sink, ClearableSink):
         return None
     with outside_errors(sink):

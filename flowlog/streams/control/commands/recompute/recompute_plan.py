@@ -72,21 +72,28 @@ class Edit:
         """The edited sources that cannot be read again, and the edited sinks that cannot be emptied."""
         old, new = self.record.digests, self.digests
         return [
-            one
-            for one in self.topology.connectors
-            if old.get(part_of(one), new[part_of(one)]) != new[part_of(one)]
+            connector
+            for connector in self.topology.connectors
+            if old.get(part_of(connector), new[part_of(connector)]) != new[part_of(connector)]
             if not (
-                one.info.can_reread if one.kind == "source" else isinstance(one.sink, ClearableSink)
+                connector.info.can_reread
+                if connector.kind == "source"
+                else isinstance(connector.sink, ClearableSink)
             )
         ]
 
     @property
     def changed(self) -> list[str]:
-        return [x for x in self.differing if x in self.digests and x in self.record.digests]
+        return [
+            part for part in self.differing if part in self.digests and part in self.record.digests
+        ]
 
     @property
     def obstacle(self) -> FlowlogError | None:
-        return next((x.error() for x in self.change.findings if x.code in NOT_MENDED), None)
+        return next(
+            (finding.error() for finding in self.change.findings if finding.code in NOT_MENDED),
+            None,
+        )
 
     @property
     def reason(self) -> str:
@@ -96,23 +103,27 @@ class Edit:
 
     @property
     def code_reason(self) -> str:
-        """It is "" too if the code migrates the state."""
+        """Why the state does not fit the code; "" if it does, or if the code migrates it."""
         if self._is_migration:
             return ""
         old, new = self.record.digests, self.digests
         if self.differing and not self.is_comparable:
             return "flowlog or Python was upgraded, so an edit would not show"
-        for names, one, several in (
+        for names, singular_text, plural_text in (
             (self.changed, "has changed", "have changed"),
-            ([x for x in self.differing if x not in old], "is new", "are new"),
-            ([x for x in self.differing if x not in new], "is gone", "are gone"),
+            ([part for part in self.differing if part not in old], "is new", "are new"),
+            ([part for part in self.differing if part not in new], "is gone", "are gone"),
         ):
             if shown := self._shown(names):
-                return f"{listed(shown)} {several if shown[1:] else one}"
+                return f"{listed(shown)} {plural_text if shown[1:] else singular_text}"
         if self.record.begun:
             return "the last recompute was interrupted"
-        found = (x for x in self.change.findings if x.recomputes or x.code == "STORE_RENAMED")
-        return next((one.message for one in found), "")
+        findings = (
+            finding
+            for finding in self.change.findings
+            if finding.recomputes or finding.code == "STORE_RENAMED"
+        )
+        return next((finding.message for finding in findings), "")
 
     @property
     def may_keep_state(self) -> bool:
@@ -122,40 +133,42 @@ class Edit:
     @property
     def has_only_other_patterns(self) -> bool:
         """Whether the same code reads other files."""
-        return self._can_go_on and all(one.endswith(PATTERN) for one in self.changed)
+        return self._can_go_on and all(part.endswith(PATTERN) for part in self.changed)
 
     @property
     def _can_go_on(self) -> bool:
-        is_doubted = any(x.recomputes or x.subject in self._sinks for x in self.change.findings)
+        is_doubted = any(
+            finding.recomputes or finding.subject in self._sinks for finding in self.change.findings
+        )
         return self.change.can_start and not (self.record.begun or is_doubted)
 
     @property
     def _is_migration(self) -> bool:
         """Whether the code migrates tables, and changes only steps before or behind them."""
-        names = {one.name for one in self.change.parts if one.action == "migrate"}
+        names = {part.name for part in self.change.parts if part.action == "migrate"}
         if not (names and self.change.can_start):
             return False
         steps = all_steps(self.topology)
         tables = [node for _, node in self.topology.stores() if node.name in names]
         related = Upstream(self.topology).of(tables).union(*map(steps_from, tables))
-        others = {one.name for one in steps} - {one.name for one in related}
+        others = {step.name for step in steps} - {step.name for step in related}
         return not (
-            tables and self.is_comparable and {f"step {x}" for x in others} & {*self.changed}
+            tables and self.is_comparable and {f"step {name}" for name in others} & {*self.changed}
         )
 
     @property
     def _sinks(self) -> set[str]:
-        return {one.name for one in sinks_of(self.topology)}
+        return {sink.name for sink in sinks_of(self.topology)}
 
     def _shown(self, parts: Sequence[str]) -> list[str]:
-        """Without the steps that only write a sink's topic."""
-        hidden = {f"step {one.topic.name}" for one in sinks_of(self.topology) if one.owns_topic}
+        """The user's names for these parts, without the steps that only write a sink's topic."""
+        hidden = {f"step {sink.topic.name}" for sink in sinks_of(self.topology) if sink.owns_topic}
         app = name_and_version(self.topology.app)[0]
         hidden |= {f"step {sink_topic(app, name)}" for name in self.record.sinks}
-        parts = list(dict.fromkeys(one.removesuffix(PATTERN) for one in parts))
-        names = [one for one in parts if one not in hidden] or parts
-        names = ["the app" if one == WHOLE_APP else one.removeprefix("step ") for one in names]
-        return ViewNames(self.topology).shown(self.record.views.get(one, one) for one in names)
+        parts = list(dict.fromkeys(part.removesuffix(PATTERN) for part in parts))
+        names = [part for part in parts if part not in hidden] or parts
+        names = ["the app" if name == WHOLE_APP else name.removeprefix("step ") for name in names]
+        return ViewNames(self.topology).shown(self.record.views.get(name, name) for name in names)
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,36 +222,42 @@ def plan_recompute(facts: RecomputeFacts) -> RecomputePlan:
     unreached = set(facts.kept.topics if facts.kept else ())
     outputs = rewritten_topics(topology) - unreached
     topics = outputs | _misread_events(facts)
-    sources = [one for one in topology.connectors if one.kind == "source"]
+    sources = [connector for connector in topology.connectors if connector.kind == "source"]
     topics |= {
-        x for one in sources if one.name in facts.rereads for x in (one.name, one.positions_topic)
+        topic
+        for source in sources
+        if source.name in facts.rereads
+        for topic in (source.name, source.positions_topic)
     }
-    refilled = [one for one in sinks_of(topology) if _is_refilled(one, edit, topics, unreached)]
-    kept = {one.info.description for one in sinks_of(topology) if one not in refilled}
+    refilled = [sink for sink in sinks_of(topology) if _is_refilled(sink, edit, topics, unreached)]
+    kept = {sink.info.description for sink in sinks_of(topology) if sink not in refilled}
     cleared = [
-        one
-        for one in refilled
-        if (target := edit.targets.get(one.name))
-        and not (target.is_shared or one.info.description in kept)
+        sink
+        for sink in refilled
+        if (target := edit.targets.get(sink.name))
+        and not (target.is_shared or sink.info.description in kept)
     ]
-    topics |= {one.topic.name for one in cleared if one.owns_topic}
+    topics |= {sink.topic.name for sink in cleared if sink.owns_topic}
     app = name_and_version(topology.app)[0]
-    gone = edit.record.sinks.keys() - {one.name for one in sinks_of(topology)}
+    gone = edit.record.sinks.keys() - {sink.name for sink in sinks_of(topology)}
     topics |= {sink_topic(app, name) for name in gone} & set(edit.record.sinks.values())
     risks = [*_lost_input(facts, topics, cleared), *_lost_state(facts)]
     risks += _lost_outputs(facts, cleared)
-    if any(one.end for one in facts.reset.ranges.values()) or facts.reset.inventory.positions:
+    if (
+        any(offsets.end for offsets in facts.reset.ranges.values())
+        or facts.reset.inventory.positions
+    ):
         repeated = (again & {None, *once}) - unreached
-        risks += _repeats(facts, repeated, [x for x in refilled if x not in cleared])
+        risks += _repeats(facts, repeated, [sink for sink in refilled if sink not in cleared])
     notes = [
-        kept_records(one)
-        for one in sources
-        if {*parts_of(one)} & {*edit.changed} and one.name not in facts.rereads
+        kept_records(source)
+        for source in sources
+        if {*parts_of(source)} & {*edit.changed} and source.name not in facts.rereads
     ]
     notes += [
-        f"{one.info.description} keeps rows from elsewhere, such as those of a run with other data"
-        for one in cleared
-        if (target := edit.targets[one.name]).has_other_rows and target.keeps_other_rows
+        f"{sink.info.description} keeps rows from elsewhere, such as those of a run with other data"
+        for sink in cleared
+        if (target := edit.targets[sink.name]).has_other_rows and target.keeps_other_rows
     ]
     if late := edit.inputs.late_names:
         notes.append(
@@ -260,12 +279,12 @@ def kept_records(source: DeclaredConnector) -> str:
 
 
 def added_rows(sink: DeclaredSink, count: int) -> str:
-    """It completes "Recomputing would"."""
+    """The risk of deleting rows that others have added, worded to follow "Recomputing would"."""
     return f"delete {plural(count, 'row')} of {sink.info.description} that flowlog has not written"
 
 
 def sinks_of(topology: Topology) -> list[DeclaredSink]:
-    return [one for one in topology.connectors if isinstance(one, DeclaredSink)]
+    return [connector for connector in topology.connectors if isinstance(connector, DeclaredSink)]
 
 
 def written_topics(topology: Topology) -> tuple[set[str | None], set[str | None]]:
@@ -276,27 +295,40 @@ def written_topics(topology: Topology) -> tuple[set[str | None], set[str | None]
     again, once = set[str | None](), set[str | None]()
     for node in all_steps(topology):
         (once if skips_old_events(node) else again).update(written_by(node))
-    others = {name for one in topology.aggregate_topics() for name in one} | topology.own_topics()
-    others |= {x.topic.name for x in topology.connectors if x.kind == "source" or x.owns_topic}
+    others = {
+        name for aggregate in topology.aggregate_topics() for name in aggregate
+    } | topology.own_topics()
+    others |= {
+        connector.topic.name
+        for connector in topology.connectors
+        if connector.kind == "source" or connector.owns_topic
+    }
     return again - others, once - others - {None}
 
 
 def rewritten_topics(topology: Topology) -> set[str]:
     """The output topics that a recompute deletes."""
     again, once = written_topics(topology)
-    return {one for one in again - once if one is not None}
+    return {topic for topic in again - once if topic is not None}
 
 
 def repeated_calls(topology: Topology, kept: KeptResults | None = None) -> Sequence[str]:
     """The steps that would call other systems again for old input."""
-    off = {x for x in all_steps(topology) if skips_old_events(x)}
+    off = {step for step in all_steps(topology) if skips_old_events(step)}
     return calling_steps(topology, off | steps_left_out(topology, kept.steps if kept else ()))
 
 
 def _read_topics(topology: Topology) -> set[str]:
-    """An aggregate's state comes from its events, so its commands are not among them."""
-    read = {*topology.source_topics(), *(one.topic.name for one in topology.global_tables)}
-    decided = {x for one in topology.aggregate_topics() for x in (one.commands, one.outcomes)}
+    """The topics that a recompute reads again.
+
+    An aggregate's state comes from its events, so its commands are not among them.
+    """
+    read = {*topology.source_topics(), *(table.topic.name for table in topology.global_tables)}
+    decided = {
+        topic
+        for aggregate in topology.aggregate_topics()
+        for topic in (aggregate.commands, aggregate.outcomes)
+    }
     return (read | topology.irreplaceable_topics()) - topology.own_topics() - decided
 
 
@@ -322,21 +354,23 @@ def _misread_events(facts: RecomputeFacts) -> set[str]:
 def _lost_input(
     facts: RecomputeFacts, deleted: Collection[str], cleared: Sequence[DeclaredSink]
 ) -> Iterator[str]:
-    ranges = {part: one for part, one in facts.input.ranges.items() if part.topic not in deleted}
+    ranges = {
+        part: offsets for part, offsets in facts.input.ranges.items() if part.topic not in deleted
+    }
     kept = replace(facts.input, ranges=ranges)
     topology = facts.edit.topology
-    global_tables = {one.topic.name for one in topology.global_tables}
+    global_tables = {table.topic.name for table in topology.global_tables}
     for gap in gaps_in(topology, sorted(_read_topics(topology) - global_tables), kept):
         yield f"lack input: {gap}"
-    for sink in (one for one in cleared if not one.owns_topic):
+    for sink in (sink for sink in cleared if not sink.owns_topic):
         if any(kept.missed([sink.topic.name])) or "compact" in kept.policies.get(
             sink.topic.name, ""
         ):
             yield f"lose the rows of sink {sink.name} whose records are gone from {sink.topic.name}"
-    for name, one in facts.rereads.items():
-        if one.gone:
-            yield f"lose the records of {listed([*map(shown_path, one.gone)])}, which source {name} no longer finds"
-        elif (count := one.lost_count) > 0:
+    for name, reread in facts.rereads.items():
+        if reread.gone:
+            yield f"lose the records of {listed([*map(shown_path, reread.gone)])}, which source {name} no longer finds"
+        elif (count := reread.lost_count) > 0:
             yield f"lose {plural(count, 'record')} of {name} that its source does not give again"
 
 
@@ -373,8 +407,8 @@ def _repeats(
         yield f"make the calls of {listed(steps)} again{twice}"
     for sink in sinks:
         yield f"write all results to {sink.info.description} again"
-    for name in sorted(one or "the topics that a step chooses as it runs" for one in topics):
+    for name in sorted(topic or "the topics that a step chooses as it runs" for topic in topics):
         yield f"write results to {name} a second time"
     positions = facts.reset.inventory.positions.values()
-    if senders := sorted({name for one in positions for name in one.command_senders}):
+    if senders := sorted({name for position in positions for name in position.command_senders}):
         yield f"send the commands of {listed(senders)} again"

@@ -19,7 +19,10 @@ from flowlog.streams.topology.graph.connectors import DeclaredSource
 
 @dataclass(frozen=True, slots=True)
 class Reread:
-    """`rows`: empty unless they were asked for. `gone`: the files that it had read, and no longer finds.
+    """What a source gave when it was read again.
+
+    `rows`: empty unless they were asked for. `gone`: the files that it had read, and no longer
+    finds.
 
     lost_count: at least so many other records of its topic would not come again.
     """
@@ -37,11 +40,14 @@ def reread(
     *,
     keeps_rows: bool = True,
 ) -> Reread:
-    """Raises ConnectorError if the source fails, or has a bad row that would stop the worker."""
+    """Read a source from its start.
+
+    Raises ConnectorError if the source fails, or has a bad row that would stop the worker.
+    """
     run, clock = source_run(admin, source), admin.clock
     held = stable_ranges(admin, admin.partitions([source.name]))
     held_count = _row_count(read_records(admin, held), is_table=_is_compacted(admin, source))
-    held_count -= sum(one.row_count for one in changes if one.kind == "corrected")
+    held_count -= sum(change.row_count for change in changes if change.kind == "corrected")
     rows, count, gone = list[OutRow](), 0, set(run.positions)
     if not gone:
         return Reread(rows, 0, [], held_count)
@@ -57,7 +63,9 @@ def reread(
             for bad in chunk.bad_rows if source.on_error == STOP else ():
                 raise ConnectorError(f"source {source.name}: {bad.place}: {bad.error}")
             now_ms, count = clock.now_ms(), count + len(chunk.records)
-            rows += [_encoded(source, one, now_ms) for one in chunk.records] if keeps_rows else []
+            rows += (
+                [_encoded(source, record, now_ms) for record in chunk.records] if keeps_rows else []
+            )
             gone -= chunk.positions.keys()
     return Reread(rows, count, sorted(gone), held_count - count)
 
@@ -68,15 +76,15 @@ def _is_compacted(admin: Admin, source: DeclaredSource) -> bool:
 
 
 def _row_count(records: Iterable[Any], *, is_table: bool) -> int:
-    """A table's topic also has the earlier rows of its keys."""
+    """Count a topic's rows. For a table, only the last record of each key counts."""
     if is_table:
-        return sum({one.key: one.value is not None for one in records}.values())
+        return sum({record.key: record.value is not None for record in records}.values())
     return sum(1 for _ in records)
 
 
 def _encoded(source: DeclaredSource, record: Any, now_ms: int) -> OutRow:
-    topic, one = source.topic, record if type(record) is Rec else Rec(record, None, None, None)
-    key = None if one.key is None or one.key is UNSET else topic.key_serde_or_text.encode(one.key)
-    is_delete = one.value is None or one.value is Tombstone
-    at_ms = now_ms if one.timestamp_ms is None else one.timestamp_ms
-    return key, None if is_delete else topic.value_serde.encode(one.value), at_ms, one.headers, None
+    topic, rec = source.topic, record if type(record) is Rec else Rec(record, None, None, None)
+    key = None if rec.key is None or rec.key is UNSET else topic.key_serde_or_text.encode(rec.key)
+    is_delete = rec.value is None or rec.value is Tombstone
+    at_ms = now_ms if rec.timestamp_ms is None else rec.timestamp_ms
+    return key, None if is_delete else topic.value_serde.encode(rec.value), at_ms, rec.headers, None

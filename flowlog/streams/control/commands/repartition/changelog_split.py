@@ -34,11 +34,17 @@ def fitting_partitioners(
     """The candidates that would have put all these rows of a changelog into their partition."""
     rows = {message.key() for message in messages if message.value() is not None}
     keys = [key for key in node.layout.owners_in_changelog(rows) if key is not PARTITION]
-    for message in (one for one in messages if node.layout.others and one.value() is not None):
+    for message in (
+        record for record in messages if node.layout.others and record.value() is not None
+    ):
         if packing := _packing_of(node, message.key()):
             keys += map(node.layout.partitioning_key, packing.owners(message.value()))
     own = {message.partition() for message in islice(messages, 1)}
-    return [one for one in candidates if own.issuperset(partitions_by(one, keys, partition_count))]
+    return [
+        partitioner
+        for partitioner in candidates
+        if own.issuperset(partitions_by(partitioner, keys, partition_count))
+    ]
 
 
 def split_partition(
@@ -56,7 +62,7 @@ def split_partition(
     `children`: the partitions that share its keys from now on; they stop at the new count.
     """
     offsets = admin.offset_ranges([part])[part]
-    sub_topology = next(sub for sub, one in topology.stores() if one is node)
+    sub_topology = next(sub for sub, store in topology.stores() if store is node)
     place, count = topology.partitioner_of(sub_topology), children.stop
     mark: Headers = [(SPLIT_HEADER, b"")]
     transaction.write(part, (INPUTS_KEY, encode_inputs({}), 0, mark, None))
@@ -67,10 +73,12 @@ def split_partition(
         for (row, message), key, home in zip(latest.items(), owners, homes, strict=True):
             if key is PARTITION and message.value() and (packing := _packing_of(node, row)):
                 keys = list(packing.owners(message.value()))
-                found = partitions_by(place, list(map(node.layout.partitioning_key, keys)), count)
-                pack_homes = dict(zip(keys, found, strict=True))
-                for number, one in _split_pack(packing, message, pack_homes, children):
-                    transaction.write(Partition(part.topic, number), one)
+                key_homes = partitions_by(
+                    place, list(map(node.layout.partitioning_key, keys)), count
+                )
+                pack_homes = dict(zip(keys, key_homes, strict=True))
+                for number, pack in _split_pack(packing, message, pack_homes, children):
+                    transaction.write(Partition(part.topic, number), pack)
             elif key is PARTITION:
                 # The old partition has just got its parts of the pack's earlier values.
                 for number in children if _packing_of(node, row) else moves:

@@ -67,14 +67,14 @@ def _partitioners(
     sub_topology: SubTopology,
     ranges: Mapping[Partition, OffsetRange],
 ) -> Sequence[KeyPartitioner]:
-    """Those that fit every row. A table that was split before is known to fit."""
+    """The partitioners that fit every row. A table that was split before is known to fit."""
     fitting: Sequence[KeyPartitioner] = PARTITIONERS
     if any(source.is_repartition for source in sub_topology.sources):
         fitting = [topology.partitioner_of(sub_topology)]
     splits = PlacementLog(admin, topology.app).read().splits
     for node in sub_topology.stores:
         parts = [part for part in ranges if part.topic == topology.changelog_of(node)]
-        for part in (one for one in parts if len(parts) > 1 and one not in splits):
+        for part in (part for part in parts if len(parts) > 1 and part not in splits):
             for latest, _ in row_batches(admin, part, ranges[part]):
                 fitting = fitting_partitioners(node, latest.values(), fitting, len(parts))
     return fitting
@@ -83,7 +83,7 @@ def _partitioners(
 def apply_repartition(
     admin: Admin, plan: RepartitionPlan, on_records: Callable[[int], object] = lambda count: None
 ) -> None:
-    """`on_records` is told how many more records of the changelogs are done.
+    """Move the state as planned. `on_records` is told how many more records of the changelogs are done.
 
     Raises:
         ClientError: the cluster refuses; running the command again resumes it.
@@ -92,7 +92,7 @@ def apply_repartition(
     if plan.is_empty:
         return
     app = plan.topology.app
-    own = [one.name for one in plan.topology.internal_topics]
+    own = [topic.name for topic in plan.topology.internal_topics]
     lock = ResetLock(admin, app, topics=own, rewritten=(), move=plan.move)
     lock.wait_until_free()
     is_same = PlacementLog(admin, app).read().placement == plan.facts.topology.placement
@@ -120,7 +120,12 @@ def apply_repartition(
                 commits = _split_tasks(admin, transaction, plan, on_batch)
                 log.write(transaction, PlacementEntry(plan.move.placement))
                 lock.keep()
-                transaction.commit({p: (x.offset, encode_position(x)) for p, x in commits.items()})
+                transaction.commit(
+                    {
+                        part: (position.offset, encode_position(position))
+                        for part, position in commits.items()
+                    }
+                )
         unlock(admin, app, lock)
     except BaseException:
         lock.release()
@@ -128,7 +133,11 @@ def apply_repartition(
 
 
 def _fence_workers(admin: Admin, plan: RepartitionPlan, lock: ResetLock) -> None:
-    """A worker that was frozen, or started just before the lock, finds a newer placement in the commits."""
+    """Keep workers with the old placement from committing.
+
+    A worker that was frozen, or started just before the lock, finds a newer placement in the
+    commits.
+    """
     app, inventory = plan.topology.app, plan.facts.inventory
     for producer in inventory.producers:
         lock.keep()
@@ -141,9 +150,13 @@ def _fence_workers(admin: Admin, plan: RepartitionPlan, lock: ResetLock) -> None
             code="APP_RUNS",
             hint="stop all workers, and run the command again",
         )
-    if fenced := {Partition(*part): _placed(plan, one) for part, one in positions.items()}:
-        offsets = {part: one.offset for part, one in fenced.items()}
-        admin.set_offsets(app, offsets, {part: encode_position(x) for part, x in fenced.items()})
+    if fenced := {
+        Partition(*part): _placed(plan, position) for part, position in positions.items()
+    }:
+        offsets = {part: position.offset for part, position in fenced.items()}
+        admin.set_offsets(
+            app, offsets, {part: encode_position(position) for part, position in fenced.items()}
+        )
 
 
 def _placed(plan: RepartitionPlan, position: TaskPosition) -> TaskPosition:
@@ -152,7 +165,7 @@ def _placed(plan: RepartitionPlan, position: TaskPosition) -> TaskPosition:
 
 def _grow_topics(admin: Admin, plan: RepartitionPlan, lock: ResetLock) -> None:
     counts = admin.partition_counts()
-    internal = {one.name: one for one in plan.topology.internal_topics}
+    internal = {topic.name: topic for topic in plan.topology.internal_topics}
     for name, count in plan.topics.items():
         lock.keep()
         if name not in counts:
@@ -200,12 +213,12 @@ def _split_tasks(
     topology, commits = plan.topology, dict[Partition, TaskPosition]()
     positions = admin.positions(topology.app)
     for number, counts in plan.tasks.items():
-        part = topology.sub_topologies[number]
+        sub_topology = topology.sub_topologies[number]
         commits |= TaskSplit(
             admin,
             transaction,
             topology,
-            part,
+            sub_topology,
             positions=positions,
             counts=counts,
             on_batch=on_batch,

@@ -69,9 +69,12 @@ class RepartitionPlan:
 
 
 def plan_repartition(facts: RepartitionFacts, partitions: int) -> RepartitionPlan:
-    """Raises StateError or TopologyError if state would be lost, or cannot move now."""
+    """Plan the move to this many partitions.
+
+    Raises StateError or TopologyError if state would be lost, or cannot move now.
+    """
     inventory, counts = facts.inventory, facts.inventory.partition_counts
-    move = next((one.move for one in reversed(facts.attempts)), None)
+    move = next((attempt.move for attempt in reversed(facts.attempts)), None)
     if facts.attempts and (move is None or move.placement.partitions != partitions):
         raise unfinished_reset(inventory.app, inventory.moving_to)
     refuse_running(inventory, facts.members)
@@ -80,16 +83,21 @@ def plan_repartition(facts: RepartitionFacts, partitions: int) -> RepartitionPla
         own = (
             name for sub in facts.topology.sub_topologies for name in _topics(facts.topology, sub)
         )
-        move = StateMove(_placement(facts, partitions), {t: counts[t] for t in own if t in counts})
+        move = StateMove(
+            _placement(facts, partitions),
+            {topic: counts[topic] for topic in own if topic in counts},
+        )
     topology = with_placement(facts.topology, move.placement)
-    given = {one.name: one.partitions for one in topology.internal_topics}
+    declared_counts = {topic.name: topic.partitions for topic in topology.internal_topics}
     tasks, topics, sizes = {}, dict[str, int](), [1]
     for sub_topology in topology.sub_topologies:
         names = list(_topics(topology, sub_topology))
         old = next((move.counts[name] for name in names if name in move.counts), None)
         if old is None:
             continue
-        is_fixed = any(map(given.get, names)) or not set(names).issuperset(sub_topology.topics)
+        is_fixed = any(map(declared_counts.get, names)) or not set(names).issuperset(
+            sub_topology.topics
+        )
         new = old if is_fixed else partitions
         sizes += [] if is_fixed else [old]
         if inventory.positions:
@@ -113,17 +121,17 @@ def plan_repartition(facts: RepartitionFacts, partitions: int) -> RepartitionPla
 def order_warnings(plan: RepartitionPlan) -> Iterator[str]:
     """Where a key's order will depend on what the producers do. The user confirms these."""
     topology = plan.topology
-    for source in (one for sub in topology.sub_topologies for one in sub.sources):
+    for source in (source for sub in topology.sub_topologies for source in sub.sources):
         if source.route and checks_key_order(topology, source):
             yield (
                 f"if {source.node.topic.name} grows, or has grown, while event times are out of order, a"
                 " record can overtake an older one of its key. A task notices that only for its latest"
                 f" {RECENT_KEYS:,} keys since its start. To keep the order, do not grow that topic"
             )
-    for one in topology.aggregate_topics():
-        if one.commands in plan.topics:
+    for aggregate in topology.aggregate_topics():
+        if aggregate.commands in plan.topics:
             yield (
-                f"a command that is sent to its key's old partition of {one.commands} is forwarded, and"
+                f"a command that is sent to its key's old partition of {aggregate.commands} is forwarded, and"
                 " a newer command can overtake it. To keep the order, stop the senders that do not wait"
                 " for each outcome until this command has ended"
             )
@@ -133,7 +141,11 @@ def _topics(topology: Topology, sub_topology: SubTopology) -> Iterator[str]:
     """The app's own topics that have a partition for each of its tasks; changelogs first."""
     yield from map(topology.changelog_of, sub_topology.stores)
     yield from (node.events.topic for node in sub_topology.stores if node.events)
-    yield from (s.topic.name for s in sub_topology.sources if s.is_repartition or s.node.owner)
+    yield from (
+        source.topic.name
+        for source in sub_topology.sources
+        if source.is_repartition or source.node.owner
+    )
 
 
 def _placement(facts: RepartitionFacts, partitions: int) -> Placement:
@@ -174,10 +186,10 @@ def _refuse_unready(facts: RepartitionFacts) -> None:
             "run a worker once, which commits them; if it cannot start, reset the app",
         )
     read = topology.source_topics()
-    positions = [one for (topic, _), one in inventory.positions.items() if topic in read]
-    stored = {name for one in positions for name in (*one.stores, *one.sent)}
+    positions = [position for (topic, _), position in inventory.positions.items() if topic in read]
+    stored = {name for position in positions for name in (*position.stores, *position.sent)}
     coded = {node.name for _, node in topology.stores()}
-    coded |= {one.name for one in topology.internal_topics if one.kind == "repartition"}
+    coded |= {topic.name for topic in topology.internal_topics if topic.kind == "repartition"}
     if inventory.positions and stored != coded:
         raise _refusal(
             f"this is not the code that {app} last ran with: they differ in {min(stored ^ coded)}",
@@ -187,13 +199,15 @@ def _refuse_unready(facts: RepartitionFacts) -> None:
 
 def _refuse_unfinished_work(facts: RepartitionFacts) -> None:
     app, read = facts.inventory.app, facts.topology.source_topics()
-    positions = [one for (topic, _), one in facts.inventory.positions.items() if topic in read]
+    positions = [
+        position for (topic, _), position in facts.inventory.positions.items() if topic in read
+    ]
     if any(position.settled for position in positions):
         raise _refusal(
             f"records of {app} wait for their calls",
             "run its workers until they have caught up, and stop them with SIGTERM",
         )
-    if any(one.backfills or one.walks or one.due for one in positions):
+    if any(position.backfills or position.walks or position.due for position in positions):
         raise _refusal(
             f"a migration, a backfill or a burst of results of {app} is not complete",
             "run its workers until it is; if they cannot start, reset the app",

@@ -23,7 +23,10 @@ from flowlog.streams.topology.topology import Source, SubTopology, Topology
 
 
 class TaskSplit:
-    """For one sub-topology. All that it writes must be committed with the positions that it returns."""
+    """Splits the tasks of one sub-topology.
+
+    All that it writes must be committed with the positions that it returns.
+    """
 
     def __init__(
         self,
@@ -63,7 +66,7 @@ class TaskSplit:
     def _is_newly_routed(self, source: Source) -> bool:
         if source.route is None:
             return False
-        return not any(source.route.name in one.sent for one in self._positions.values())
+        return not any(source.route.name in position.sent for position in self._positions.values())
 
     def _old(self, source: Source, number: int) -> TaskPosition | None:
         topic = source.node.topic if self._is_newly_routed(source) else source.topic
@@ -79,7 +82,7 @@ class TaskSplit:
         is_sorted = part.topic in old.done or self._topology.is_merged_by_time(part.topic)
         unread = OffsetRange(max(old.offset, held.start), held.end)
         for messages in BoundedReader(self._admin, {part: unread}).batches():
-            for message in (one for one in messages if one.key() is not None):
+            for message in (record for record in messages if record.key() is not None):
                 value = message.value()
                 if is_sorted:
                     writer = take_signature(message)
@@ -94,7 +97,11 @@ class TaskSplit:
 
     def _commits_of(self, number: int) -> dict[Partition, TaskPosition]:
         sub_topology, parent = self._sub_topology, number % self._old_count
-        olds = {s.topic.name: old for s in sub_topology.sources if (old := self._old(s, parent))}
+        olds = {
+            source.topic.name: old
+            for source in sub_topology.sources
+            if (old := self._old(source, parent))
+        }
         position = start_position(sub_topology, olds) or TaskPosition()
         names = {source.node.topic.name: source.topic.name for source in sub_topology.sources}
         loading = {names.get(topic, topic) for topic in position.loading}
@@ -136,10 +143,13 @@ class TaskSplit:
             return old.routed.get(source.topic.name, {}) if old else {}
         if number == self._place(b"", self._new_count):
             parents = list(range(self._old_count))
-        return {one: old.offset for one in parents if (old := self._old(source, one))}
+        return {parent: old.offset for parent in parents if (old := self._old(source, parent))}
 
     def _inherited(self, parent: int, olds: Mapping[str, TaskPosition]) -> tuple[Backfill, ...]:
-        """An aggregate's new task first reads what its parent has left, so commands keep their order."""
+        """The backfills that a new task takes over from its parent.
+
+        An aggregate's new task first reads what its parent has left, so commands keep their order.
+        """
         sources = {source.topic.name: source.node.owner for source in self._sub_topology.sources}
         return tuple(
             Backfill(
@@ -149,14 +159,14 @@ class TaskSplit:
                 END_UNKNOWN,
                 parent,
             )
-            for one in self._topology.aggregate_topics()
-            for topic in (one.events, one.outcomes, one.commands)
+            for aggregate in self._topology.aggregate_topics()
+            for topic in (aggregate.events, aggregate.outcomes, aggregate.commands)
             if (owner := sources.get(topic))
         )
 
 
 def _of_router(source: Source, old: TaskPosition) -> TaskPosition:
-    """A router goes on in the input where the task with the state has stopped."""
+    """A new router's position: it goes on in the input where the task with the state has stopped."""
     return TaskPosition(
         old.stream_time_ms,
         sent={source.topic.name: old.stream_time_ms},
