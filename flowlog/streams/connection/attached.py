@@ -35,7 +35,7 @@ def attach(app: RunnableApp, connection: Connection) -> None:
 def detach(app: RunnableApp, connection: Connection) -> None:
     """Undo `attach`."""
     with _lock:
-        _open[app] = tuple(one for one in _open.get(app, ()) if one is not connection)
+        _open[app] = tuple(other for other in _open.get(app, ()) if other is not connection)
         if not _open[app]:
             del _open[app]
 
@@ -45,15 +45,18 @@ def use_in_task(task_id: int, connection: Connection) -> None:
 
     The block of another task may end first.
     """
-    known = [one for one in _around.get() if (found := one[1]()) and not found.closed.done()]
-    own = [one for one in known if one[0] == task_id]
-    inherited = [one for one in known if one[0] != task_id]
+    known = [block for block in _around.get() if (outer := block[1]()) and not outer.closed.done()]
+    own = [block for block in known if block[0] == task_id]
+    inherited = [block for block in known if block[0] != task_id]
     _around.set((*own, (task_id, weakref.ref(connection)), *inherited))
 
 
 def find_connection(app: RunnableApp) -> Connection | None:
-    """A test's; or else that of a block around the caller; or else the oldest of this process."""
-    usable = [one for one in _open.get(app, ()) if not one.is_inherited]
+    """The connection that a call uses.
+
+    That is a test's, or else that of a block around the caller, or else the oldest of this process.
+    """
+    usable = [connection for connection in _open.get(app, ()) if not connection.is_inherited]
     if len(usable) > 1 and not usable[0].is_test:
         for _, reference in _around.get():
             if (connection := reference()) in usable:

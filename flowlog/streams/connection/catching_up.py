@@ -66,7 +66,11 @@ HISTORY_END_S: Final = 5.0
 
 
 class CatchUp:
-    """One wait; `run` blocks."""
+    """One wait for an app to catch up.
+
+    `run` blocks. The checks that `_until` polls return what is still missing, as text, or "" when
+    nothing is.
+    """
 
     def __init__(
         self,
@@ -85,9 +89,15 @@ class CatchUp:
         self.waits_for = "the cluster to respond"
         self._connection = connection
         self._topology = connection.topology
-        self._sinks = [c for c in self._topology.connectors if sinks and c.kind == "sink"]
+        self._sinks = [
+            connector
+            for connector in self._topology.connectors
+            if sinks and connector.kind == "sink"
+        ]
         self._sources = [
-            one for one in self._topology.connectors if sources and isinstance(one, DeclaredSource)
+            connector
+            for connector in self._topology.connectors
+            if sources and isinstance(connector, DeclaredSource)
         ]
         self._queries = queries
         self._timeout_s, self._closes_windows = timeout_s, closes_windows
@@ -143,7 +153,7 @@ class CatchUp:
             self._until(partial(self._resync, request))
         writes = self._writes()
         topics, passed = set(writes), Offsets()
-        commands = {one.commands for one in self._topology.aggregate_topics()}
+        commands = {aggregate.commands for aggregate in self._topology.aggregate_topics()}
         rounds_left = inf if self._follows_loops else len(writes)
         loops = LoopWatch(
             self._connection, self._view, self._topology, writes, self.cancelled.is_set
@@ -159,7 +169,11 @@ class CatchUp:
             if copied := grown & commands:  # A command may be copied to its key's partition, once.
                 self._pass_ends(copied, passed)
             # Time may also pass a silent partition, and close windows, while no input grows.
-            timed = {x for topic in topics & timed_topics(self._topology) for x in writes[topic]}
+            timed = {
+                written
+                for topic in topics & timed_topics(self._topology)
+                for written in writes[topic]
+            }
             topics = {written for topic in grown for written in writes[topic]}
             if self._closes_windows and (others := timed - topics):
                 topics |= {part.topic for part in self._new_ends(others, passed)}
@@ -169,7 +183,9 @@ class CatchUp:
         if any(node.failing_steps for _, node in self._topology.stores()):
             self._until(partial(self._unreported, self._view.positions(self._topology.app)))
         changelogs = [self._topology.changelog_of(node) for _, node in self._topology.tables()]
-        events = [one.events for one in self._topology.aggregate_topics()]  # for `history`
+        events = [
+            aggregate.events for aggregate in self._topology.aggregate_topics()
+        ]  # for `history`
         ends = self._view.end_offsets(self._partitions([*changelogs, *events]))
         self._until(lambda: self._open_transaction(ends))
         self._until(self._unwritten_table)
@@ -245,9 +261,9 @@ class CatchUp:
         while not self.cancelled.is_set():
             self._connection.check_open()
             self._maybe_check_version()
-            if not (found := missing()):
+            if not (awaited := missing()):
                 return
-            self.waits_for = found
+            self.waits_for = awaited
             self.cancelled.wait(min(PAUSE_S + (time.monotonic() - started_s) / 20, 10 * PAUSE_S))
 
     def _maybe_check_version(self) -> None:
@@ -257,8 +273,12 @@ class CatchUp:
             self._next_check_s = time.monotonic() + VERSION_CHECK_S
 
     def _partitions(self, topics: Collection[str]) -> list[Partition]:
-        found = self._view.describe_topics(topics)
-        return [Partition(name, n) for name in found for n in range(found[name].partition_count)]
+        identities = self._view.describe_topics(topics)
+        return [
+            Partition(name, number)
+            for name in identities
+            for number in range(identities[name].partition_count)
+        ]
 
     def _writes(self) -> dict[str, set[str]]:
         """For each topic that the app reads, those of them that its records may lead to."""
@@ -285,7 +305,11 @@ class CatchUp:
         if not any(map(has_walks, topology.sub_topologies)):
             return ""
         positions = self._view.positions(topology.app)
-        named = {one.definition for one in positions.values() if isinstance(one.definition, str)}
+        named = {
+            position.definition
+            for position in positions.values()
+            if isinstance(position.definition, str)
+        }
         if named != self._definition_ids:
             self._definitions = read_definitions(self._view, topology.app)
             self._definition_ids = named
@@ -295,7 +319,9 @@ class CatchUp:
 
     def _backfill(self) -> str:
         parts = self._topology.sub_topologies
-        targets = {one.topic.name: targets_of(part, one) for part in parts for one in part.sources}
+        targets = {
+            source.topic.name: targets_of(part, source) for part in parts for source in part.sources
+        }
         positions = (
             self._view.positions(self._topology.app)
             if any(targets.values()) or self._topology.placement.number
@@ -303,7 +329,10 @@ class CatchUp:
         )
         for (topic, number), position in positions.items():
             inherited = (
-                name for one in position.backfills if topic in targets for name in one.targets
+                name
+                for backfill in position.backfills
+                if topic in targets
+                for name in backfill.targets
             )
             for name in (*targets.get(topic, ()), *inherited):
                 if not position.has_filled(name):
@@ -311,7 +340,7 @@ class CatchUp:
         return ""
 
     def _history(self) -> str:
-        """It does not wait for a source, but for the windows that close once all have ended."""
+        """Name a history whose windows have yet to close. Sources that still run are not waited for."""
         topology, view = self._topology, self._view
         if not history_topics(topology) or open_histories(view, topology):
             return ""
@@ -319,17 +348,26 @@ class CatchUp:
         return f"the history of {min(left)}" if left else ""
 
     def _held_time(self) -> str:
-        """See `jobs.backlog`."""
+        """Name the backlog of files while it holds back stream time; see `jobs.backlog`."""
         connectors = self._topology.connectors
-        has_files = any(one.kind == "source" and one.info.can_reread for one in connectors)
+        has_files = any(
+            connector.kind == "source" and connector.info.can_reread for connector in connectors
+        )
         positions = self._view.positions(self._topology.app) if has_files else {}
-        return "the backlog of files" if any(one.held for one in positions.values()) else ""
+        return (
+            "the backlog of files" if any(position.held for position in positions.values()) else ""
+        )
 
     def _unreported(self, before: Mapping[TopicPart, TaskPosition]) -> str:
-        """See `jobs.failure_reports`. Rows that fail after these commits do not count."""
+        """Name a partition whose failed rows wait for their report.
+
+        See `jobs.failure_reports`. Rows that fail after these commits do not count.
+        """
         topics = self._topology.source_topics()
         failing = {
-            part: one for part, one in before.items() if one.unreported and part[0] in topics
+            part: position
+            for part, position in before.items()
+            if position.unreported and part[0] in topics
         }
         now = self._view.positions(self._topology.app) if failing else {}
         for part in sorted(failing.keys() & now.keys()):
@@ -338,19 +376,24 @@ class CatchUp:
         return ""
 
     def _last_resyncs(self) -> Collection[Resync]:
-        """Of each table that has outputs. Its tasks carry out the requests in their order."""
+        """The last resync request of each table that has outputs.
+
+        Its tasks carry out the requests in their order.
+        """
         tables = {node.name for _, node in self._topology.tables() if output_topics(node)}
         requests = ResyncLog(self._view, self._topology.app).read().entries if tables else ()
-        return {one.table: one for one in requests if one.table in tables}.values()
+        return {request.table: request for request in requests if request.table in tables}.values()
 
     def _resync(self, request: Resync) -> str:
         left = unfinished_partitions(self._view, self._topology.app, request)
         return f"the resync of partition {left[0]} of {request.table}" if left else ""
 
     def _uncommitted(self, ends: Offsets, gaps: _Gaps) -> str:
-        found = self._view.commits(self._topology.app, [(one.topic, one.number) for one in ends])
+        commits = self._view.commits(
+            self._topology.app, [(part.topic, part.number) for part in ends]
+        )
         owed = ""
-        for commit in found:
+        for commit in commits:
             position = decode_position(commit.metadata, commit.offset) or TaskPosition()
             offset = position.settled_offset(commit.topic, commit.offset)
             self._committed[Partition(commit.topic, commit.partition)] = offset
@@ -359,17 +402,23 @@ class CatchUp:
         return _behind(self._committed, ends, gaps) or owed
 
     def _unwritten_rows(self, sink: DeclaredConnector, ends: Offsets, gaps: _Gaps) -> str:
-        found = self._view.commits(sink.group, [(one.topic, one.number) for one in ends])
-        behind = _behind({Partition(x.topic, x.partition): x.offset for x in found}, ends, gaps)
+        commits = self._view.commits(sink.group, [(part.topic, part.number) for part in ends])
+        behind = _behind(
+            {Partition(commit.topic, commit.partition): commit.offset for commit in commits},
+            ends,
+            gaps,
+        )
         return behind and f"sink {sink.name} to write {behind}"
 
     def _open_transaction(self, ends: Offsets) -> str:
-        """A commit's markers reach its partitions one by one."""
+        """Name a transaction that is still open. A commit's markers reach its partitions one by one."""
         stable = self._view.stable_offsets(ends)
-        return next((f"a transaction in {p} to end" for p in ends if stable[p] < ends[p]), "")
+        return next(
+            (f"a transaction in {part} to end" for part in ends if stable[part] < ends[part]), ""
+        )
 
     def _unwritten_table(self) -> str:
-        """A worker writes its stores just after the commit."""
+        """Name a table whose store lacks a commit. A worker writes its stores just after the commit."""
         committed = {str(part): offset for part, offset in self._committed.items()}
         for node in {part.number: node for part, node in self._topology.tables()}.values():
             try:
@@ -378,7 +427,7 @@ class CatchUp:
             except NotHereError:
                 continue  # Nor can a query reach it; a new owner restores it first.
             for page in rows.pages.values():
-                if any(at < committed.get(part, 0) for part, at in page.position.items()):
+                if any(offset < committed.get(part, 0) for part, offset in page.position.items()):
                     return f"partition {page.partition} of table {node.name} to be written"
         return ""
 
@@ -405,10 +454,12 @@ class _Gaps:
 
     def unprocessed(self, committed: Offsets) -> list[Partition]:
         """The partitions that may have a record between these offsets and their ends."""
-        at = {part: max(committed.get(part, 0), self._starts[part]) for part in self._ends}
-        behind = [part for part, end in self._ends.items() if at[part] < end]
+        offsets = {part: max(committed.get(part, 0), self._starts[part]) for part in self._ends}
+        behind = [part for part, end in self._ends.items() if offsets[part] < end]
         near = {
-            p: at[p] for p in behind if self._ends[p] - at[p] <= GAP_MAX and p not in self._read
+            part: offsets[part]
+            for part in behind
+            if self._ends[part] - offsets[part] <= GAP_MAX and part not in self._read
         }
         if behind:
             self._read_on(near)
@@ -416,7 +467,7 @@ class _Gaps:
             part
             for part in behind
             if self._read.get(part, 0) < self._ends[part]
-            or self._last_records.get(part, -1) >= at[part]
+            or self._last_records.get(part, -1) >= offsets[part]
         ]
 
     def close(self) -> None:

@@ -65,7 +65,7 @@ class Outcome(Generic[S]):
 
 
 class Commands:
-    """One aggregate on one connection. Any thread may use it."""
+    """Sends one aggregate's commands on a connection, and reads its states. Any thread may use it."""
 
     def __init__(self, connection: Connection, node: DeciderNode) -> None:
         self._connection = connection
@@ -184,7 +184,10 @@ class Commands:
         return OutcomeUnknown(f"{self._model.name} gave no outcome for {key!r} in {timeout_s:g} s")
 
     def _outcome(self, answer: ReceivedRecord) -> Outcome[Any] | None:
-        """None if the state has to be made from the events: it is large, or of an earlier type."""
+        """The outcome that an answer holds.
+
+        None if the state has to be made from the events: it is large, or of an earlier type.
+        """
         verdict = records.decode_verdict(answer.value or b"")
         self._note_version(answer.key or b"", sealed.era_in(dict(answer.headers)), verdict.version)
         if verdict.status == "rejected":
@@ -275,8 +278,8 @@ def stored_states(
 ) -> list[tuple[int, Any]]:
     """Each key's version and state, from the worker that has it."""
     reader: Reader[Any, tuple[int, Any]] = Reader(node, queries)
-    found = reader.values(keys, read_options(WAIT, False))
-    return [stored or (0, node.model.init()) for stored in found]
+    stored_values = reader.values(keys, read_options(WAIT, False))
+    return [stored or (0, node.model.init()) for stored in stored_values]
 
 
 def _reply_of(request: OutgoingRecord) -> bytes:
@@ -284,8 +287,8 @@ def _reply_of(request: OutgoingRecord) -> bytes:
 
 
 def commands_of(connection: Connection, node: DeciderNode) -> Commands:
-    """The one for this connection."""
-    found: Commands | None = connection.aggregates.get(node)
-    if found is None:
-        found = connection.aggregates.setdefault(node, Commands(connection, node))
-    return found
+    """The aggregate's `Commands` on this connection, created on first use."""
+    commands: Commands | None = connection.aggregates.get(node)
+    if commands is None:
+        commands = connection.aggregates.setdefault(node, Commands(connection, node))
+    return commands

@@ -38,7 +38,10 @@ READ_WAIT_S: Final = 70.0
 
 
 class Connection(ABC):
-    """Unless a method says otherwise it blocks, and raises `ClientError` if the cluster is away."""
+    """A program's connection to its app's cluster.
+
+    Unless a method says otherwise it blocks, and raises `ClientError` if the cluster is away.
+    """
 
     is_test = False
 
@@ -98,11 +101,11 @@ class Connection(ABC):
     # Commands
 
     def administering(self) -> AbstractContextManager[object]:
-        """A command that changes the cluster through `admin` runs inside it."""
+        """The context in which a command changes the cluster through `admin`."""
         return nullcontext()
 
     def let_workers_run(self, duration_s: float) -> None:
-        """Such a command waits for the workers."""
+        """Pause a command that waits for the workers."""
         time.sleep(duration_s)
 
     # Reading
@@ -110,7 +113,9 @@ class Connection(ABC):
     def partitions(self, topics: Collection[str]) -> list[Partition]:
         """All partitions of these topics. Blocks and raises as `identity`."""
         counts = {topic: self.identity(topic).partition_count for topic in topics}
-        return [Partition(topic, n) for topic, count in counts.items() for n in range(count)]
+        return [
+            Partition(topic, number) for topic, count in counts.items() for number in range(count)
+        ]
 
     def follow(
         self,
@@ -142,7 +147,7 @@ class Connection(ABC):
         cursor = self.open_cursor(offsets)
         follower = Follower(cursor, offsets, identities, self.identity, on_batch, on_error, check)
         with self._lock:
-            self._followers = {one for one in self._followers if one.is_alive} | {follower}
+            self._followers = {other for other in self._followers if other.is_alive} | {follower}
             if self.closed.done():
                 follower.stop(self.closed.result())
             follower.begin()

@@ -44,7 +44,10 @@ _REFUSALS: Final = ("TOPIC_AUTHORIZATION_FAILED", "_BAD_COMPRESSION", "_BAD_MSG"
 
 
 class DirectCursor:
-    """See `Cursor`. At records that only librdkafka reads, it hands over to a `KafkaCursor`."""
+    """A `Cursor` on flowlog's own fetcher.
+
+    At records that only librdkafka reads, it hands over to a `KafkaCursor`.
+    """
 
     def __init__(self, settings: ClientSettings, offsets: Offsets) -> None:
         self._settings = settings
@@ -58,7 +61,9 @@ class DirectCursor:
     def add(self, offsets: Offsets) -> None:
         if self._successor is not None:
             return self._successor.add(offsets)
-        self._fetcher.assign({(part.topic, part.number): at for part, at in offsets.items()})
+        self._fetcher.assign(
+            {(part.topic, part.number): offset for part, offset in offsets.items()}
+        )
 
     def poll(self, timeout_s: float) -> Batch:
         if self._successor is not None:
@@ -79,7 +84,11 @@ class DirectCursor:
             raise overtaken_error(Partition(*jump.part), jump.offset)
         for problem in fetched.errors:
             log.warning("%s", problem, extra=RARELY)
-        records = [ReceivedRecord.of(one) for own in fetched.records.values() for one in own]
+        records = [
+            ReceivedRecord.of(message)
+            for messages in fetched.records.values()
+            for message in messages
+        ]
         return Batch(records, self._positions([*fetched.records, *fetched.ends]))
 
     def close(self) -> None:
@@ -90,7 +99,7 @@ class DirectCursor:
 
 
 class KafkaCursor:
-    """See `Cursor`."""
+    """A `Cursor` on librdkafka's consumer."""
 
     def __init__(self, settings: ClientSettings, offsets: Offsets) -> None:
         from confluent_kafka import Consumer
@@ -106,7 +115,9 @@ class KafkaCursor:
         from confluent_kafka import TopicPartition
 
         self._next |= offsets
-        added = [TopicPartition(part.topic, part.number, at) for part, at in offsets.items()]
+        added = [
+            TopicPartition(part.topic, part.number, offset) for part, offset in offsets.items()
+        ]
         self._consumer.incremental_assign(added)
 
     def poll(self, timeout_s: float) -> Batch:
@@ -133,7 +144,7 @@ class KafkaCursor:
         self._consumer.close()
 
     def _failure_of(self, event: Any, ends: dict[tuple[str, int], int]) -> FlowlogError | None:
-        """None if librdkafka recovers by itself."""
+        """The error for an event of the consumer. None if librdkafka recovers by itself."""
         error = event.error()
         if error.name() == "_AUTO_OFFSET_RESET":
             part = Partition(event.topic(), event.partition())

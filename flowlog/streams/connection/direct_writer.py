@@ -33,7 +33,7 @@ GATHER_S: Final = 0.5
 
 
 class _Row(NamedTuple):
-    """It begins as the codec's rows do."""
+    """A record that waits to be sent. Its first fields are those of the codec's rows."""
 
     key: bytes | None
     value: bytes | None
@@ -46,7 +46,10 @@ class _Row(NamedTuple):
 
 
 class DirectWriter:
-    """Any thread may write. It connects at the first record: a reader may lack the right to write."""
+    """Batches and sends records in a thread of its own.
+
+    Any thread may write. It connects at the first record: a reader may lack the right to write.
+    """
 
     def __init__(self, settings: ClientSettings) -> None:
         defaults = {name: str(value) for name, value in SETTINGS.items()}
@@ -146,13 +149,15 @@ class DirectWriter:
             del self._unplaced[topic]
 
     def _keyless(self, topic: str, count: int) -> int:
-        """The same partition for a while, and one with a leader if possible."""
+        """Choose a partition for keyless records: the same for a while, and with a leader if possible."""
         first = hash(f"{time.monotonic() // self._sticky_s}")
         numbers = ((first + step) % count for step in range(count))
-        return next((n for n in numbers if self._brokers.leader((topic, n))), first % count)
+        return next(
+            (number for number in numbers if self._brokers.leader((topic, number))), first % count
+        )
 
     def _hand_over(self) -> bool:
-        """Returns whether the producer has new batches."""
+        """Pass the gathered rows to the producer, and return whether it has new batches."""
         count, late_s = len(self._gathered), time.monotonic() - GATHER_S
         for part, rows in list(self._gathered.items()):
             if not self._producer.is_busy(part) or rows[0].queued_s < late_s:
@@ -160,7 +165,9 @@ class DirectWriter:
                 refused = self._batcher.add(rows, 0, 0)
                 for error, row in refused:
                     self._finish(row, error)
-                self._batched[part] += [r for r in rows if not r.future.done()] if refused else rows
+                self._batched[part] += (
+                    [row for row in rows if not row.future.done()] if refused else rows
+                )
                 for _, size, first_ms, max_ms, body in self._batcher.take(True):
                     self._producer.add(part[0], (part[1], size, first_ms, max_ms, body))
         return len(self._gathered) < count

@@ -34,7 +34,7 @@ _ID: Final = re.compile(r"([0-9a-f]{8})\.([0-9]{1,15})\.([0-9]{1,18}(?:-[0-9]{1,
 
 
 class ChangeEvents:
-    """The feeds of one HTTP server. It connects for the first."""
+    """The feeds of one HTTP server. They share a connection, which the first feed opens."""
 
     def __init__(self, connect: Callable[[], Connection]) -> None:
         self._connect = connect
@@ -91,20 +91,24 @@ class ChangeEvents:
 
 
 def _resume_at(connection: Connection, topic: str, name: str, last_id: str) -> Offsets | None:
-    """None if changes since that event may be missing."""
-    found = _ID.fullmatch(last_id)
-    if found is None:
+    """The offsets after the event with this id. None if changes since that event may be missing."""
+    id_match = _ID.fullmatch(last_id)
+    if id_match is None:
         raise ConfigError(f"Last-Event-ID {last_id[:100]!r} is not the id of an event")
-    if found[1] != name or connection.now_ms() - int(found[2]) > STALE_AFTER_MS:
+    if id_match[1] != name or connection.now_ms() - int(id_match[2]) > STALE_AFTER_MS:
         return None
-    after = offsets_of(topic, [int(offset) for offset in found[3].split("-")])
+    after = offsets_of(topic, [int(offset) for offset in id_match[3].split("-")])
     parts = connection.partitions([topic])
     starts, ends = connection.offsets(parts, "earliest"), connection.offsets(parts, "now")
-    is_kept = len(after) == len(parts) and all(starts[p] <= after[p] <= ends[p] for p in parts)
+    is_kept = len(after) == len(parts) and all(
+        starts[part] <= after[part] <= ends[part] for part in parts
+    )
     return after if is_kept else None
 
 
 class _Events:
+    """Turns the chunks of one feed into server-sent events."""
+
     def __init__(
         self, connection: Connection, node: StoreNode, source: TableChanges, pipe: Pipe, name: str
     ) -> None:
@@ -116,7 +120,7 @@ class _Events:
         self._offsets: Offsets = {}
 
     def __del__(self) -> None:
-        """A client may be gone before its response starts."""
+        """Close the pipe, since a client may be gone before its response starts."""
         self._pipe.close()
 
     async def stream(self, *, has_snapshot: bool) -> AsyncIterator[bytes]:
@@ -124,15 +128,15 @@ class _Events:
             yield event("reset", {}) if has_snapshot else KEEP_ALIVE
             is_ready = False
             while not self._pipe.is_closed:
-                found = self._pipe.take()
-                if isinstance(found, Future):
+                chunk_or_arrival = self._pipe.take()
+                if isinstance(chunk_or_arrival, Future):
                     with anyio.move_on_after(KEEP_ALIVE_S) as waiting:
-                        await result_of(found)
+                        await result_of(chunk_or_arrival)
                     if waiting.cancelled_caught:
                         yield KEEP_ALIVE
                     continue
-                self._offsets |= found.offsets
-                events = [self._row(record) for record in found.items]
+                self._offsets |= chunk_or_arrival.offsets
+                events = [self._row(record) for record in chunk_or_arrival.items]
                 if not is_ready:
                     events.append(b"event: ready\ndata: {}\n")
                     is_ready = True

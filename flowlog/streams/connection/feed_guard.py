@@ -28,7 +28,10 @@ log: Final = logging.getLogger("flowlog.streams.connection")
 
 
 class FeedGuard:
-    """One thread uses it at a time."""
+    """Checks that a feed's code fits the live version and its row types.
+
+    One thread uses it at a time.
+    """
 
     def __init__(self, connection: Connection, table: StoreNode) -> None:
         self._connection, self._table, self._types = connection, table, row_types(table)
@@ -45,18 +48,18 @@ class FeedGuard:
         """Raises StateError if the stored rows have a later type than the code, or an earlier one."""
         self.check_types()
         tables, topology = table_and_parents(self._table), self._connection.topology
-        wanted = {one.name: one.migrations[-1].id for one in tables if one.migrations}
+        wanted = {table.name: table.migrations[-1].id for table in tables if table.migrations}
         if not (wanted and self._types):
             return
         positions = self._connection.admin.positions(topology.app)
-        known = {one.id: one for one in self._definitions.read().entries}
+        known = {definition.id: definition for definition in self._definitions.read().entries}
         sources = topology.source_topics()
-        for last in (one for (topic, _), one in positions.items() if topic in sources):
+        for last in (position for (topic, _), position in positions.items() if topic in sources):
             used = last.definition
             stores = (known.get(used, Definition()) if isinstance(used, str) else used).stores
             for name in wanted.keys() & stores.keys() & set(last.stores):
                 if wanted[name] not in stores[name].retired or any(
-                    x.table == name for x in last.walks
+                    walk.table == name for walk in last.walks
                 ):
                     raise StateError(
                         f"the workers have not finished converting or passing on the rows of {name}",
@@ -71,8 +74,12 @@ class FeedGuard:
         """
         self._read_definitions(waits=waits)
         for name, type_id in self._types:
-            stores = [one.stores[name] for one in self._definitions.entries if name in one.stores]
-            own = [one for one in stores if one.type_id == type_id]
+            stores = [
+                definition.stores[name]
+                for definition in self._definitions.entries
+                if name in definition.stores
+            ]
+            own = [store for store in stores if store.type_id == type_id]
             retired = set(stores[-1].retired if stores else ())
             if type_id in retired or (own and retired.difference(own[-1].retired)):
                 raise StateError(
@@ -92,7 +99,7 @@ class FeedGuard:
                 role_of(self._name, self._version, asked.result())
 
     def _read_definitions(self, *, waits: bool) -> None:
-        """`waits`: whether to wait for a cluster that is away."""
+        """Read the definition log to its end. `waits`: whether to wait for a cluster that is away."""
         while self._types:
             try:
                 self._definitions.read()

@@ -185,6 +185,8 @@ class Pipe:
 
 
 class _Items(Generic[T]):
+    """The buffering and decoding that `Feed` and `BlockingFeed` share."""
+
     def __init__(self, connection: Connection, source: Source, decode: Callable[[Any], T]) -> None:
         self._pipe = Pipe(connection, source)
         self._decode = decode
@@ -198,14 +200,14 @@ class _Items(Generic[T]):
     def _fill(self) -> Future[None] | None:
         """What to wait for; None if there is an item or the feed is closed."""
         while not self._items and not self._pipe.is_closed:
-            found = self._pipe.take()
-            if isinstance(found, Future):
-                return found
-            self._items.extend(found.items)
+            chunk_or_arrival = self._pipe.take()
+            if isinstance(chunk_or_arrival, Future):
+                return chunk_or_arrival
+            self._items.extend(chunk_or_arrival.items)
         return None
 
     def _next(self) -> T:
-        """An item stays if the registry, and not the item, is why it cannot be decoded."""
+        """Decode the next item. If the registry fails or has yet to answer, the item stays queued."""
         item = self._items.popleft()
         try:
             return self._decode(item)
@@ -215,7 +217,9 @@ class _Items(Generic[T]):
 
 
 class Feed(_Items[T], AsyncIterator[T]):
-    """For `async for`. `async with` waits until its start is pinned, and closes it at the end.
+    """Records or changes, for `async for`.
+
+    `async with` waits until the feed's start is pinned, and closes the feed at the end.
 
     An item that cannot be decoded raises; the next call goes on behind it.
     """

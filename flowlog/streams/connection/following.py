@@ -70,7 +70,7 @@ def recreated_error(topic: str) -> FlowlogError:
 
 
 class Follower:
-    """See `Connection.follow`."""
+    """A thread that polls a cursor and passes on its batches; see `Connection.follow`."""
 
     def __init__(
         self,
@@ -129,12 +129,12 @@ class Follower:
 
     def _check_topics(self) -> None:
         for topic, known in self._identities.items():
-            found = self._identity_now(topic)
-            if found == known:
+            current = self._identity_now(topic)
+            if current == known:
                 continue
-            if found.topic_id != known.topic_id:
+            if current.topic_id != known.topic_id:
                 raise recreated_error(topic)
-            added = range(known.partition_count, found.partition_count)
+            added = range(known.partition_count, current.partition_count)
             if added:
                 self._cursor.add({Partition(topic, number): 0 for number in added})
-                self._identities[topic] = found
+                self._identities[topic] = current

@@ -39,7 +39,7 @@ WATCH_S: Final = 3.0
 
 
 class KafkaConnection(Connection):
-    """See `Connection`."""
+    """A `Connection` over the network, with a thread that keeps the topics' identities fresh."""
 
     def __init__(self, app: RunnableApp, settings: ClientSettings) -> None:
         """Connect, and create the declared topics that are missing, as a worker would.
@@ -71,13 +71,13 @@ class KafkaConnection(Connection):
     def identity(self, topic: str) -> TopicIdentity:
         if topic not in self._identities:
             self._identities |= describe_topics(self.cluster, [topic])
-        if (found := self._identities.get(topic)) is None:
+        if (identity := self._identities.get(topic)) is None:
             raise ClientError(
                 f"topic {topic} {'was deleted' if topic in self._deleted else 'does not exist'}",
                 code=TOPIC_NOT_FOUND,
                 hint=f"a worker of {self.topology.app} creates its topics when it starts",
             )
-        return found
+        return identity
 
     def offsets(
         self, parts: Collection[Partition], at: Literal["now", "earliest"] | int
@@ -87,8 +87,8 @@ class KafkaConnection(Connection):
         if at == "earliest":
             return log_offsets.start_offsets(self.cluster, parts)
         ends = log_offsets.last_stable_offsets(self.cluster, parts)
-        found = log_offsets.offsets_for_time(self.cluster, parts, at)
-        return {part: min(found[part], ends[part]) for part in parts}
+        at_time = log_offsets.offsets_for_time(self.cluster, parts, at)
+        return {part: min(at_time[part], ends[part]) for part in parts}
 
     def open_cursor(self, offsets: Offsets) -> Cursor:
         return (DirectCursor if self._is_direct else KafkaCursor)(self.cluster.settings, offsets)
@@ -121,12 +121,12 @@ class KafkaConnection(Connection):
         while not self._ended.wait(WATCH_S):
             names = set(self._identities)
             try:
-                found = describe_topics(cluster, names)
+                identities = describe_topics(cluster, names)
             except FlowlogError as error:
                 log.warning("%s: %s", self.topology.app, error, extra=RARELY)
                 continue
-            self._identities |= found
-            for name in missing & (names - found.keys()):
+            self._identities |= identities
+            for name in missing & (names - identities.keys()):
                 self._deleted.add(name)
                 del self._identities[name]
-            missing = names - found.keys()
+            missing = names - identities.keys()

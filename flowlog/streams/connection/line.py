@@ -52,8 +52,8 @@ class Line:
                 except Pending as pending:
                     return pending.done
                 except RegistryError as error:  # Else each would wait for a timeout of its own.
-                    for one in self._waiting:
-                        one.set_exception(error)
+                    for waiter in self._waiting:
+                        waiter.set_exception(error)
                     self._waiting.clear()
                 except Exception as error:
                     result.set_exception(error)

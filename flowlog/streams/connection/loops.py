@@ -115,7 +115,10 @@ class LoopWatch:
         return bool(grown)
 
     def _workers_pass_origins(self) -> bool:
-        """With workers up to 0.4.0, the commands of steps look like those from outside."""
+        """Whether all workers note the origins of commands.
+
+        With workers up to 0.4.0, the commands of steps look like those from outside.
+        """
         positions = self._admin.positions(self._topology.app).items()
         return all(task.passes_origins for (topic, _), task in positions if topic in self._commands)
 

@@ -52,7 +52,7 @@ class Driver(Protocol):
 
 
 class MemoryConnection(Connection):
-    """See `Connection`."""
+    """A `Connection` to the topics of a test driver."""
 
     is_test = True
 
@@ -65,7 +65,10 @@ class MemoryConnection(Connection):
         self._turns = count()
 
     def send(self, topic: str, record: OutgoingRecord) -> Future[Sent]:
-        """The future also has the error of a step whose policy is to stop."""
+        """Write a record and process it.
+
+        The future also has the error of a step whose policy is to stop.
+        """
         self.check_open()
         future: Future[Sent] = new_future()
         try:
@@ -90,7 +93,7 @@ class MemoryConnection(Connection):
         return _MemoryCursor(self._driver, self._changed, dict(offsets))
 
     def begin_feed(self, start: Callable[[], None]) -> Future[None]:
-        """At once, so that the feed also gets what the test's driver sends next."""
+        """Start a feed at once, so that the feed also gets what the test's driver sends next."""
         started = super().begin_feed(start)
         started.exception()
         return started
@@ -129,10 +132,12 @@ class MemoryConnection(Connection):
         if isinstance(at, str):
             return end if at == "now" else 0
         messages = self._driver._messages(part.topic, part.number, 0)
-        return next((one.offset() for one in messages if one.timestamp()[1] >= at), end)
+        return next((message.offset() for message in messages if message.timestamp()[1] >= at), end)
 
 
 class _MemoryCursor:
+    """A `Cursor` on the topics of a test driver."""
+
     def __init__(self, driver: Driver, changed: threading.Condition, offsets: Offsets) -> None:
         self._driver = driver
         self._changed = changed
@@ -145,7 +150,9 @@ class _MemoryCursor:
                 end = self._driver._end_offsets(part.topic)[part.number]
                 if end > offset:
                     messages = self._driver._messages(part.topic, part.number, offset)
-                    batch.records += (ReceivedRecord.of(m) for m in messages if m.offset() < end)
+                    batch.records += (
+                        ReceivedRecord.of(message) for message in messages if message.offset() < end
+                    )
                     batch.offsets[part] = end
             if not batch.offsets:
                 self._changed.wait(min(timeout_s, LOOK_S))

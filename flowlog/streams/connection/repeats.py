@@ -21,7 +21,10 @@ from .following import Batch, Offsets
 
 
 class Repeats:
-    """Of one topic. It must see every batch, from the empty one with the start offsets on."""
+    """Recognizes the repeated rows of one changelog.
+
+    It must see every batch, beginning with the empty one that has the start offsets.
+    """
 
     def __init__(self, topic: str, end_offsets: Callable[[Collection[Partition]], Offsets]) -> None:
         self._topic, self._end_offsets = topic, end_offsets
@@ -40,10 +43,15 @@ class Repeats:
             expected.setdefault(part.number, offset)
 
     def look_up_ends(self) -> None:
-        """Call it before `is_repeat`. It blocks if there was a gap."""
+        """Fetch the end offsets of the partitions that have had a gap.
+
+        Call it before `is_repeat`. It blocks if there was a gap.
+        """
         if self._after_gap:
             with suppress(ClientError):  # Repeated rows are kept until the cluster answers.
-                ends = self._end_offsets([Partition(self._topic, n) for n in self._after_gap])
+                ends = self._end_offsets(
+                    [Partition(self._topic, number) for number in self._after_gap]
+                )
                 self._kept_below |= {part.number: end for part, end in ends.items()}
                 self._after_gap.clear()
 

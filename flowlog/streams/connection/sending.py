@@ -30,7 +30,10 @@ def encode_record(
     timestamp: int | datetime | None,
     headers: Headers | None,
 ) -> OutgoingRecord:
-    """Raises ConfigError for a part that the topic's readers would refuse or get changed."""
+    """Encode a record for a topic.
+
+    Raises ConfigError for a part that the topic's readers would refuse or get changed.
+    """
     if value is None:
         raise ConfigError(
             f"None is not a value of topic {topic.name}", hint="fl.Tombstone deletes a key"
@@ -66,7 +69,10 @@ def send_record(
 
 
 def encode_checked(serde: Serde[Any], given: Any, what: str, topic: str) -> bytes:
-    """`what`: "key" or "value". Raises ConfigError unless a reader would get the same."""
+    """Encode a key or a value.
+
+    `what`: "key" or "value". Raises ConfigError unless a reader would get the same.
+    """
     try:
         encoded = serde.encode(given)
         problem = _difference(serde, given, serde.decode(encoded), what)

@@ -22,9 +22,9 @@ MARGIN_S: Final = 2.0
 
 
 def timed_topics(topology: Topology) -> set[str]:
-    """Those whose readers have a step that waits for time."""
-    sources = (one for part in topology.sub_topologies for one in part.sources)
-    return {one.topic.name for one in sources if is_awaited(one.node)}
+    """The topics whose readers have a step that waits for time."""
+    sources = (source for part in topology.sub_topologies for source in part.sources)
+    return {source.topic.name for source in sources if is_awaited(source.node)}
 
 
 class Settling:
@@ -41,11 +41,12 @@ class Settling:
         self.extra_s = wait_s + MARGIN_S if wait_ms is None else 0.0
         """Programs of releases without `wait` have timeouts that do not allow for the default."""
         timed = timed_topics(topology).intersection(topics)
-        found = admin.positions(topology.app) if timed else {}
+        positions = admin.positions(topology.app) if timed else {}
         self.goals_ms = {
-            part: max(one.seen_ms, one.stream_time_ms)
-            for part, one in found.items()
-            if part[0] in timed and max(one.seen_ms, one.stream_time_ms) > one.settled_ms
+            part: max(position.seen_ms, position.stream_time_ms)
+            for part, position in positions.items()
+            if part[0] in timed
+            and max(position.seen_ms, position.stream_time_ms) > position.settled_ms
         }
         """For the tasks whose time is behind some of their input, the time of that input."""
 
@@ -58,10 +59,10 @@ class Settling:
             if task.stream_time_ms >= goal_ms:
                 return f"the calls of {min(task.calls)}"
             has_new_records = False
-            for (topic, number), one in self._inputs_of(part, positions):
-                if one.offset > self._passed.get((topic, number), 0):
+            for (topic, number), position in self._inputs_of(part, positions):
+                if position.offset > self._passed.get((topic, number), 0):
                     has_new_records = True
-                elif one.member and not (one.is_idle or topic in one.silent):
+                elif position.member and not (position.is_idle or topic in position.silent):
                     return (
                         f"{topic}-{number} to be silent for the app's wait, so that time moves on"
                     )
@@ -77,11 +78,13 @@ class Settling:
         own = topology.sub_topology_of(part[0])
         upstream, left = set(own.topics), list(own.topics)
         while left:
-            read = {topic for one in topology.writers_of(left.pop()) for topic in one.topics}
+            read = {topic for writer in topology.writers_of(left.pop()) for topic in writer.topics}
             left += read - upstream
             upstream |= read
-        streams = {one.topic.name for one in own.sources if one.moves_time}
-        for (topic, number), one in positions.items():
-            is_input = (topic in streams and number == part[1]) or upstream.intersection(one.sent)
+        streams = {source.topic.name for source in own.sources if source.moves_time}
+        for (topic, number), position in positions.items():
+            is_input = (topic in streams and number == part[1]) or upstream.intersection(
+                position.sent
+            )
             if is_input and not topology.writers_of(topic):
-                yield (topic, number), one
+                yield (topic, number), position

@@ -34,7 +34,7 @@ from .repeats import Repeats
 
 
 class TopicRecords:
-    """See `Source`."""
+    """The `Source` of `Topic.subscribe`: a topic's records from a chosen start."""
 
     behind_max_ms = inf
     is_made_by_worker = is_all_news = False
@@ -89,7 +89,7 @@ class Change(NamedTuple):
 
 
 class TableChanges:
-    """See `Source`. With a snapshot, the first chunk has all rows and no deletes."""
+    """The `Source` of `Table.changes`. With a snapshot, the first chunk has all rows and no deletes."""
 
     behind_max_ms: float = STALE_AFTER_MS
     is_made_by_worker = True
@@ -112,8 +112,10 @@ class TableChanges:
         self._layout = node.layout
         self._after = after
         self._sessions = SessionRecords() if node.layout.log_form else None
-        stages = (one for part in connection.topology.sub_topologies for one in part.stages)
-        self._delay_ms = max((one.delay_ms or 0 for one in stages if one.node is node), default=0)
+        stages = (stage for part in connection.topology.sub_topologies for stage in part.stages)
+        self._delay_ms = max(
+            (stage.delay_ms or 0 for stage in stages if stage.node is node), default=0
+        )
         self._panes: dict[int, PaneRecords] | None = None
         # Another program's code may differ from the worker's in its indexes.
         if (panes := node.panes) and (node.uses_panes if is_in_worker else node.can_use_panes):
@@ -144,7 +146,7 @@ class TableChanges:
                 code="FEED_OVERTAKEN",
                 hint="start again with a snapshot, once the app runs",
             )
-        records = [one for one in self._windows_in(batch) if self._is_row(one.key)]
+        records = [record for record in self._windows_in(batch) if self._is_row(record.key)]
         if records and self._guard:
             self._guard.check_types()
         if self._rows is None:
@@ -195,42 +197,53 @@ class TableChanges:
         return key if change.window is None else Windowed(key, *change.window), value
 
     def _windows_in(self, batch: Batch) -> list[ReceivedRecord]:
-        """See `PaneRecords`. A snapshot merges its windows only once, at its end."""
+        """The batch's records, with panes merged into windows.
+
+        See `PaneRecords`. A snapshot merges its windows only once, at its end.
+        """
         if self._panes is None:
             return self._by_end(batch.records)
-        found: list[ReceivedRecord] = []
-        for one in batch.records:
-            part = Partition(one.topic, one.partition)
-            is_later = one.offset >= self._ends[part] or (self.is_all_news and self._rows is None)
-            if one.key == INPUTS_KEY:
-                found += self._merged(one.partition, one.offset) if is_later else ()
-            elif one.key is not None:
+        windows: list[ReceivedRecord] = []
+        for record in batch.records:
+            part = Partition(record.topic, record.partition)
+            is_later = record.offset >= self._ends[part] or (
+                self.is_all_news and self._rows is None
+            )
+            if record.key == INPUTS_KEY:
+                windows += self._merged(record.partition, record.offset) if is_later else ()
+            elif record.key is not None:
                 is_news = is_later or self._rows is not None
-                self._panes[one.partition].add(
-                    one.key, one.value, one.timestamp_ms, is_news=is_news
+                self._panes[record.partition].add(
+                    record.key, record.value, record.timestamp_ms, is_news=is_news
                 )
         for part, offset in batch.offsets.items() if self._rows is not None else ():
             if self._read.get(part, -1) < self._ends[part] <= offset:
-                found += self._merged(part.number, offset - 1)
-        return found
+                windows += self._merged(part.number, offset - 1)
+        return windows
 
     def _merged(self, partition: int, offset: int) -> list[ReceivedRecord]:
         assert self._panes is not None, self.topic
         rows = self._panes[partition].take()
         return [
-            ReceivedRecord(self.topic, partition, offset, ms, key, value) for key, value, ms in rows
+            ReceivedRecord(self.topic, partition, offset, time_ms, key, value)
+            for key, value, time_ms in rows
         ]
 
     def _by_end(self, records: list[ReceivedRecord]) -> list[ReceivedRecord]:
-        """See `SessionRecords`. A closed session may still be merged for one more gap."""
+        """The records, with each session keyed by its end.
+
+        See `SessionRecords`. A closed session may still be merged for one more gap.
+        """
         if (sessions := self._sessions) is None or self._window is None:
             return records
         if self._rows is None:
             sessions.forget_closed(2 * self._window.wait_ms + self._delay_ms)
         return [
-            replace(one, key=key, value=value)
-            for one in records
-            for key, value, _ in sessions.of(one.partition, (one.key, one.value, one.timestamp_ms))
+            replace(record, key=key, value=value)
+            for record in records
+            for key, value, _ in sessions.of(
+                record.partition, (record.key, record.value, record.timestamp_ms)
+            )
         ]
 
     def _is_new_split(self, record: ReceivedRecord) -> bool:
@@ -238,12 +251,12 @@ class TableChanges:
         return is_split and record.offset >= self._ends[Partition(record.topic, record.partition)]
 
     def _is_row(self, key: bytes | None) -> bool:
-        """A changelog also has its operator's own entries."""
+        """Whether a key is that of a row. A changelog also has its operator's own entries."""
         if key is None or key == INPUTS_KEY:
             return False
         return self._layout.main.has(self._layout.row_key_of_changelog(key))
 
 
 def offsets_of(topic: str, offsets: list[int]) -> Offsets:
-    """From a list with each partition's offset."""
+    """The offsets of a topic, from a list that has one for each partition."""
     return {Partition(topic, number): offset for number, offset in enumerate(offsets)}

@@ -52,7 +52,10 @@ _Queued = tuple[str, OutgoingRecord, Future[Sent]]
 
 
 class Writer:
-    """Any thread may write. It connects at the first record: a reader may lack the right to write."""
+    """Hands records to librdkafka in a thread of its own.
+
+    Any thread may write. It connects at the first record: a reader may lack the right to write.
+    """
 
     def __init__(self, settings: ClientSettings, topics: Sequence[str]) -> None:
         """`topics`: some that exist."""
