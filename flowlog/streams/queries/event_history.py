@@ -158,7 +158,10 @@ class EventHistory:
     def _ask(
         self, queries: QueryService, key: bytes, partition: int, begin: bytes
     ) -> tuple[EventPlaces, int] | None:
-        """See `EventSearch`. It does not wait for a worker, as the log has the same answer."""
+        """Ask a worker where the key's events are.
+
+        See `EventSearch`. It does not wait for a worker, as the log has the same answer.
+        """
         if time.monotonic() < self._refused_s + REFUSED_PAUSE_S:
             return None
         query = replace(key_query(self._node.name, key), events_from=begin)

@@ -88,9 +88,11 @@ def find_events(index: Store, key: bytes, begin: bytes) -> EventPlaces:
     """The key's next entries. `begin` is from `first_place`, or the `next` of an earlier answer."""
     head = _hash(key)
     with closing(index.snapshot()) as snapshot:
-        found = list(islice(snapshot.scan(head + begin, prefix_end(head)), PAGE_EVENTS + 1))
-        resume_at = found.pop()[0][len(head) :] if len(found) > PAGE_EVENTS else None
-        entries = [(_PLACE.unpack_from(at, len(head))[1], int(era)) for at, era in found]
+        rows = list(islice(snapshot.scan(head + begin, prefix_end(head)), PAGE_EVENTS + 1))
+        resume_at = rows.pop()[0][len(head) :] if len(rows) > PAGE_EVENTS else None
+        entries = [
+            (_PLACE.unpack_from(index_key, len(head))[1], int(era)) for index_key, era in rows
+        ]
         return EventPlaces(entries, resume_at, last_event(snapshot))
 
 

@@ -49,13 +49,15 @@ class EventSearch:
                 yield message
 
     def _indexed(self, part: Partition, from_version: int) -> Generator[Any, None, int]:
-        """Returns the offset from which the log must be read."""
+        """Yield the events that the index knows, and return the offset from which the log must be read."""
         begin, next_offset, ends = first_place(from_version), 0, list[int]()
         while (places := self._places(part, begin)) and places.last:
             ends.append(places.last.offset + 1)
             if (end := ends[0]) > ends[-1]:  # The task has moved to a worker whose index is behind.
                 break
-            offsets = [at for at, era in places.entries if at < end and not self.is_erased(era)]
+            offsets = [
+                offset for offset, era in places.entries if offset < end and not self.is_erased(era)
+            ]
             for message in self.picker.pick(part, offsets):
                 if message is None or message.key() != self.key:
                     return next_offset
@@ -67,7 +69,10 @@ class EventSearch:
         return next_offset
 
     def _places(self, part: Partition, begin: bytes) -> EventPlaces | None:
-        """None also for another log's index: a restored cluster names the original's workers."""
+        """A worker's index entries; None if none answers, or if its index is of another log.
+
+        That happens on a restored cluster, whose commits name the original's workers.
+        """
         if (answer := self.ask(part.number, begin)) is None:
             return None
         places, version = answer

@@ -44,22 +44,26 @@ _NO_ROW: Final[Found] = b"", None
 def filtered_rows(
     snapshot: StoreSnapshot, node: StoreNode, filters: Sequence[RowFilter]
 ) -> Iterator[Row | None]:
-    """Each row once; see `Found` for None."""
+    """Yield each row that passes any of the filters once; see `Found` for None."""
     last = None
-    found = (_FilterReader(snapshot, node, one).rows() for one in filters)
-    for at, row in merge(*found, key=itemgetter(0)):
-        yield None if at == last else row
-        last = last if row is None else at
+    streams = (_FilterReader(snapshot, node, row_filter).rows() for row_filter in filters)
+    for store_key, row in merge(*streams, key=itemgetter(0)):
+        yield None if store_key == last else row
+        last = last if row is None else store_key
 
 
 class _FilterReader:
+    """Reads the rows for one filter: by their keys, through an index, or with a scan."""
+
     def __init__(self, snapshot: StoreSnapshot, node: StoreNode, wanted: RowFilter) -> None:
         has_text_keys = node.state_key_serde == STR
         checked = {START, END, KEY} if has_text_keys else {START, END}
         if KEY in wanted.conditions and not has_text_keys:
             wanted = replace(wanted, limit=None, from_key=b"", to_key=None)
         self._snapshot, self._node, self._wanted = snapshot, node, wanted
-        self._checks = [one for one in wanted.conditions.items() if one[0] in checked]
+        self._checks = [
+            condition for condition in wanted.conditions.items() if condition[0] in checked
+        ]
         self._time_ms = snapshot.position().closing_ms
         self._has_spans = isinstance(node.window, SpanWindow)
         since_ms = min(wanted.since_ms, TIME_MAX_MS)
@@ -71,12 +75,14 @@ class _FilterReader:
         if not all(wanted.conditions.values()):
             return
         if wanted.keys is not None and serde.format in _PLAIN_KEYS:
-            yield from self._of_keys({key for one in wanted.keys for key in _spellings(serde, one)})
+            yield from self._of_keys(
+                {key for text in wanted.keys for key in _spellings(serde, text)}
+            )
             return
         for plan in index_plans(self._node, wanted):
             if (store_keys := (yield from self._collect(plan))) is not None:
-                for at in sorted(store_keys):
-                    yield at, self._row(at, self._snapshot.get(at) or b"")
+                for store_key in sorted(store_keys):
+                    yield store_key, self._row(store_key, self._snapshot.get(store_key) or b"")
                 return
         if wanted.limit is None or len(self._checks) < len(wanted.conditions):
             yield from self._scan(self._query)
@@ -86,10 +92,12 @@ class _FilterReader:
     # By key and window
 
     def _scan(self, query: Query) -> Iterator[Found]:
-        found = scan_rows(self._snapshot, self._node, query)
+        scanned = scan_rows(self._snapshot, self._node, query)
         if not self._checks:
-            return found
-        return ((at, row if row and self._passes(row) else None) for at, row in found)
+            return scanned
+        return (
+            (store_key, row if row and self._passes(row) else None) for store_key, row in scanned
+        )
 
     def _passes(self, row: Row) -> bool:
         values = {KEY: row.key.decode(errors="replace"), START: row.start_ms, END: row.end_ms}
@@ -97,8 +105,10 @@ class _FilterReader:
 
     def _of_keys(self, keys: set[bytes]) -> Iterator[Found]:
         if self._has_spans:  # They are stored by time alone, so one scan serves all keys.
-            found = self._scan(self._query)
-            return ((at, row if row and row.key in keys else None) for at, row in found)
+            scanned = self._scan(self._query)
+            return (
+                (store_key, row if row and row.key in keys else None) for store_key, row in scanned
+            )
         queries = (replace(self._query, from_key=key, to_key=key + b"\0") for key in keys)
         return merge(*map(self._scan, queries), key=itemgetter(0))
 
@@ -107,8 +117,8 @@ class _FilterReader:
         node = self._node
         is_by_key = node.window is None and node.state_key_serde == STR
         if order is None or (is_by_key and order.column == KEY and not order.is_descending):
-            for at, row in self._scan(self._query):
-                yield at, row
+            for store_key, row in self._scan(self._query):
+                yield store_key, row
                 if (limit := limit - (row is not None)) == 0:
                     return
         elif node.window is not None and not self._has_spans and order.column == START:
@@ -144,10 +154,10 @@ class _FilterReader:
                 if any(entries.scan(begin, begin + AFTER, is_descending=False)):
                     return None
             for prefix in plan.prefixes:
-                for at in self._indexed(entries, plan, prefix):
+                for store_key in self._indexed(entries, plan, prefix):
                     yield _NO_ROW
-                    if at is not None:
-                        store_keys.add(at)
+                    if store_key is not None:
+                        store_keys.add(store_key)
                     if len(store_keys) > COLLECTED_MAX:
                         return None
         except IndexBuildingError:
@@ -165,30 +175,33 @@ class _FilterReader:
         limit, order = (self._wanted.limit, self._wanted.order) if plan.is_limited else (None, None)
         count, tied, is_descending = 0, b"", order is not None and order.is_descending
         for low, high in plan.ranges if order is None else _in_order(plan.ranges, order):
-            found = entries.scan(prefix + low, prefix + high, is_descending=is_descending)
-            for entry, at, stored in found:
+            scanned = entries.scan(prefix + low, prefix + high, is_descending=is_descending)
+            for entry, store_key, stored in scanned:
                 if not entry.startswith(tied):
                     return
-                if self._checks and not self._passes(self._row(at, stored)):
+                if self._checks and not self._passes(self._row(store_key, stored)):
                     yield None
                     continue
-                yield at
+                yield store_key
                 if (count := count + 1) == limit:
                     if order is None:
                         return
                     tied = prefix + next(values_in(entry[len(prefix) :]))
 
-    def _row(self, at: bytes, stored: bytes) -> Row:
-        return stored_row(self._node, at, stored, self._time_ms, place=at)
+    def _row(self, store_key: bytes, stored: bytes) -> Row:
+        return stored_row(self._node, store_key, stored, self._time_ms, place=store_key)
 
 
 def _is_in(value: bytes, ranges: Sequence[ValueRange]) -> bool:
-    at = bisect_right(ranges, value, key=itemgetter(0))
-    return at > 0 and value < ranges[at - 1][1]
+    index = bisect_right(ranges, value, key=itemgetter(0))
+    return index > 0 and value < ranges[index - 1][1]
 
 
 def _in_order(ranges: Sequence[ValueRange], order: RowOrder) -> list[ValueRange]:
-    """An index has None at its end, while SQL puts nulls first or last in either direction."""
+    """Sort ranges as the ORDER BY asks.
+
+    An index has None at its end, while SQL puts nulls first or last in either direction.
+    """
     values = [(low, min(high, NONE)) for low, high in ranges if low < NONE]
     values.sort(reverse=order.is_descending)
     nulls = [(NONE, AFTER)] if _is_in(NONE, ranges) else []

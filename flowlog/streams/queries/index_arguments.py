@@ -43,7 +43,7 @@ def encode_arguments(index: TableIndex, values: Sequence[Any]) -> bytes:
     except TypeError as error:
         raise ConfigError(f"index {index.name}: {error}") from None
     for place, tag in enumerate(tags_in(encoded)):
-        kinds = [one.kind for one in members_of(_type_at(index, place))]
+        kinds = [member.kind for member in members_of(_type_at(index, place))]
         if tag < NAN and not any(tag in _TAGS_OF_KIND[kind] for kind in kinds):
             raise ConfigError(
                 f"value {place + 1} of index {index.name} is of type {' or '.join(kinds)},"
@@ -59,10 +59,10 @@ def check_against_samples(query: Query, pages: Collection[Page]) -> None:
     """
     samples = [page.index_tags for page in pages if page.index_tags]
     for place, tag in enumerate(tags_in(query.from_entry) if samples else ()):
-        found = {sample[place : place + 1] for sample in samples}
-        if found == {b""}:
+        sample_tags = {sample[place : place + 1] for sample in samples}
+        if sample_tags == {b""}:
             raise ConfigError(f"too many values were given for index {query.index}")
-        if tag < NAN and tag not in found and (others := found & TYPE_NAMES.keys()):
+        if tag < NAN and tag not in sample_tags and (others := sample_tags & TYPE_NAMES.keys()):
             raise ConfigError(
                 f"index {query.index} has {TYPE_NAMES[min(others)]} where {TYPE_NAMES[tag]} was"
                 " given",
@@ -84,7 +84,7 @@ def argument_from_text(index: TableIndex, place: int, text: str) -> Any:
         return text
     if text == "null":
         return None
-    kinds = sorted((one.kind for one in members_of(declared)), key="text".__eq__)
+    kinds = sorted((member.kind for member in members_of(declared)), key="text".__eq__)
     for kind in kinds:
         with suppress(ValueError, ArithmeticError, KeyError, msgspec.ValidationError):
             return _parse(kind, text)

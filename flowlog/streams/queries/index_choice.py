@@ -40,8 +40,10 @@ class IndexPlan:
 def index_plans(node: StoreNode, wanted: RowFilter) -> list[IndexPlan]:
     """The plans that narrow the read, the best first."""
     plans = (_plan(node, index.listed(), wanted) for index in node.indexes.values())
-    useful = [one for one in plans if one.covered - {START} or (one.is_limited and wanted.order)]
-    return sorted(useful, key=lambda one: (one.is_limited, len(one.covered)), reverse=True)
+    useful = [
+        plan for plan in plans if plan.covered - {START} or (plan.is_limited and wanted.order)
+    ]
+    return sorted(useful, key=lambda plan: (plan.is_limited, len(plan.covered)), reverse=True)
 
 
 def _plan(node: StoreNode, index: ListedIndex, wanted: RowFilter) -> IndexPlan:
@@ -69,23 +71,26 @@ def _columns(row: DataType, index: ListedIndex) -> Iterator[tuple[ColumnPath, Da
     if index.per_window:
         yield START, DataType("int")
     for path in index.fields:
-        if path is None or (found := _stored_column(row, path)) is None:
+        if path is None or (column := _stored_column(row, path)) is None:
             return
-        yield found
+        yield column
 
 
-def _stored_column(found: DataType, path: str) -> tuple[ColumnPath, DataType] | None:
-    """SQL reads the stored field, and an index the attribute. None if the two may differ."""
+def _stored_column(data_type: DataType, path: str) -> tuple[ColumnPath, DataType] | None:
+    """The column and type of an index's field; None if SQL may see other values.
+
+    SQL reads the stored field, while an index reads the attribute.
+    """
     names = ["value"]
     for name in path.split(".") if path else ():
-        field = next((one for one in found.fields if one.name == name), None)
+        field = next((candidate for candidate in data_type.fields if candidate.name == name), None)
         if field is None or field.computes_default or field.other_names:
             return None
-        if found.form == "root" or _may_change_fields(found.cls):
+        if data_type.form == "root" or _may_change_fields(data_type.cls):
             return None
         names.append(field.stored_name)
-        found = field.type
-    return (tuple(names), found) if found.column_kind in SCALAR_CLASSES else None
+        data_type = field.type
+    return (tuple(names), data_type) if data_type.column_kind in SCALAR_CLASSES else None
 
 
 @lru_cache(256)

@@ -68,8 +68,8 @@ class IndexEntries:
 
     def sample(self) -> bytes:
         """Any entry, to show the types of the values; b"" if there is none."""
-        found = next(self._snapshot.scan_index(self._head, self._head + NAN), None)
-        return b"" if found is None else found[0][len(self._head) :]
+        first = next(self._snapshot.scan_index(self._head, self._head + NAN), None)
+        return b"" if first is None else first[0][len(self._head) :]
 
     def _shown(self, row_key: bytes) -> str:
         return repr((self._node.layout.owner_of(row_key) or b"").decode(errors="replace")[:100])

@@ -24,8 +24,11 @@ from .retention import expired_error
 
 
 def index_named(node: StoreNode, name: str, *, is_ranking: bool) -> TableIndex:
-    """Raises StateError if the table has no such index or ranking."""
-    known = {one.name: one for one in node.indexes.values() if bool(one.top) == is_ranking}
+    """Find an index or a ranking by its name.
+
+    Raises StateError if the table has no such index or ranking.
+    """
+    known = {index.name: index for index in node.indexes.values() if bool(index.top) == is_ranking}
     if name not in known:
         raise StateError(
             f"table {node.name} has no {'ranking' if is_ranking else 'index'} {name[:100]!r}",
@@ -124,7 +127,10 @@ def _latest_start_ms(queries: QueryService, query: Query, options: ReadOptions) 
 
 
 def _first_window_at(node: StoreNode, time_ms: int) -> tuple[int, int]:
-    """Of the hopping windows that hold a time, the first has seen the most records until then."""
+    """The bounds of the first window that holds a time.
+
+    Among hopping windows, that one has seen the most records until then.
+    """
     window = node.window
     if isinstance(window, CustomWindow):
         try:

@@ -52,6 +52,8 @@ class QueriedTask(Protocol):
 
 
 class GlobalTables(Protocol):
+    """The rows of the global tables in this process."""
+
     def of(self, table: str, /) -> Mapping[bytes, bytes]: ...
 
 
@@ -221,15 +223,15 @@ class LocalTables:
         Raises:
             StateError: there is none.
         """
-        found = self._host.topology.store(table)
-        if found is None:
+        placed_store = self._host.topology.store(table)
+        if placed_store is None:
             names = ", ".join(sorted(node.name for _, node in self._host.topology.tables()))
             raise StateError(
                 f"{self._host.topology.app} has no table {table!r}",
                 code="NO_SUCH_TABLE",
                 hint=f"it has {names or 'none'}",
             )
-        return found
+        return placed_store
 
     def _partitions(self, table: str) -> range:
         return range(self._host.partition_count(self.node(table)[0]))
@@ -337,4 +339,6 @@ def position_of(task: QueriedTask) -> dict[str, int]:
 
 def position_of_store(store: Store, partition: int) -> dict[str, int]:
     """The input offsets recorded in a standby store, in the format of `position_of`."""
-    return {f"{topic}-{partition}": at for topic, (_, at) in store.position().inputs.items()}
+    return {
+        f"{topic}-{partition}": offset for topic, (_, offset) in store.position().inputs.items()
+    }

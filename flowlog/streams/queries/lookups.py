@@ -50,8 +50,8 @@ def look_up_alone(
     return page_of_key(queries.find(key_query(table, key), options))
 
 
-def page_of_key(found: Rows) -> Page:
+def page_of_key(result: Rows) -> Page:
     """The result of a query for one key, as one page."""
-    rows = list(found)
-    [page] = found.pages.values()
+    rows = list(result)
+    [page] = result.pages.values()
     return replace(page, rows=rows)

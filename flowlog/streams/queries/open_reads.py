@@ -28,6 +28,8 @@ PAGE_STEPS: Final = 20_000
 
 @dataclass(slots=True)
 class _OpenRead:
+    """A snapshot that is kept for a reader's next page."""
+
     store: Store
     snapshot: StoreSnapshot
     rows: Iterator[Row | None]
@@ -37,7 +39,10 @@ class _OpenRead:
 
 
 class OpenReads:
-    """Any thread may use it. A read that fits one page leaves nothing behind."""
+    """The unfinished reads of this process.
+
+    Any thread may use it. A read that fits one page leaves nothing behind.
+    """
 
     def __init__(self) -> None:
         self._reads: dict[tuple[str, str, int, bytes], _OpenRead] = {}
@@ -46,7 +51,10 @@ class OpenReads:
         self._timer: threading.Timer | None = None
 
     def next_page(self, store: Store, node: StoreNode, query: Query, partition: int) -> Page:
-        """Each page can be asked for once. Raises `StoreClosedError`."""
+        """The next page of a filtered read.
+
+        Each page can be asked for once. Raises `StoreClosedError`.
+        """
         assert query.filtered is not None
         name = query.filtered.id, node.name, partition
         with self._lock:
@@ -70,7 +78,7 @@ class OpenReads:
         return Page(rows, resume_at, snapshot="held", complete_since_ms=since_ms)
 
     def next_index_page(self, store: Store, node: StoreNode, query: Query, partition: int) -> Page:
-        """Raises `StoreClosedError`, or as `IndexEntries`."""
+        """The next page of an index. Raises `StoreClosedError`, or as `IndexEntries`."""
         snapshot_id = query.snapshot_id or uuid4().hex
         name = snapshot_id, node.name, partition, b""
         with self._lock:
@@ -94,7 +102,10 @@ class OpenReads:
         self._close_abandoned()
 
     def _close_abandoned(self) -> None:
-        """A snapshot keeps old files on the disk, so a timer does this too."""
+        """Close the reads that have waited too long, or are too many.
+
+        A snapshot keeps old files on the disk, so a timer does this too.
+        """
         with self._lock:
             for name, read in list(self._reads.items()):
                 if len(self._reads) <= OPEN_MAX and time.monotonic() < read.used_s + IDLE_S:
@@ -119,10 +130,10 @@ def _is_enough(rows: list[Row], node: StoreNode, wanted: int | None) -> bool:
     return wanted <= 0
 
 
-def _take(found: Iterator[Row | None], limit: int) -> tuple[list[Row], bool]:
+def _take(scanned: Iterator[Row | None], limit: int) -> tuple[list[Row], bool]:
     """The next rows, and whether there may be more."""
     rows, size_bytes = [], 0
-    for steps, row in enumerate(found, 1):
+    for steps, row in enumerate(scanned, 1):
         if row is not None:
             rows.append(row)
             size_bytes += len(row.key) + len(row.value)

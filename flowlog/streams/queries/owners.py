@@ -91,9 +91,14 @@ class Owners:
             self._refreshed_s = time.monotonic()
 
     def _find(self) -> dict[TaskId, TaskPosition]:
-        """A client's topology is not placed, so it takes a routed topic for its input."""
+        """Fetch each task's latest commit.
+
+        A client's topology is not placed, so it takes a routed topic for its input.
+        """
         positions = self._admin.positions(self._group)
-        numbers = {t: sub.number for sub in self._topology.sub_topologies for t in sub.topics}
+        numbers = {
+            topic: sub.number for sub in self._topology.sub_topologies for topic in sub.topics
+        }
         for topic in list(numbers):
             if (route := routed_topic(self._group, topic)) not in numbers and (
                 route,
@@ -107,5 +112,5 @@ class Owners:
                 known = latest.get(task_id, position)
                 if position.commit_number >= known.commit_number:
                     latest[task_id] = position
-        self.placement_number = max((one.placement for one in latest.values()), default=0)
+        self.placement_number = max((position.placement for position in latest.values()), default=0)
         return latest

@@ -41,12 +41,12 @@ class Cursor:
         """
         partition, _, at = text.partition(".")
         try:
-            found = cls(urlsafe_b64decode(at + "=" * (-len(at) % 4)), int(partition))
+            cursor = cls(urlsafe_b64decode(at + "=" * (-len(at) % 4)), int(partition))
         except ValueError:
-            found = None
-        if found is None or str(found) != text:
+            cursor = None
+        if cursor is None or str(cursor) != text:
             raise ConfigError(f"{text!r} is not a valid cursor", hint="pass `next` unchanged")
-        return found
+        return cursor
 
 
 class Rows(Iterator[Row]):
@@ -81,7 +81,9 @@ class Rows(Iterator[Row]):
         if first is not None:
             self.pages[first.partition] = replace(first, rows=[])
         pieces = (self._rows_of(partition, after, first) for partition in partitions)
-        self._rows = merge(*pieces, key=lambda found: found[0], reverse=query.is_descending)
+        self._rows = merge(
+            *pieces, key=lambda placed_row: placed_row[0], reverse=query.is_descending
+        )
 
     def __next__(self) -> Row:
         """The next row.
@@ -90,9 +92,9 @@ class Rows(Iterator[Row]):
             StateError: WINDOWS_EXPIRED, there are none and the time range is past the retention.
             TableMovingError: the snapshot of an index was lost between two pages.
         """
-        found = next(self._rows, None)
-        if found is not None:
-            self.last, row = found
+        placed_row = next(self._rows, None)
+        if placed_row is not None:
+            self.last, row = placed_row
             return row
         if self.last is None and self._query.until_ms <= self.retained_since_ms():
             raise expired_error(self._query.table, self.retained_since_ms())

@@ -175,11 +175,11 @@ def read_index_page(snapshot: StoreSnapshot, node: StoreNode, query: Query) -> P
 
 
 def _page_of(
-    found: Iterator[tuple[bytes, Row | None]], store: StoreReader, node: StoreNode, query: Query
+    entries: Iterator[tuple[bytes, Row | None]], store: StoreReader, node: StoreNode, query: Query
 ) -> Page:
     rows: list[Row] = []
     size_bytes, resume_at = 0, None
-    for scanned, (at, row) in enumerate(found):
+    for scanned, (at, row) in enumerate(entries):
         is_full = size_bytes >= PAGE_BYTES and not query.is_one_page
         if len(rows) == query.limit or is_full or scanned == SCANNED_MAX:
             resume_at = at + b"\0" if query.is_descending else at
@@ -200,7 +200,7 @@ def scan_rows(
     """Yield each scanned store key with its row, or with None if it does not match."""
     window = window_of(node)
     if window is not None:
-        for at, found in find_windows(
+        for store_key, stored_window in find_windows(
             node.visible(store, query.from_key, query.to_key),
             window,
             from_key=query.from_key,
@@ -209,14 +209,17 @@ def scan_rows(
             until_ms=query.until_ms,
             begin=query.begin,
         ):
-            yield at, None if found is None else _window_row(node, at, found)
+            yield (
+                store_key,
+                None if stored_window is None else _window_row(node, store_key, stored_window),
+            )
         return
     head = node.stored_key(b"")
     end = prefix_end(head) if query.to_key is None else node.stored_key(query.to_key)
     begin = max(query.begin, node.stored_key(query.from_key))
-    for at, stored in store.scan(begin, end):
+    for store_key, stored in store.scan(begin, end):
         timestamp_ms, value = node.stored_value(stored)
-        yield at, Row(at, at[len(head) :], value, timestamp_ms)
+        yield store_key, Row(store_key, store_key[len(head) :], value, timestamp_ms)
 
 
 def _rows_of_keys(
@@ -226,12 +229,14 @@ def _rows_of_keys(
     for start in range(0, len(keys), KEYS_AT_A_TIME):
         wanted = keys[start : start + KEYS_AT_A_TIME]
         store_keys = [node.stored_key(key) for key in wanted]
-        for key, at, stored in zip(wanted, store_keys, store.get_many(store_keys), strict=True):
+        for key, store_key, stored in zip(
+            wanted, store_keys, store.get_many(store_keys), strict=True
+        ):
             if stored is None:
-                yield at, None
+                yield store_key, None
             else:
                 timestamp_ms, value = node.stored_value(stored)
-                yield at, Row(at, key, value, timestamp_ms)
+                yield store_key, Row(store_key, key, value, timestamp_ms)
 
 
 def _find_indexed_rows(
@@ -245,8 +250,8 @@ def _find_indexed_rows(
         end = query.begin if end is None else min(end, query.begin)
     window = window_of(node)
     time_ms = -1 if window is None else store.position().closing_ms
-    for entry, at, stored in entries.scan(begin, end, is_descending=query.is_descending):
-        row, is_wanted = stored_row(node, at, stored, time_ms, place=entry), True
+    for entry, store_key, stored in entries.scan(begin, end, is_descending=query.is_descending):
+        row, is_wanted = stored_row(node, store_key, stored, time_ms, place=entry), True
         if window is not None:
             last_ms = row.end_ms if isinstance(window, SpanWindow) else row.end_ms - 1
             is_wanted = query.since_ms <= last_ms and row.start_ms < query.until_ms
@@ -254,14 +259,18 @@ def _find_indexed_rows(
         yield entry, row if is_wanted else None
 
 
-def stored_row(node: StoreNode, at: bytes, stored: bytes, time_ms: int, *, place: bytes) -> Row:
+def stored_row(
+    node: StoreNode, store_key: bytes, stored: bytes, time_ms: int, *, place: bytes
+) -> Row:
     """The row of a store key, given the store's stream time. `place` becomes `Row.at`."""
     if node.window is not None:
-        return _window_row(node, place, window_at(node.window, at, stored, time_ms))
+        return _window_row(node, place, window_at(node.window, store_key, stored, time_ms))
     timestamp_ms, value = node.stored_value(stored)
-    return Row(place, at[len(node.stored_key(b"")) :], value, timestamp_ms)
+    return Row(place, store_key[len(node.stored_key(b"")) :], value, timestamp_ms)
 
 
-def _window_row(node: StoreNode, at: bytes, found: StoredWindow) -> Row:
-    times = found.timestamp_ms, found.start_ms, found.end_ms
-    return Row(at, found.key, node.result_of(found.value), *times, found.is_closed)
+def _window_row(node: StoreNode, at: bytes, stored_window: StoredWindow) -> Row:
+    times = stored_window.timestamp_ms, stored_window.start_ms, stored_window.end_ms
+    return Row(
+        at, stored_window.key, node.result_of(stored_window.value), *times, stored_window.is_closed
+    )

@@ -187,10 +187,10 @@ class Reader(Generic[K, V]):
         """The rows of a key, the page that tells where they came from, and `complete_since`."""
 
         def find() -> tuple[list[Row], Page, int | None]:
-            found = self.queries.find(query, options)
-            rows = list(islice(found, limit))
-            [page] = found.pages.values()
-            return rows, page, found.complete_since_ms
+            result = self.queries.find(query, options)
+            rows = list(islice(result, limit))
+            [page] = result.pages.values()
+            return rows, page, result.complete_since_ms
 
         return await in_thread(find)
 
@@ -300,7 +300,7 @@ def read_options(wait: Duration, stale_ok: bool) -> ReadOptions:
 
 
 async def in_thread(function: Callable[[], T]) -> T:
-    """Waiting for other workers must not hold up the event loop."""
+    """Call a function in a thread, so that waiting for other workers does not block the event loop."""
     import anyio.to_thread
 
     return await anyio.to_thread.run_sync(function, abandon_on_cancel=True)

@@ -190,8 +190,8 @@ class RoutedTables(LocalTables):
             *self._types_of(node),
             keys=keys,
         )
-        found = query_worker(self._worker.access, route.address, request, ATTEMPT_MIN_S)
-        return found.partitions if isinstance(found, Page) else None
+        answer = query_worker(self._worker.access, route.address, request, ATTEMPT_MIN_S)
+        return answer.partitions if isinstance(answer, Page) else None
 
     def find(self, query: Query, options: ReadOptions, *, after: Cursor | None = None) -> Rows:
         before = self._partitions(query.table)
@@ -213,7 +213,10 @@ class RoutedTables(LocalTables):
     def _read_anywhere(
         self, options: ReadOptions, partition_count: int, query: Query, partition: int
     ) -> Page:
-        """Raises `TableMovingError` if no worker responds in time, `AccessError` if one refuses."""
+        """Read a partition wherever it is, and retry while it moves.
+
+        Raises `TableMovingError` if no worker responds in time, `AccessError` if one refuses.
+        """
         deadline_s = time.monotonic() + options.wait_s - options.waited_s
         owners, has_refreshed = self._worker.owners, False
         while True:
@@ -226,11 +229,11 @@ class RoutedTables(LocalTables):
             standby_page = self._read_standby(query, partition) if options.stale_ok else None
             if standby_page is not None:
                 return standby_page
-            found = self._query_others(
+            answer = self._query_others(
                 options, query, partition, partition_count, deadline_s - time.monotonic()
             )
-            if isinstance(found, Page):
-                return found
+            if isinstance(answer, Page):
+                return answer
             if time.monotonic() + PAUSE_S < deadline_s:
                 time.sleep(PAUSE_S)
                 owners.refresh()
@@ -239,7 +242,7 @@ class RoutedTables(LocalTables):
             # Even a query that does not wait must notice that the cached owner is out of date.
             task_id = TaskId(self.node(query.table)[0].number, partition)
             if has_refreshed or not owners.has_moved(task_id):
-                raise self._unavailable_error(options, query, partition, unbuilt or found)
+                raise self._unavailable_error(options, query, partition, unbuilt or answer)
             has_refreshed = True
 
     def _read_own(
@@ -307,24 +310,24 @@ class RoutedTables(LocalTables):
             *self._types_of(node),
         )
         if owner is None:
-            found: Page | str = owners.problem or "its owner is not known"
+            answer: Page | str = owners.problem or "its owner is not known"
         elif not owner:
-            found = "its worker does not serve queries: start it with --http"
+            answer = "its worker does not serve queries: start it with --http"
         elif owner == self._worker.own_address:
-            found = owners.problem or "it is being read, restored or backfilled here"
+            answer = owners.problem or "it is being read, restored or backfilled here"
         else:
             # An unresponsive owner may have lost the task: leave time for another lookup.
-            found = query_worker(
+            answer = query_worker(
                 self._worker.access, owner, request, max(ATTEMPT_MIN_S, left_s / 2)
             )
-            found = _checked_for_index(node, query, found)
-        if isinstance(found, str) and options.stale_ok:
+            answer = _checked_for_index(node, query, answer)
+        if isinstance(answer, str) and options.stale_ok:
             for other in owners.addresses() - {owner, self._worker.own_address}:
                 standby_page = query_worker(self._worker.access, other, request, STANDBY_WAIT_S)
                 standby_page = _checked_for_index(node, query, standby_page)
                 if isinstance(standby_page, Page):
                     return standby_page
-        return found
+        return answer
 
     def _unavailable_error(
         self, options: ReadOptions, query: Query, partition: int, reason: str
@@ -343,17 +346,17 @@ class RoutedTables(LocalTables):
         return self._worker.topic_id(sub_topology.sources[0].node.topic.name)
 
 
-def _checked_for_index(node: StoreNode, query: Query, found: Page | str) -> Page | str:
+def _checked_for_index(node: StoreNode, query: Query, answer: Page | str) -> Page | str:
     """Another worker's page, or why it is no answer from the index that this process means."""
-    if isinstance(found, str) or not query.index or found.snapshot == "lost":
-        return found
-    if found.index_failure:
-        raise index_failure(found.index_failure)
-    if not found.index_checksums:
+    if isinstance(answer, str) or not query.index or answer.snapshot == "lost":
+        return answer
+    if answer.index_failure:
+        raise index_failure(answer.index_failure)
+    if not answer.index_checksums:
         return "its worker runs a release of flowlog without indexes"
-    if any(map(is_other_code, found.index_checksums, index_checksums(node.indexes[query.index]))):
+    if any(map(is_other_code, answer.index_checksums, index_checksums(node.indexes[query.index]))):
         return f"its worker has another definition of index {query.index}"
-    return found
+    return answer
 
 
 _encode = msgspec.msgpack.Encoder().encode

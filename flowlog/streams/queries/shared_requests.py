@@ -48,6 +48,8 @@ SendKeys = Callable[[Route, dict[int, list[bytes]]], list[Page] | None]
 
 @dataclass(slots=True)
 class _Lookup:
+    """A key that waits for its row, with the partitions that are still to be asked."""
+
     key: bytes
     places: Places
     answer: Future[Page | None]
@@ -74,7 +76,10 @@ class SharedRequests:
         return lookup.answer
 
     def _queue_for_next_place(self, lookup: _Lookup, last_page: Page | None) -> None:
-        """`last_page` is the answer if no place is left."""
+        """Queue a lookup for the next partition that may have its key.
+
+        `last_page` is the answer if no place is left.
+        """
         place = next(lookup.places, None)
         if place is None:
             lookup.answer.set_result(last_page)
