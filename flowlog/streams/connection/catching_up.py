@@ -246,7 +246,8 @@ class CatchUp:
 
     def _let_time_settle(self, topics: Collection[str], passed: Offsets) -> set[str]:
         """Wait until the readers of these topics have closed what they will; return which grew."""
-        settling, grown = Settling(self._view, self._topology, topics, passed), set[str]()
+        settling = Settling(self._view, self._topology, topics, passed)
+        grown = set[str]()
         while settling.goals_ms and not self.cancelled.is_set():
             self._extra_s = settling.extra_s
             self._until(settling.missing)
@@ -284,9 +285,10 @@ class CatchUp:
         """For each topic that the app reads, those of them that its records may lead to."""
         topology = self._topology
         read_as = {topic: topic for topic in topology.source_topics()}
-        for topic in self._view.partition_counts() if topology.patterns else ():
-            if pattern := pattern_of(topology, topic):
-                read_as[topic] = pattern.name
+        if topology.patterns:
+            for topic in self._view.partition_counts():
+                if pattern := pattern_of(topology, topic):
+                    read_as[topic] = pattern.name
         written: dict[str, set[str]] = {}
         for part in topology.describe()["sub_topologies"]:
             is_unknown = any(step.get("may_write_more") for step in part["steps"])

@@ -247,7 +247,8 @@ class Commands:
 
     def state(self, key: Any, queries: QueryService) -> Any:
         """The state in the key's worker, and at least that of the outcomes so far."""
-        wanted, end_s = self._known_version(self._key_bytes(key)), time.monotonic() + STORE_WAIT_S
+        wanted = self._known_version(self._key_bytes(key))
+        end_s = time.monotonic() + STORE_WAIT_S
         while True:
             [(version, state)] = stored_states(self._node, [key], queries)
             if (

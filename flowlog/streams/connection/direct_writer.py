@@ -97,7 +97,9 @@ class DirectWriter:
         self._thread.join()
 
     def _run(self) -> None:
-        producer, room, has_new = self._producer, self._room, False
+        producer = self._producer
+        room = self._room
+        has_new = False
         with closing(self._brokers):
             while not self._is_closing or self._queue or self._room < room:
                 try:
@@ -124,12 +126,10 @@ class DirectWriter:
 
     def _place(self, topic: str) -> None:
         """Give the rows their partitions, once the topic's metadata is there."""
-        rows, now_s, failure, count = (
-            self._unplaced[topic],
-            time.monotonic(),
-            self._producer.error,
-            0,
-        )
+        rows = self._unplaced[topic]
+        now_s = time.monotonic()
+        failure = self._producer.error
+        count = 0
         try:
             count = self._producer.partition_count(topic)
         except ClientError as error:

@@ -99,7 +99,8 @@ def _resume_at(connection: Connection, topic: str, name: str, last_id: str) -> O
         return None
     after = offsets_of(topic, [int(offset) for offset in id_match[3].split("-")])
     parts = connection.partitions([topic])
-    starts, ends = connection.offsets(parts, "earliest"), connection.offsets(parts, "now")
+    starts = connection.offsets(parts, "earliest")
+    ends = connection.offsets(parts, "now")
     is_kept = len(after) == len(parts) and all(
         starts[part] <= after[part] <= ends[part] for part in parts
     )

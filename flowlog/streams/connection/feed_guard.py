@@ -47,7 +47,8 @@ class FeedGuard:
     def check_start(self) -> None:
         """Raises StateError if the stored rows have a later type than the code, or an earlier one."""
         self.check_types()
-        tables, topology = table_and_parents(self._table), self._connection.topology
+        tables = table_and_parents(self._table)
+        topology = self._connection.topology
         wanted = {table.name: table.migrations[-1].id for table in tables if table.migrations}
         if not (wanted and self._types):
             return

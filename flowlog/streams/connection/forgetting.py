@@ -35,14 +35,15 @@ def forget(
             f"tables={tables!r}", hint="a list of tables or names; leave it out for all"
         )
     names = [str(getattr(table, "name", table)) for table in tables or ()]
-    text = (
-        key.decode(errors="surrogateescape")
-        if isinstance(key, bytes)
-        else ""
-        if key is None
-        else str(key)
-    )
-    admin, topology, timeout_s = connection.admin, connection.topology, to_ms(within) / 1000
+    if isinstance(key, bytes):
+        text = key.decode(errors="surrogateescape")
+    elif key is None:
+        text = ""
+    else:
+        text = str(key)
+    admin = connection.admin
+    topology = connection.topology
+    timeout_s = to_ms(within) / 1000
     end_s, progress = time.monotonic() + timeout_s, list[str]()
 
     def pause(duration_s: float) -> None:

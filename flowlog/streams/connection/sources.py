@@ -129,7 +129,9 @@ class TableChanges:
         if self._guard:
             self._guard.check_start()
         self._ends = self._after or connection.offsets(connection.partitions([self.topic]), "now")
-        return self._after or "now" if self._rows is None and self._panes is None else "earliest"
+        if self._rows is None and self._panes is None:
+            return self._after or "now"
+        return "earliest"
 
     def check(self) -> None:
         if self._guard:
@@ -165,7 +167,10 @@ class TableChanges:
 
     def change(self, record: ReceivedRecord) -> Change:
         """The row in a record of a chunk."""
-        key, state, at_ms, window = record.key, record.value, record.timestamp_ms, self._window
+        key = record.key
+        state = record.value
+        at_ms = record.timestamp_ms
+        window = self._window
         assert key is not None, record
         row_key = self._layout.row_key_of_changelog(key)
         if window is None:
@@ -210,15 +215,17 @@ class TableChanges:
                 self.is_all_news and self._rows is None
             )
             if record.key == INPUTS_KEY:
-                windows += self._merged(record.partition, record.offset) if is_later else ()
+                if is_later:
+                    windows += self._merged(record.partition, record.offset)
             elif record.key is not None:
                 is_news = is_later or self._rows is not None
                 self._panes[record.partition].add(
                     record.key, record.value, record.timestamp_ms, is_news=is_news
                 )
-        for part, offset in batch.offsets.items() if self._rows is not None else ():
-            if self._read.get(part, -1) < self._ends[part] <= offset:
-                windows += self._merged(part.number, offset - 1)
+        if self._rows is not None:
+            for part, offset in batch.offsets.items():
+                if self._read.get(part, -1) < self._ends[part] <= offset:
+                    windows += self._merged(part.number, offset - 1)
         return windows
 
     def _merged(self, partition: int, offset: int) -> list[ReceivedRecord]:

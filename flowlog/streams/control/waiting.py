@@ -35,7 +35,8 @@ def wait_for_workers(
                 raise
             text = f"waiting for the cluster: {error}"
         if text != reported:
-            report(reported := text)
+            reported = text
+            report(text)
         pause(CONNECTOR_POLL_S if of_connector else POLL_S)
 
 

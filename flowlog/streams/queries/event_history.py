@@ -132,8 +132,11 @@ class EventHistory:
         home = Partition(self._node.events.topic, partition_of(key, count))
         if self.secrets:
             self.secrets.read()
-        known, stored, end_s = self._known_version(key), None, inf
-        ask, is_erased = partial(self._ask, queries, key), partial(self._is_erased, key)
+        known = self._known_version(key)
+        stored = None
+        end_s = inf
+        ask = partial(self._ask, queries, key)
+        is_erased = partial(self._is_erased, key)
         search = EventSearch(key, self._admin, picker, ask, is_erased)
         while True:
             after, has_events = version, False

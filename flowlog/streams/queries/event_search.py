@@ -50,7 +50,9 @@ class EventSearch:
 
     def _indexed(self, part: Partition, from_version: int) -> Generator[Any, None, int]:
         """Yield the events that the index knows, and return the offset from which the log must be read."""
-        begin, next_offset, ends = first_place(from_version), 0, list[int]()
+        begin = first_place(from_version)
+        next_offset = 0
+        ends = list[int]()
         while (places := self._places(part, begin)) and places.last:
             ends.append(places.last.offset + 1)
             if (end := ends[0]) > ends[-1]:  # The task has moved to a worker whose index is behind.

@@ -173,7 +173,9 @@ class _FilterReader:
     ) -> Iterator[bytes | None]:
         """The store key of each entry behind a prefix, or None if its row does not pass."""
         limit, order = (self._wanted.limit, self._wanted.order) if plan.is_limited else (None, None)
-        count, tied, is_descending = 0, b"", order is not None and order.is_descending
+        count = 0
+        tied = b""
+        is_descending = order is not None and order.is_descending
         for low, high in plan.ranges if order is None else _in_order(plan.ranges, order):
             scanned = entries.scan(prefix + low, prefix + high, is_descending=is_descending)
             for entry, store_key, stored in scanned:

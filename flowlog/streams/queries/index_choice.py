@@ -47,7 +47,10 @@ def index_plans(node: StoreNode, wanted: RowFilter) -> list[IndexPlan]:
 
 
 def _plan(node: StoreNode, index: ListedIndex, wanted: RowFilter) -> IndexPlan:
-    prefixes, ranges, covered, times = [b""], [ANY_VALUE], set[ColumnPath](), []
+    prefixes = [b""]
+    ranges = [ANY_VALUE]
+    covered = set[ColumnPath]()
+    times = []
     is_ordered = wanted.order is None
     for column, kind in _columns(node.result_serde.data_type(), index):
         own = wanted.conditions.get(column, [ANY_VALUE])
@@ -82,14 +85,17 @@ def _stored_column(data_type: DataType, path: str) -> tuple[ColumnPath, DataType
     SQL reads the stored field, while an index reads the attribute.
     """
     names = ["value"]
-    for name in path.split(".") if path else ():
-        field = next((candidate for candidate in data_type.fields if candidate.name == name), None)
-        if field is None or field.computes_default or field.other_names:
-            return None
-        if data_type.form == "root" or _may_change_fields(data_type.cls):
-            return None
-        names.append(field.stored_name)
-        data_type = field.type
+    if path:
+        for name in path.split("."):
+            field = next(
+                (candidate for candidate in data_type.fields if candidate.name == name), None
+            )
+            if field is None or field.computes_default or field.other_names:
+                return None
+            if data_type.form == "root" or _may_change_fields(data_type.cls):
+                return None
+            names.append(field.stored_name)
+            data_type = field.type
     return (tuple(names), data_type) if data_type.column_kind in SCALAR_CLASSES else None
 
 

@@ -100,10 +100,8 @@ class Owners:
             topic: sub.number for sub in self._topology.sub_topologies for topic in sub.topics
         }
         for topic in list(numbers):
-            if (route := routed_topic(self._group, topic)) not in numbers and (
-                route,
-                0,
-            ) in positions:
+            route = routed_topic(self._group, topic)
+            if route not in numbers and (route, 0) in positions:
                 numbers[route] = numbers.pop(topic)
         latest: dict[TaskId, TaskPosition] = {}
         for (topic, partition), position in positions.items():

@@ -251,7 +251,8 @@ def _find_indexed_rows(
     window = window_of(node)
     time_ms = -1 if window is None else store.position().closing_ms
     for entry, store_key, stored in entries.scan(begin, end, is_descending=query.is_descending):
-        row, is_wanted = stored_row(node, store_key, stored, time_ms, place=entry), True
+        row = stored_row(node, store_key, stored, time_ms, place=entry)
+        is_wanted = True
         if window is not None:
             last_ms = row.end_ms if isinstance(window, SpanWindow) else row.end_ms - 1
             is_wanted = query.since_ms <= last_ms and row.start_ms < query.until_ms

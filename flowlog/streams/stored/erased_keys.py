@@ -155,7 +155,9 @@ class ErasedKeys:
         return max(numbers)
 
     def _is_before(self, message: Any, cut: ErasureCut) -> bool:
-        topic, partition, offset = message.topic(), message.partition(), message.offset()
+        topic = message.topic()
+        partition = message.partition()
+        offset = message.offset()
         if topic in self._commands:  # An event is as old as its command.
             headers, topic = dict(message.headers() or ()), self._commands[topic]
             offset = int(headers.get(command_records.COMMAND_OFFSET) or -1)

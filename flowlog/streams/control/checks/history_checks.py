@@ -61,7 +61,8 @@ def open_histories(admin: Admin, topology: Topology) -> list[str]:
         names := [topic for topic in history_topics(topology) if topic in topology.source_topics()]
     ):
         return []
-    log, descriptions = ConnectorLog(admin, topology.app).read(), admin.describe_topics(names)
+    log = ConnectorLog(admin, topology.app).read()
+    descriptions = admin.describe_topics(names)
     return [
         name
         for name in names
@@ -71,12 +72,13 @@ def open_histories(admin: Admin, topology: Topology) -> list[str]:
 
 def history_problems(admin: Admin, topology: Topology, *, is_live: bool) -> Iterator[StateError]:
     """The errors that the inventory alone does not show. `is_live`: false during a rebuild."""
-    for name in () if is_live else open_histories(admin, topology):
-        yield StateError(
-            f"the history of {name} has not ended, and only the live version runs sources",
-            code="HISTORY_REFUSED",
-            hint="let the live version run the source with history=True until it has ended",
-        )
+    if not is_live:
+        for name in open_histories(admin, topology):
+            yield StateError(
+                f"the history of {name} has not ended, and only the live version runs sources",
+                code="HISTORY_REFUSED",
+                hint="let the live version run the source with history=True until it has ended",
+            )
     for sink in topology.connectors:
         if isinstance(sink, DeclaredSink) and not sink.is_table:
             yield from _sink_problems(admin, topology, sink, is_live=is_live)

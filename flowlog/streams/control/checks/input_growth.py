@@ -77,7 +77,8 @@ def _has_split_key(admin: Admin, topic: str) -> bool:
 
     Each partition is read before the higher ones, to which a growth moves keys.
     """
-    ranges, places = stable_ranges(admin, admin.partitions([topic])), dict[bytes, int]()
+    ranges = stable_ranges(admin, admin.partitions([topic]))
+    places = dict[bytes, int]()
     for part in sorted(ranges):
         limit = len(places) + SEARCHED_KEYS // len(ranges)
         with closing(BoundedReader(admin, {part: ranges[part]}, on_deleted=skip_deleted)) as reader:

@@ -161,7 +161,8 @@ def stranded_records(
 
 def _has_unread_records(admin: Admin, app: str, topic: str) -> bool:
     """Whether more than marks, which have no key, follow the app's offsets."""
-    read, ranges = _offsets_of(admin, app), stable_ranges(admin, admin.partitions([topic]))
+    read = _offsets_of(admin, app)
+    ranges = stable_ranges(admin, admin.partitions([topic]))
     unread = {part: OffsetRange(read.get(part, 0), offsets.end) for part, offsets in ranges.items()}
     return any(record.key is not None for record in read_records(admin, unread))
 
@@ -176,9 +177,10 @@ def missing_input(
     admin: Admin, sources: Collection[str], topology: Topology | None
 ) -> Iterator[str]:
     """Warnings of input topics that have lost records, which recomputed tables will lack."""
-    for topic in sorted(topology.stream_topics().intersection(sources)) if topology else ():
-        if "compact" in admin.topic_settings(topic).get("cleanup.policy", ""):
-            yield f"{topic} is compacted: the new tables will lack the records that it has dropped"
+    if topology:
+        for topic in sorted(topology.stream_topics().intersection(sources)):
+            if "compact" in admin.topic_settings(topic).get("cleanup.policy", ""):
+                yield f"{topic} is compacted: the new tables will lack the records that it has dropped"
     for topic in _trimmed_topics(admin, sources):
         yield _FIRST_RECORDS_DELETED.format(topic)
 

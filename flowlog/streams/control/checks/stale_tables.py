@@ -44,7 +44,9 @@ def logged_stale(inventory: Inventory) -> dict[str, Staleness]:
 
 def still_stale(topology: Topology, inventory: Inventory, now: Definition) -> dict[str, Staleness]:
     """The tables that were stale before this code, and stay so."""
-    logged, last, stale = logged_stale(inventory), inventory.last_logged, {}
+    logged = logged_stale(inventory)
+    last = inventory.last_logged
+    stale = {}
     for _, node in topology.stores():
         if node.name in logged and not _is_undone(topology, inventory, node, now):
             stale[node.name] = logged[node.name]
@@ -79,10 +81,8 @@ def stale_after_start(
     topology: Topology, inventory: Inventory, now: Definition, findings: Iterable[ChangeFinding]
 ) -> dict[str, Staleness]:
     """What a worker that starts with these warnings has to log."""
-    stale, nodes = (
-        still_stale(topology, inventory, now),
-        {node.name: node for _, node in topology.stores()},
-    )
+    stale = still_stale(topology, inventory, now)
+    nodes = {node.name: node for _, node in topology.stores()}
     for finding in (finding for finding in findings if finding.stale_because):
         name, reason = finding.subject, finding.stale_because
         if (progress := _progress(topology, inventory, nodes[name])) == 0:

@@ -82,10 +82,8 @@ def findings(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding
     now = define(topology, inventory.topic_ids, inventory.definition)
     yield from _refusals(topology, inventory)
     yield from (warnings := _warnings(topology, inventory, now))
-    stale, named = (
-        still_stale(topology, inventory, now),
-        {warning.subject for warning in warnings if warning.recomputes},
-    )
+    stale = still_stale(topology, inventory, now)
+    named = {warning.subject for warning in warnings if warning.recomputes}
     yield from stale_findings(
         inventory.app, (entry for entry in stale.items() if entry[0] not in named)
     )
@@ -245,26 +243,27 @@ def _late_sinks(
         if topology.changelog_of(node) not in inventory.partition_counts
         or (node.name in migrated and output_topics(node))
     }
-    for sink in topology.connectors if inventory.positions else ():
-        if (
-            sink.kind == "sink"
-            and not (sink.table and sink.topic.name in sink.table.backfilled_outputs)
-            and sink.table not in written_whole
-            and sink.node is not None
-            and not sink.node.backfill
-            and sink.topic.name not in inventory.partition_counts
-        ):
-            lacking = (
-                "the rows that its table has already, until they change"
-                if sink.is_table
-                else "the earlier results"
-            )
-            yield ChangeFinding(
-                sink.name,
-                f"sink {sink.name} is new, and lacks {lacking}",
-                hint=_BACKFILL + (", or resync it afterwards" if sink.is_table else ""),
-                command=f"flowlog sink resync APP {sink.name}" if sink.is_table else "",
-            )
+    if inventory.positions:
+        for sink in topology.connectors:
+            if (
+                sink.kind == "sink"
+                and not (sink.table and sink.topic.name in sink.table.backfilled_outputs)
+                and sink.table not in written_whole
+                and sink.node is not None
+                and not sink.node.backfill
+                and sink.topic.name not in inventory.partition_counts
+            ):
+                lacking = (
+                    "the rows that its table has already, until they change"
+                    if sink.is_table
+                    else "the earlier results"
+                )
+                yield ChangeFinding(
+                    sink.name,
+                    f"sink {sink.name} is new, and lacks {lacking}",
+                    hint=_BACKFILL + (", or resync it afterwards" if sink.is_table else ""),
+                    command=f"flowlog sink resync APP {sink.name}" if sink.is_table else "",
+                )
 
 
 def _moved_ahead(topology: Topology, inventory: Inventory) -> dict[str, int]:
@@ -309,7 +308,8 @@ def resumed_topics(topology: Topology, inventory: Inventory) -> Iterator[str]:
 
 
 def _refusals(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
-    for topic, owner in sorted(inventory.taken_topics.items())[:1]:
+    if inventory.taken_topics:
+        topic, owner = min(inventory.taken_topics.items())
         yield ChangeFinding(
             "",
             f"{topology.app} needs the topic {topic}, which belongs to the app {owner}",
@@ -366,15 +366,16 @@ def check_partition_counts(
     for sub_topology, node in topology.stores():
         own = counts.get(topology.changelog_of(node), 0)
         inputs = [source.topic.name for source in sub_topology.sources if not source.is_repartition]
-        for name in inputs if own and not node.is_clock else ():
-            if counts.get(name, own) != own and name not in unread:
-                raise TopologyError(
-                    f"the partition count of {name} is {counts[name]}, but the state of {node.name} has {own}:"
-                    " its records would not find their keys' state",
-                    code="PARTITIONS_CHANGED",
-                    hint="stop the workers, and move the state; APP is the app's code",
-                    try_command=f"flowlog app repartition APP {-(-counts[name] // own) * own}",
-                )
+        if own and not node.is_clock:
+            for name in inputs:
+                if counts.get(name, own) != own and name not in unread:
+                    raise TopologyError(
+                        f"the partition count of {name} is {counts[name]}, but the state of {node.name} has {own}:"
+                        " its records would not find their keys' state",
+                        code="PARTITIONS_CHANGED",
+                        hint="stop the workers, and move the state; APP is the app's code",
+                        try_command=f"flowlog app repartition APP {-(-counts[name] // own) * own}",
+                    )
     wanted = internal_partition_counts(topology, counts)
     for name, count in wanted.items():
         if counts.get(name, count) != count:
@@ -484,10 +485,13 @@ def _half_deleted(topology: Topology, inventory: Inventory) -> Iterator[ChangeFi
             source.topic.name for source in own if node.name in targets_of(sub_topology, source)
         }
         gone = sorted({topology.changelog_of(node), *filled} - topics.keys())
-        for other in (node, *node.side_stores, *stores_of_changes(node)) if gone else ():
-            if other.name in ran and topology.changelog_of(other) in topics:
-                message = f"{gone[0]} is gone, but {other.name} has rows of an earlier run"
-                yield needs_recompute(other.name, message, code="TABLE_ADDED", cheaper=_NEW_NAME)
+        if gone:
+            for other in (node, *node.side_stores, *stores_of_changes(node)):
+                if other.name in ran and topology.changelog_of(other) in topics:
+                    message = f"{gone[0]} is gone, but {other.name} has rows of an earlier run"
+                    yield needs_recompute(
+                        other.name, message, code="TABLE_ADDED", cheaper=_NEW_NAME
+                    )
 
 
 def _unreported(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
@@ -522,10 +526,11 @@ def _absent_from_erasure(topology: Topology, inventory: Inventory) -> Iterator[C
     commits = inventory.positions.values()
     number = max((commit.erasure.number for commit in commits), default=0)
     later = [commit for commit in commits if commit.erasure.number == number]
-    for _, node in topology.stores() if number else ():
-        if node.name in inventory.tables and _ran_without(node, later, inventory):
-            error = missed_erasure(topology.app, node.name, topology.changelog_of(node))
-            yield needs_recompute(node.name, str(error), error.code)
+    if number:
+        for _, node in topology.stores():
+            if node.name in inventory.tables and _ran_without(node, later, inventory):
+                error = missed_erasure(topology.app, node.name, topology.changelog_of(node))
+                yield needs_recompute(node.name, str(error), error.code)
 
 
 def _refill_hint(node: StoreNode) -> str:
@@ -617,7 +622,9 @@ def _backfills_on_foreign_offsets(
 
 def _changed(topology: Topology, inventory: Inventory) -> Iterator[ChangeFinding]:
     """Errors for stored state that does not fit the app's definition, or may not."""
-    app, before, now = topology.app, inventory.definition, define(topology, inventory.topic_ids)
+    app = topology.app
+    before = inventory.definition
+    now = define(topology, inventory.topic_ids)
     stored = {
         node.name: node
         for _, node in topology.stores()

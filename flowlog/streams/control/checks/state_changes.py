@@ -58,7 +58,8 @@ def unfinished_walks(
     definitions: Iterable[Definition],
 ) -> Iterator[RowWalk]:
     """The walks that tasks have begun, and those that they will begin with this code."""
-    now, by_id = define(topology, {}), {definition.id: definition for definition in definitions}
+    now = define(topology, {})
+    by_id = {definition.id: definition for definition in definitions}
     for sub_topology in filter(has_walks, topology.sub_topologies):
         for last in (
             position for part, position in positions.items() if part[0] in sub_topology.topics
@@ -92,16 +93,17 @@ def row_problems(
             yield ChangeFinding.of(unknown_migration(node.name), node.name)
         elif node.name in due and not node.emits_results:
             yield from _holders_of_old_rows(topology, node, before, now)
-        for step in backfilled_steps(node) if has_no_commit and node.name in before.stores else ():
-            if new := [
-                store.name for store in stores_behind(step) if store.name not in before.stores
-            ]:
-                yield ChangeFinding(
-                    new[0],
-                    f"{new[0]} cannot be backfilled: the app's commits are lost",
-                    code="CANNOT_BACKFILL",
-                    hint="run the app once without this table, which commits its offsets; then add it",
-                )
+        if has_no_commit and node.name in before.stores:
+            for step in backfilled_steps(node):
+                if new := [
+                    store.name for store in stores_behind(step) if store.name not in before.stores
+                ]:
+                    yield ChangeFinding(
+                        new[0],
+                        f"{new[0]} cannot be backfilled: the app's commits are lost",
+                        code="CANNOT_BACKFILL",
+                        hint="run the app once without this table, which commits its offsets; then add it",
+                    )
 
 
 def _holders_of_old_rows(
@@ -155,26 +157,28 @@ def event_problems(topology: Topology, before: Definition) -> Iterator[StateErro
                 code="STEP_CHANGED",
                 hint="add erasable=True to this code too",
             )
-        for reason in misread_fields(old.events, new.events) if old.events and new.events else ():
-            yield StateError(
-                f"aggregate {name} would misread its stored events: {reason}",
-                code="EVENT_TYPE_CHANGED",
-                hint="keep the old class as it was, give the new class another name, and convert"
-                f" with @{name.replace('-', '_')}.upcast",
-            )
+        if old.events and new.events:
+            for reason in misread_fields(old.events, new.events):
+                yield StateError(
+                    f"aggregate {name} would misread its stored events: {reason}",
+                    code="EVENT_TYPE_CHANGED",
+                    hint="keep the old class as it was, give the new class another name, and convert"
+                    f" with @{name.replace('-', '_')}.upcast",
+                )
 
 
 def removed_events(before: Definition, now: Definition) -> Iterator[ChangeFinding]:
     """Warnings for event classes that are gone. States stay right, and none may have been stored."""
     for name, new in now.stores.items():
         old = before.stores.get(name, new)
-        for tag in removed_classes(old.events, new.events) if old.events and new.events else ():
-            yield ChangeFinding(
-                name,
-                f"aggregate {name} no longer has the event class {tag}: its history, a rebuild and a"
-                " reset fail at each stored event of that class",
-                hint=f"keep the class {tag}, and convert it with @{name.replace('-', '_')}.upcast",
-            )
+        if old.events and new.events:
+            for tag in removed_classes(old.events, new.events):
+                yield ChangeFinding(
+                    name,
+                    f"aggregate {name} no longer has the event class {tag}: its history, a rebuild and a"
+                    " reset fail at each stored event of that class",
+                    hint=f"keep the class {tag}, and convert it with @{name.replace('-', '_')}.upcast",
+                )
 
 
 def unreadable_history(topology: Topology, definitions: Iterable[Definition]) -> dict[str, str]:

@@ -166,7 +166,8 @@ def survey_reset(
     """Gather the facts for a reset, and change nothing. `app` is the application id."""
     placement = PlacementLog(admin, app).read().placement
     topology = topology and with_placement(topology, placement)
-    name, inventory = name_and_version(app)[0], take_inventory(admin, app, topology)
+    name = name_and_version(app)[0]
+    inventory = take_inventory(admin, app, topology)
     # Also without the code: the caller has then taken `app` from this log.
     versions = VersionLog(admin, name, refuses_hidden=True).refresh()
     live = application_id(name, versions.live) if topology else app
@@ -217,8 +218,9 @@ def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
     inventory, topology = facts.inventory, facts.topology
     _refuse_other_version(inventory.app, facts.live)
     refuse_running(inventory, facts.members)
-    for problem in event_problems(topology, inventory.definition) if topology else ():
-        raise problem
+    if topology:
+        for problem in event_problems(topology, inventory.definition):
+            raise problem
     sources = sorted({part.topic for part in facts.ranges})
     app = inventory.app
     _refuse_repeated_commands(inventory, own_topics)
@@ -260,7 +262,9 @@ def _next_placement(facts: ResetFacts) -> Placement | None:
     Old records stay in their partitions, so a grown input must be routed after a reset too.
     """
     inventory, now = facts.inventory, facts.placement
-    counts, grown, direct = inventory.partition_counts, [], set()
+    counts = inventory.partition_counts
+    grown = []
+    direct = set()
     for (topic, _), position in inventory.positions.items():
         if kind_of(inventory.app, topic) or topic.endswith(CRON_SUFFIX) or topic not in counts:
             continue
@@ -282,7 +286,8 @@ def _next_placement(facts: ResetFacts) -> Placement | None:
 
 
 def _refuse_scattered_events(inventory: Inventory, topic: str, old_count: int) -> None:
-    count, outcomes = inventory.partition_counts[topic], topic.removesuffix("events") + "outcomes"
+    count = inventory.partition_counts[topic]
+    outcomes = topic.removesuffix("events") + "outcomes"
     if count % old_count and (outcomes, 0) in inventory.positions:
         raise StateError(
             f"{topic} has grown from {old_count} to {count} partitions, which is not a multiple:"

@@ -119,10 +119,8 @@ def open_for_repair(
 ) -> Iterator[tuple[SinkWriter, SinkRepairFacts]]:
     """Open the target, and ask it and the cluster where the sink stands."""
     topic = sink.topic.name
-    topic_id, numbers = (
-        ids_of(admin, [topic])[topic],
-        [part.number for part in admin.partitions([topic])],
-    )
+    topic_id = ids_of(admin, [topic])[topic]
+    numbers = [part.number for part in admin.partitions([topic])]
     erasures = ErasureLog(admin, sink.app).read()
     live = application_id(sink.app, VersionLog(admin, sink.app).refresh().live)
     last = read_definitions(admin, live)[-1:] if sink.table and sink.owns_topic else ()
@@ -255,7 +253,9 @@ def apply_repair(admin: Admin, writer: SinkWriter, plan: SinkRepair) -> Sequence
 
     Return the requests that the tasks have yet to carry out. If it fails, plan and apply again.
     """
-    facts, move, requests = plan.facts, plan.move, list[Resync]()
+    facts = plan.facts
+    move = plan.move
+    requests = list[Resync]()
     log = ConnectorLog(admin, facts.app).read()
     _refuse_later_replays(log, move)
     if plan.table:  # First, so that an emptied target is filled even if the command dies.

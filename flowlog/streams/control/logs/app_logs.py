@@ -107,7 +107,10 @@ def _logged_facts(definition: Definition) -> object:
 
 def read_stale_tables(admin: Admin, app: str) -> dict[str, Staleness]:
     """The stale tables, as the last worker has logged them at its start."""
-    return next((definition.stale or {} for definition in read_definitions(admin, app)[-1:]), {})
+    definitions = read_definitions(admin, app)
+    if not definitions:
+        return {}
+    return definitions[-1].stale or {}
 
 
 def mark_partly_built(admin: Admin, app: str) -> None:

@@ -177,7 +177,8 @@ def note_recompute(admin: Admin, app: str, *, is_done: bool) -> None:
 
 def note_history_end(admin: Admin, app: str, topic: str) -> None:
     """Note that all records of a source's history are in its topic, unless that is known."""
-    log, event = ConnectorLog(admin, app).read(), HistoryEnded(*_topic_now(admin, topic))
+    log = ConnectorLog(admin, app).read()
+    event = HistoryEnded(*_topic_now(admin, topic))
     if not log.find(HistoryEnded, topic, event.topic_id):
         log.append(event)
 

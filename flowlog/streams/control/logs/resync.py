@@ -43,7 +43,8 @@ def request_resyncs(
     admin: Admin, app: str, resyncs: Sequence[Resync], request_id: str
 ) -> list[Resync]:
     """Store the requests that the log lacks under this id; return all that have the id."""
-    log, now_ms = ResyncLog(admin, app, refuses_hidden=True).read(), admin.clock.now_ms()
+    log = ResyncLog(admin, app, refuses_hidden=True).read()
+    now_ms = admin.clock.now_ms()
     named = (replace(request, id=request_id, number=now_ms) for request in resyncs)
     if new := [request for request in named if not log.has(request)]:
         log.append(*new)

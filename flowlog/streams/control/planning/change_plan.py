@@ -267,10 +267,8 @@ def _route(
 
     Tables that were stale already are recomputed too, unless only they stand in a rebuild's way.
     """
-    route, new = (
-        _route_for(topology, live, change_findings),
-        [finding for finding in change_findings if not finding.is_remembered],
-    )
+    route = _route_for(topology, live, change_findings)
+    new = [finding for finding in change_findings if not finding.is_remembered]
     if (
         route.way == "reset"
         and len(new) < len(change_findings)

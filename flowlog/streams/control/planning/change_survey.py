@@ -79,16 +79,17 @@ def _returned_rows(
     A task refuses them once it has restored the rows.
     """
     has_erased = any(position.erasure.number for position in inventory.positions.values())
-    for _, node in topology.stores() if inventory.positions else ():
-        changelog = topology.changelog_of(node)
-        if node.name in inventory.tables or not _has_had_rows(admin, changelog):
-            continue
-        if define(topology, {}).stores[node.name].migrations:
-            yield unknown_migration(node.name)
-        elif has_erased:
-            yield missed_erasure(topology.app, node.name, changelog)
-        elif is_backfilled(node):
-            yield cannot_backfill(node.name, "it has rows of an earlier run", [changelog])
+    if inventory.positions:
+        for _, node in topology.stores():
+            changelog = topology.changelog_of(node)
+            if node.name in inventory.tables or not _has_had_rows(admin, changelog):
+                continue
+            if define(topology, {}).stores[node.name].migrations:
+                yield unknown_migration(node.name)
+            elif has_erased:
+                yield missed_erasure(topology.app, node.name, changelog)
+            elif is_backfilled(node):
+                yield cannot_backfill(node.name, "it has rows of an earlier run", [changelog])
 
 
 def _has_had_rows(admin: Admin, changelog: str) -> bool:

@@ -119,12 +119,14 @@ def _stores(
     topology: Topology, live: Inventory, reasons: Mapping[str, str], kept: Collection[str], way: Way
 ) -> Iterator[PlannedPart]:
     before, now = live.definition, define(topology, {})
-    due, following = due_migrations(before, now), migrated_tables(topology, before, now)
+    due = due_migrations(before, now)
+    following = migrated_tables(topology, before, now)
     for _, node in topology.stores():
         is_new = changelog_topic(live.app, node.name) not in live.partition_counts
         action: PartAction
         if node.name not in kept:
-            action, reason = "recompute", "it is new" if is_new else f"it is part of the {way}"
+            action = "recompute"
+            reason = "it is new" if is_new else f"it is part of the {way}"
         elif is_new and (is_backfilled(node) or not live.positions):
             origin = "its parent's rows" if node.derived_from else "the first record"
             action, reason = "fill", f"it is new, and starts from {origin}"

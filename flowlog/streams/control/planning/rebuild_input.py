@@ -79,7 +79,8 @@ def input_gaps(topology: Topology, kept: Collection[str], facts: InputFacts) -> 
 def gaps_in(topology: Topology, topics: Collection[str], facts: InputFacts) -> Iterator[str]:
     """What is missing from these topics. Compaction takes nothing from a table's topic."""
     for topic in topics:
-        policy, is_table = facts.policies.get(topic, ""), topic in topology.table_topics()
+        policy = facts.policies.get(topic, "")
+        is_table = topic in topology.table_topics()
         deleted = sum(missed.end - missed.start for missed in facts.missed([topic]))
         if deleted and not (is_table and policy == "compact"):
             yield f"up to {plural(deleted, 'record')} of {topic} expired or got deleted"

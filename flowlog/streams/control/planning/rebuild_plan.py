@@ -132,7 +132,9 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
 
     Raises StateError if this app cannot be rebuilt, or not now; ConfigError for an unknown table.
     """
-    versions, inventory, followed = facts.versions, facts.inventory, facts.followed
+    versions = facts.versions
+    inventory = facts.inventory
+    followed = facts.followed
     (app, version), live = name_and_version(topology.app), inventory.app
     if options.kind == "rebuild":
         _check_new_version(app, version, versions)
@@ -164,7 +166,8 @@ def plan_rebuild(topology: Topology, facts: RebuildFacts, options: RebuildOption
             f" without it, and write all results again: keep the version, and run flowlog app reset {live}",
         )
     sources = set(topology.source_topics()) - topology.own_topics()
-    shared, new = tuple(sorted(sources & followed)), tuple(sorted(sources - followed))
+    shared = tuple(sorted(sources & followed))
+    new = tuple(sorted(sources - followed))
     notes = [
         *gaps,
         *_notes(topology, new, facts, kept),
@@ -416,7 +419,8 @@ def refuse(topology: Topology, kept: Collection[str] = ()) -> None:
             code="CANNOT_REBUILD",
             hint=WALL_CLOCK_HINT,
         )
-    for pattern in topology.patterns[:1]:
+    if topology.patterns:
+        pattern = topology.patterns[0]
         raise StateError(
             f"the topics that match {pattern.name} may change during a rebuild, and the two versions"
             " would then read different ones",

@@ -281,9 +281,11 @@ def version_inventory(admin: Admin, app: str) -> Inventory:
 
 
 def _moving_to(admin: Admin, app: str) -> int:
-    for attempt in read_attempts(admin, app)[-1:]:
-        return attempt.move.placement.partitions if attempt.move else 0
-    return -1
+    attempts = read_attempts(admin, app)
+    if not attempts:
+        return -1
+    move = attempts[-1].move
+    return move.placement.partitions if move else 0
 
 
 def kind_of(app: str, topic: str) -> str | None:

@@ -159,7 +159,8 @@ def open_letters(admin: Admin, app: str, topology: Topology | None) -> list[Lett
 
 def drop_erased_letters(admin: Admin, topology: Topology, request: Erasure, *, waits: bool) -> int:
     """Drop the open letters of an erased key; return how many. `waits`: see `AppLetters.read`."""
-    erased, store = ErasedKeys(topology, {}), AppLetters(admin, topology.app, topology)
+    erased = ErasedKeys(topology, {})
+    store = AppLetters(admin, topology.app, topology)
     erased.add(request)
     steps = {
         (step.name, step.replay_role): step
@@ -170,7 +171,8 @@ def drop_erased_letters(admin: Admin, topology: Topology, request: Erasure, *, w
     def is_erased(letter: Letter) -> bool:
         if letter.sink_record and letter.value is None and not letter.field("omitted"):
             return False  # The target still needs this delete.
-        step_input, message = letter.input, letter.origin and LetterMessage(letter, letter.origin)
+        step_input = letter.input
+        message = letter.origin and LetterMessage(letter, letter.origin)
         key = letter.key if step_input is None or step_input.key is UNSET else step_input.key
         step = steps.get((letter.exact_step, step_input.role)) if step_input else None
         return (

@@ -60,10 +60,8 @@ def _can_check(regrouping: Regrouping) -> bool:
     Rows that are windows expire without being subtracted, and a `ctx` exists only in a task.
     """
     table, _, fold = regrouping
-    has_windows, migrates = (
-        table.window or table.window_of_rows,
-        table.migrations or fold.migrations,
-    )
+    has_windows = table.window or table.window_of_rows
+    migrates = table.migrations or fold.migrations
     return not (has_windows or migrates or fold.takes_context or fold.undo_takes_context)
 
 
@@ -99,10 +97,10 @@ class _GroupCheck:
             ends = admin.stable_offsets(held)
             if ends == last:
                 break
-            last, ranges = (
-                ends,
-                {part: OffsetRange(offsets.start, ends[part]) for part, offsets in held.items()},
-            )
+            last = ends
+            ranges = {
+                part: OffsetRange(offsets.start, ends[part]) for part, offsets in held.items()
+            }
             try:
                 stored, wanted = self._stored(ranges, committed), self._computed(ranges)
             except _CodeFailedError as error:

@@ -111,7 +111,8 @@ def survey_sink(
     stored, topic = writer.stored_offsets(), sink.topic.name
     positions = dict(stored or {})
     checksums = writer.stored_checksums() if isinstance(writer, ChecksumWriter) else {}
-    commits, log = read_sink_commits(admin, sink, topic_id), ConnectorLog(admin, sink.app).read()
+    commits = read_sink_commits(admin, sink, topic_id)
+    log = ConnectorLog(admin, sink.app).read()
     resets = log.find(ResultsRepeated, topic, topic_id) if sink.repeats_after_reset else []
     held = admin.offset_ranges([Partition(topic, number) for number in numbers])
     written = {
@@ -200,7 +201,9 @@ def _lacks_evidence(facts: SinkPartition, offset: int) -> bool:
 
 
 def _wanted_start(sink: DeclaredSink, facts: SinkPartition) -> SinkCommit:
-    number, position, held = facts.number, facts.position, facts.held
+    number = facts.number
+    position = facts.position
+    held = facts.held
     last = facts.commit or SinkCommit(held.start, is_placeholder=True)
     moves = {move.generation: move for move in facts.moves if number in move.starts}
     if not facts.keeps_positions:

@@ -135,11 +135,12 @@ class UpgradePlan:
         """For each source, the position from which its task will write its records again."""
         for part, commit in self.commits.items():
             yield topic_source(part.topic, part.number), commit.offset
-            for stage in self.readers[part.topic].stages if part.topic in self.readers else ():
-                node, position = stage.node, commit.offset
-                if node.window is not None:
-                    position = commit.metadata.stream_time_ms - node.window.wait_ms + 1
-                yield step_source(node.name, part.number), position
+            if part.topic in self.readers:
+                for stage in self.readers[part.topic].stages:
+                    node, position = stage.node, commit.offset
+                    if node.window is not None:
+                        position = commit.metadata.stream_time_ms - node.window.wait_ms + 1
+                    yield step_source(node.name, part.number), position
 
     def will_be_repeated(self, stamp: Stamp) -> bool:
         return stamp.position >= self._repeated_from.get(stamp.source, stamp.position + 1)
@@ -256,7 +257,8 @@ class _Migration:
             self._note_sent(part.topic, self._plan.commits[part].metadata.stream_time_ms)
         waiting = {part: OffsetRange(self._offsets[part], end) for part, end in ends.items()}
         for record in read_records(self._admin, waiting):
-            part, headers = Partition(record.topic, record.partition), record.headers
+            part = Partition(record.topic, record.partition)
+            headers = record.headers
             if stamp := stamp_of(headers):
                 last = taken[part].get(stamp.source)
                 if self._plan.will_be_repeated(stamp) or (last is not None and stamp <= last):

@@ -69,8 +69,9 @@ class AppTopics:
         inventory = check_start(admin, topology)
         for problem in history_problems(admin, topology, is_live=is_live):
             raise problem
-        for problem in input_problems(admin, topology, inventory) if is_live else ():
-            raise problem
+        if is_live:
+            for problem in input_problems(admin, topology, inventory):
+                raise problem
         for problem in undeclared_histories(admin, topology, inventory):
             raise problem
         self.counts = prepare_topics(admin, topology, partitions=partitions)

@@ -34,7 +34,8 @@ class RetentionWatch:
 
         Call it for one record of each batch: a broker deletes only whole segments of old records.
         """
-        age_ms, now_s = self._clock.now_ms() - timestamp_ms, self._clock.monotonic_s()
+        age_ms = self._clock.now_ms() - timestamp_ms
+        now_s = self._clock.monotonic_s()
         limit_ms, until_s = self._quiet.get(topic, (FRESH_MS, inf))
         if timestamp_ms > 0 and age_ms > (limit_ms if now_s < until_s else FRESH_MS):
             self._quiet[topic] = inf, now_s + RECHECK_S

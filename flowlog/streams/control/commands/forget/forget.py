@@ -110,7 +110,8 @@ def _checked(admin: Admin, topology: Topology, request: Erasure) -> Erasure:
 
 def _differences(topology: Topology, inventory: Inventory, request: Erasure) -> Iterator[str]:
     """What would make the workers do something else than the plan says."""
-    sources, known = topology.source_topics(), {node.name for _, node in topology.stores()}
+    sources = topology.source_topics()
+    known = {node.name for _, node in topology.stores()}
     for (topic, _), position in inventory.positions.items():
         if topic in sources and (unknown := set(position.stores) - known):
             yield f"have the table {min(unknown)}, which this code lacks"

@@ -43,7 +43,8 @@ def list_remains(
     They follow from the topics' settings. No records are searched.
     """
     places = *_topics(admin, topology, request, inputs), *_other_places(topology, request)
-    views, grouped = ViewNames(topology), defaultdict[tuple[str, str, str], list[str]](list)
+    views = ViewNames(topology)
+    grouped = defaultdict[tuple[str, str, str], list[str]](list)
     for kind, name, detail in places:
         step = name.removeprefix(f"{topology.app}-").removesuffix(f"-{kind}")
         view = views.view_of(step) if kind in ("changelog", "repartition") else ""
@@ -106,9 +107,9 @@ def _topics(
     existing = admin.partition_counts()
     for topic, kind in kinds.items():
         if topic in events:
-            plain = "; those from before erasable=True are not encrypted" * _has_plain_events(
-                admin, topic
-            )
+            plain = ""
+            if _has_plain_events(admin, topic):
+                plain = "; those from before erasable=True are not encrypted"
             yield (
                 "events",
                 topic,

@@ -69,7 +69,8 @@ def sinks_behind(admin: Admin, topology: Topology) -> Iterator[str]:
     for group in sorted(admin.group_names()):
         if not (group.startswith(f"{app}.") and group.endswith("-sink")):
             continue
-        name, sink = group.removeprefix(f"{app}.").removesuffix("-sink"), sinks.get(group)
+        name = group.removeprefix(f"{app}.").removesuffix("-sink")
+        sink = sinks.get(group)
         if sink is None and not admin.members(group):
             continue  # The live version lacks it too.
         done = {

@@ -143,9 +143,8 @@ def lagging_topic(
             have moved its time, so only the code shows whether the inputs have the same times.
     """
     topics = now.disagreeing(timed)
-    for topic in sorted(
-        topics, key=lambda name: -len(steps_behind(topology.sub_topology_of(name)))
-    )[:1]:
+    if topics:
+        topic = max(topics, key=lambda name: len(steps_behind(topology.sub_topology_of(name))))
         times = {
             part.number: time_ms for part, time_ms in now.new.times.items() if part.topic == topic
         }

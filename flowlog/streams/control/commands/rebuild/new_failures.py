@@ -136,7 +136,9 @@ class BuildFailures:
             (previous.failure_offset, previous.switch) if previous else (0, "")
         )
 
-        counts, examples, again = Counter[str](), dict[str, str](), dict[str, Letter]()
+        counts = Counter[str]()
+        examples = dict[str, str]()
+        again = dict[str, Letter]()
         noted_from_ms, newer = self._noted_from_ms(), Counter[str]()
         self._unnoted_count = 0
         """The failures that are let pass, because the live version may have skipped their records."""

@@ -32,7 +32,8 @@ class PendingResults:
                 node, store = stage.node, stage.node.time.pending_store
                 has_results = bool(node.children or may_send(node)) and node.name not in kept
                 if store and has_results and changelog_topic(live, store) in topics:
-                    old, new = changelog_topic(live, store), changelog_topic(self._app, store)
+                    old = changelog_topic(live, store)
+                    new = changelog_topic(self._app, store)
                     pair = ChangelogPair(admin, old, new, by_partition=node.window is not None)
                     self._pairs.append((sub_topology.topics[0], stage, pair))
 
@@ -67,11 +68,13 @@ class PendingResults:
         if not isinstance(window := stage.node.window, SessionWindow):
             in_old = Counter(row.new is None for row in rows)
             return in_old[True], in_old[False]
-        positions, decode = self._admin.positions(self._app), session_serde(BYTES).decode
+        positions = self._admin.positions(self._app)
+        decode = session_serde(BYTES).decode
         # A session that is open in both with the same start is written once, wherever it ends.
         surplus = Counter[tuple[bytes, int]]()
         for row in rows:
-            session, position = decode(row.key), positions.get((topic, row.partition))
+            session = decode(row.key)
+            position = positions.get((topic, row.partition))
             now_ms = position.stream_time_ms - (stage.delay_ms or 0) if position else -1
             if (session.end or 0) + window.wait_ms >= now_ms:
                 surplus[session.key, session.start] += 1 if row.new is None else -1

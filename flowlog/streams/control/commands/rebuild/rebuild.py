@@ -131,7 +131,8 @@ class Rebuild:
         """Ask the cluster, and plan; see `plan_rebuild`. Nothing changes."""
         versions = self._log.refresh()
         live = application_id(self.app, versions.live)
-        followed, state = self._topics_read_by(live), state_folders(self._state_dir, live)
+        followed = self._topics_read_by(live)
+        state = state_folders(self._state_dir, live)
         self._topology = as_placed(self._admin, self._topology)
         admin, topology = self._admin, self._topology
         inventory = live_inventory(admin, self.app, versions.live)
@@ -228,7 +229,9 @@ class Rebuild:
         Raises:
             StateError: another process changes the versions at the same time.
         """
-        admin, kind, live = self._admin, self.options.kind, application_id(self.app, plan.live)
+        admin = self._admin
+        kind = self.options.kind
+        live = application_id(self.app, plan.live)
         if self._log.refresh().live != plan.live:  # The plan may have waited for a confirmation.
             raise self._superseded_error()
         self._finish_switch()

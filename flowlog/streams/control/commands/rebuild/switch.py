@@ -102,7 +102,8 @@ class VersionSwitch:
         A copied store is stale if it was, or if the next version has other functions for it.
         """
         known = read_definitions(self._admin, self._topology.app)
-        for last in known[-1:] if kept else ():
+        if kept and known:
+            last = known[-1]
             own = {
                 name: staleness
                 for name, staleness in (last.stale or {}).items()
@@ -119,7 +120,9 @@ class VersionSwitch:
         Raises:
             StateError: the switch would lose or repeat records or results.
         """
-        admin, topology, options = self._admin, self._topology, self._options
+        admin = self._admin
+        topology = self._topology
+        options = self._options
         failures = self.new_failures(versions)
         if not options.accepts_failures:
             failures.refuse_new()
@@ -140,7 +143,8 @@ class VersionSwitch:
         check_kept(topology, old, versions.kept)  # The live version may have other code by now.
         self._kept.copy()
         self._keep_staleness(old, versions.kept)
-        topics, corrections = tuple(sorted(old.named_topics)), plan_corrections(topology, old)
+        topics = tuple(sorted(old.named_topics))
+        corrections = plan_corrections(topology, old)
         previous = PreviousVersion(
             versions.live,
             0 if versions.is_rollback else admin.clock.now_ms() + options.keep_ms,

@@ -112,7 +112,9 @@ def survey_changes(
 
     `withdrawn`: see `Withdrawals`.
     """
-    inputs, changes_by_source, positions = FileInputs(topology), {}, admin.positions(topology.app)
+    inputs = FileInputs(topology)
+    changes_by_source = {}
+    positions = admin.positions(topology.app)
     for name, source in inputs.sources.items():
         assert isinstance(source.source, CorrectedSource), name
         if (run := source_run(admin, source, data_folder)).positions or positions:

@@ -205,10 +205,8 @@ def _progress(
     topology: Topology, positions: Mapping[TopicPart, TaskPosition]
 ) -> tuple[dict[str, dict[int, int]], dict[str, dict[int, int]]]:
     """The `offsets` and `times_ms` of `KeptResults`."""
-    offsets, times_ms = (
-        defaultdict[str, dict[int, int]](dict),
-        defaultdict[str, dict[int, int]](dict),
-    )
+    offsets = defaultdict[str, dict[int, int]](dict)
+    times_ms = defaultdict[str, dict[int, int]](dict)
     inputs = set(topology.source_topics()) - topology.own_topics() - {*Upstream(topology).writers}
     for (topic, number), position in positions.items():
         times_ms[topic][number] = position.stream_time_ms

@@ -134,7 +134,8 @@ class Recompute:
             outputs=self._with_new_outputs(record.outputs),
             replacing=dict(record.replacing.items() & targets.items()),
         )
-        change, is_comparable = survey_change(admin, topology), record.digested_by == _VERSIONS
+        change = survey_change(admin, topology)
+        is_comparable = record.digested_by == _VERSIONS
         # The digests know the values of constants, so another spelling of one is no edit here.
         findings = [
             finding for finding in change.findings if finding.stale_because != OTHER_DEPENDENCIES
@@ -293,7 +294,8 @@ class Recompute:
 
     def _as_computed(self, record: CodeRecord, digests: Mapping[str, str]) -> CodeRecord:
         """The record of state that is the result of this code."""
-        views, steps = ViewNames(self._topology), (part.removeprefix("step ") for part in digests)
+        views = ViewNames(self._topology)
+        steps = (part.removeprefix("step ") for part in digests)
         return CodeRecord(
             dict(digests),
             tuple(node.name for _, node in self._topology.stores() if node.time.uses_wall_clock),
@@ -404,7 +406,8 @@ class Recompute:
         return survey_reset(self._admin, app, topology, state_dir=self._state_dir)
 
     def _wait_for_workers(self, sinks: Iterable[DeclaredSink]) -> None:
-        clock, groups = self._admin.clock, [self._live, *(sink.group for sink in sinks)]
+        clock = self._admin.clock
+        groups = [self._live, *(sink.group for sink in sinks)]
         end_s = clock.monotonic_s() + LEAVE_S
         while any(map(self._admin.members, groups)) and clock.monotonic_s() < end_s:
             clock.sleep(POLL_S)

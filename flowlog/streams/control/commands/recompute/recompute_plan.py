@@ -61,7 +61,9 @@ class Edit:
     @property
     def differing(self) -> list[str]:
         """The parts that are changed, new or gone, except for `edited_connectors`."""
-        old, new, inert = self.record.digests, self.digests, map(part_of, self.edited_connectors)
+        old = self.record.digests
+        new = self.digests
+        inert = map(part_of, self.edited_connectors)
         differing = {name: None for name in {**new, **old} if old.get(name) != new.get(name)}
         for name in inert:
             del differing[name]
@@ -213,11 +215,9 @@ class RecomputePlan:
 
 
 def plan_recompute(facts: RecomputeFacts) -> RecomputePlan:
-    edit, topology, existing = (
-        facts.edit,
-        facts.edit.topology,
-        facts.reset.inventory.partition_counts,
-    )
+    edit = facts.edit
+    topology = facts.edit.topology
+    existing = facts.reset.inventory.partition_counts
     again, once = written_topics(topology)
     unreached = set(facts.kept.topics if facts.kept else ())
     outputs = rewritten_topics(topology) - unreached

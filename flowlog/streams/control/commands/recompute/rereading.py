@@ -48,7 +48,9 @@ def reread(
     held = stable_ranges(admin, admin.partitions([source.name]))
     held_count = _row_count(read_records(admin, held), is_table=_is_compacted(admin, source))
     held_count -= sum(change.row_count for change in changes if change.kind == "corrected")
-    rows, count, gone = list[OutRow](), 0, set(run.positions)
+    rows = list[OutRow]()
+    count = 0
+    gone = set(run.positions)
     if not gone:
         return Reread(rows, 0, [], held_count)
     for change in changes:
@@ -60,12 +62,12 @@ def reread(
     run = replace(run, positions={}, is_once=True)
     with outside_errors(source), closing(source.source.read(run)) as chunks:
         for chunk in chunks:
-            for bad in chunk.bad_rows if source.on_error == STOP else ():
-                raise ConnectorError(f"source {source.name}: {bad.place}: {bad.error}")
+            if source.on_error == STOP:
+                for bad in chunk.bad_rows:
+                    raise ConnectorError(f"source {source.name}: {bad.place}: {bad.error}")
             now_ms, count = clock.now_ms(), count + len(chunk.records)
-            rows += (
-                [_encoded(source, record, now_ms) for record in chunk.records] if keeps_rows else []
-            )
+            if keeps_rows:
+                rows += [_encoded(source, record, now_ms) for record in chunk.records]
             gone -= chunk.positions.keys()
     return Reread(rows, count, sorted(gone), held_count - count)
 
@@ -83,7 +85,8 @@ def _row_count(records: Iterable[Any], *, is_table: bool) -> int:
 
 
 def _encoded(source: DeclaredSource, record: Any, now_ms: int) -> OutRow:
-    topic, rec = source.topic, record if type(record) is Rec else Rec(record, None, None, None)
+    topic = source.topic
+    rec = record if type(record) is Rec else Rec(record, None, None, None)
     key = None if rec.key is None or rec.key is UNSET else topic.key_serde_or_text.encode(rec.key)
     is_delete = rec.value is None or rec.value is Tombstone
     at_ms = now_ms if rec.timestamp_ms is None else rec.timestamp_ms

@@ -187,21 +187,22 @@ def _split_changelogs(
         list(topology.stores())
     ):  # An aggregate adds to its side store.
         old, new = plan.tasks.get(sub_topology.number, (0, 0))
-        for parent in range(old) if new > old else ():
-            part = Partition(topology.changelog_of(node), parent)
-            if log.splits.get(part) != number:
-                children = range(parent, new, old)
-                split_partition(
-                    admin,
-                    transaction,
-                    topology,
-                    node,
-                    part=part,
-                    children=children,
-                    on_batch=on_batch,
-                )
-                log.write(transaction, PlacementEntry(split=(part.topic, parent, number)))
-                transaction.commit({})
+        if new > old:
+            for parent in range(old):
+                part = Partition(topology.changelog_of(node), parent)
+                if log.splits.get(part) != number:
+                    children = range(parent, new, old)
+                    split_partition(
+                        admin,
+                        transaction,
+                        topology,
+                        node,
+                        part=part,
+                        children=children,
+                        on_batch=on_batch,
+                    )
+                    log.write(transaction, PlacementEntry(split=(part.topic, parent, number)))
+                    transaction.commit({})
 
 
 def _split_tasks(

@@ -89,7 +89,9 @@ def plan_repartition(facts: RepartitionFacts, partitions: int) -> RepartitionPla
         )
     topology = with_placement(facts.topology, move.placement)
     declared_counts = {topic.name: topic.partitions for topic in topology.internal_topics}
-    tasks, topics, sizes = {}, dict[str, int](), [1]
+    tasks = {}
+    topics = dict[str, int]()
+    sizes = [1]
     for sub_topology in topology.sub_topologies:
         names = list(_topics(topology, sub_topology))
         old = next((move.counts[name] for name in names if name in move.counts), None)
@@ -99,7 +101,8 @@ def plan_repartition(facts: RepartitionFacts, partitions: int) -> RepartitionPla
             sub_topology.topics
         )
         new = old if is_fixed else partitions
-        sizes += [] if is_fixed else [old]
+        if not is_fixed:
+            sizes.append(old)
         if inventory.positions:
             tasks[sub_topology.number] = old, new
         wanted = [name for name in names if inventory.positions or name in counts]
@@ -169,7 +172,9 @@ def _placement(facts: RepartitionFacts, partitions: int) -> Placement:
 
 
 def _refuse_unready(facts: RepartitionFacts) -> None:
-    topology, inventory, app = facts.topology, facts.inventory, facts.inventory.app
+    topology = facts.topology
+    inventory = facts.inventory
+    app = facts.inventory.app
     role_of(*name_and_version(app), facts.versions)
     if facts.versions.next or facts.versions.replaced:
         raise _refusal(

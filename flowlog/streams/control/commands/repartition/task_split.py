@@ -74,10 +74,8 @@ class TaskSplit:
 
     def _carry(self, part: Partition) -> None:
         """Append the unprocessed records again, by key. Their writers' marks no longer hold."""
-        old, held = (
-            self._positions.get((part.topic, part.number), TaskPosition()),
-            self._ranges[part],
-        )
+        old = self._positions.get((part.topic, part.number), TaskPosition())
+        held = self._ranges[part]
         done = unpack_done(old.done.get(part.topic, ""), old.offset)
         is_sorted = part.topic in old.done or self._topology.is_merged_by_time(part.topic)
         unread = OffsetRange(max(old.offset, held.start), held.end)
