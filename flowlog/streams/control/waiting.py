@@ -35,12 +35,13 @@ def wait_for_workers(
                 raise
             text = f"waiting for the cluster: {error}"
         if text != reported:
-            report(reported := text)
+            reported = text
+            report(text)
         pause(CONNECTOR_POLL_S if of_connector else POLL_S)
 
 
 class Patience:
-    """Its `pause` raises TIMED_OUT if a connector has made no progress for too long."""
+    """A time limit on a connector's progress. Once it has passed, `pause` raises TIMED_OUT."""
 
     def __init__(self, clock: Clock, connector: DeclaredConnector, question: str) -> None:
         self._clock, self._connector, self._question = clock, connector, question
