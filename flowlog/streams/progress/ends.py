@@ -31,7 +31,10 @@ class EndOffsets:
         return bool(self._offsets)
 
     def note(self, end_offset: int, seen_s: float, confirmed_s: float = -inf) -> None:
-        """The partition had reached this end by `seen_s`, and had no more at `confirmed_s`."""
+        """Record that the partition had reached this end by `seen_s`.
+
+        It had no more records at `confirmed_s`.
+        """
         offsets, confirmed = self._offsets, self._confirmed_s
         if not offsets or end_offset > offsets[-1]:
             if len(offsets) >= ENDS_MAX:
@@ -43,18 +46,18 @@ class EndOffsets:
         elif end_offset == offsets[-1]:
             confirmed[-1] = max(confirmed[-1], confirmed_s)
         elif confirmed_s > self._seen_s[-1]:  # The log was truncated. Else the answer is just old.
-            at = bisect_left(offsets, end_offset)
-            del offsets[at:], self._seen_s[at:], confirmed[at:]
+            index = bisect_left(offsets, end_offset)
+            del offsets[index:], self._seen_s[index:], confirmed[index:]
             self.note(end_offset, seen_s, confirmed_s)
 
     def forget_below(self, offset: int) -> None:
-        """No question will be about a lower offset."""
-        if (at := bisect_right(self._offsets, offset) - 1) > 0:
-            del self._offsets[:at], self._seen_s[:at], self._confirmed_s[:at]
+        """Drop the ends that only questions about lower offsets would need."""
+        if (index := bisect_right(self._offsets, offset) - 1) > 0:
+            del self._offsets[:index], self._seen_s[:index], self._confirmed_s[:index]
 
     @property
     def last_offset(self) -> int:
-        """-1 if no end is known."""
+        """The latest end offset; -1 if none is known."""
         return self._offsets[-1] if self._offsets else -1
 
     @property
@@ -69,15 +72,15 @@ class EndOffsets:
 
     def complete_s(self, offset: int) -> float:
         """A time at which the partition had no record from this offset on; -inf if none is known."""
-        at = bisect_right(self._offsets, offset)
-        return self._confirmed_s[at - 1] if at else -inf
+        index = bisect_right(self._offsets, offset)
+        return self._confirmed_s[index - 1] if index else -inf
 
     def written_s(self, offset: int) -> float:
         """A time by which the record with this offset had been written; inf if none is known."""
-        at = bisect_right(self._offsets, offset)
-        return self._seen_s[at] if at < len(self._offsets) else inf
+        index = bisect_right(self._offsets, offset)
+        return self._seen_s[index] if index < len(self._offsets) else inf
 
     def end_at(self, time_s: float) -> int:
-        """The records below this offset are known to have been written by that time."""
-        at = bisect_right(self._seen_s, time_s)
-        return self._offsets[at - 1] if at else -1
+        """The offset below which all records are known to have been written by that time."""
+        index = bisect_right(self._seen_s, time_s)
+        return self._offsets[index - 1] if index else -1

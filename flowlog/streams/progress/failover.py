@@ -54,14 +54,21 @@ class Failover:
         """When the new leader was noticed; -inf once the producers are back."""
 
     def note_outage(self, view: LeaderView, now_s: float) -> None:
-        """Called before `note`. A gap between two answers alone may be the worker's own slowness."""
+        """Detect an outage of the leader, and work out when its producers can be back.
+
+        Call it before `note`. A gap between two answers is not enough: the worker itself may be
+        slow.
+        """
         gap_s = now_s - self._confirmed_s
         if TIMING.silent_s < gap_s < inf and view.failed_s > self._confirmed_s:
             # A producer doubles its pause after each attempt, so that grows with the outage.
             self.writable_s = now_s + min(gap_s, TIMING.reconnect_s)
 
     def note(self, view: LeaderView, now_s: float) -> bool:
-        """Called periodically while the partition is fetched; return whether a wait begins."""
+        """Take the latest view of the leader; return whether a wait for the producers begins.
+
+        It is called periodically while the partition is fetched.
+        """
         self._noted_s = now_s
         if self._is_silent(now_s):
             self._silent_s = now_s

@@ -35,7 +35,10 @@ _OVERFLOW: Final = (
 
 
 class Hindrances:
-    """It decides nothing. Other threads may call `waits_for`, and read `time_lag`."""
+    """Explains what holds one task back, and warns of long waits.
+
+    It decides nothing. Other threads may call `waits_for`, and read `time_lag`.
+    """
 
     def __init__(
         self, plan: Plan, buffers: Inputs, upstream: Upstream, time: StreamTime | None
@@ -63,21 +66,38 @@ class Hindrances:
         return next(filter(None, self._waits()), None)
 
     def _waits(self) -> Iterator[Wait | None]:
-        """Causes come before their effects."""
+        """Yield all that the task may be waiting for, with causes before their effects."""
         inputs, partition = self._inputs.items(), self._plan.task.partition
-        yield from (Wait(Reason.LEADER, t, partition) for t, one in inputs if one.is_cut_off)
-        yield from (Wait(Reason.PRODUCERS, t, partition) for t, i in inputs if i.awaits_producers)
+        yield from (
+            Wait(Reason.LEADER, topic, partition)
+            for topic, progress in inputs
+            if progress.is_cut_off
+        )
+        yield from (
+            Wait(Reason.PRODUCERS, topic, partition)
+            for topic, progress in inputs
+            if progress.awaits_producers
+        )
         yield from map(self._transaction, self._hiding())
-        yield from (Wait(Reason.TABLE_LOAD, t, partition) for t, one in inputs if one.is_loading)
+        yield from (
+            Wait(Reason.TABLE_LOAD, topic, partition)
+            for topic, progress in inputs
+            if progress.is_loading
+        )
         yield self._wait_of_records()
         yield from (Wait(Reason.BACKLOG, topic, partition) for topic in self._inputs.unfinished())
         yield self._wait_of_time()
 
     def _hiding(self) -> list[str]:
-        """The open transactions in a repartition topic are those of its writers."""
+        """The topics in which an open transaction hides records.
+
+        Repartition topics are left out, because their open transactions are those of their writers.
+        """
         reads = self._plan.reads
         return [
-            topic for topic, one in self._inputs.items() if one.is_hiding and topic not in reads
+            topic
+            for topic, progress in self._inputs.items()
+            if progress.is_hiding and topic not in reads
         ]
 
     def _transaction(self, topic: str) -> Wait:
@@ -93,10 +113,10 @@ class Hindrances:
 
     def _wait_of_time(self) -> Wait | None:
         """The input that keeps stream time behind the others, if a step depends on time."""
-        found = self._time.slowest() if self._time and self._plan.needs_time else None
-        if found is None:
+        slowest = self._time.slowest() if self._time and self._plan.needs_time else None
+        if slowest is None:
             return None
-        topic, number = found
+        topic, number = slowest
         if number is None:
             return Wait(Reason.SLOW_INPUT, topic, self._plan.task.partition)
         is_holding = self._upstream.writers[topic].is_holding(number)
@@ -104,15 +124,15 @@ class Hindrances:
         return self._upstream.wait_for(reason, topic, [number])
 
     def check(self, now_s: float) -> Iterator[Alert]:
-        """Called periodically; yields the warnings about long waits."""
+        """Yield the warnings about long waits. It is called periodically."""
         task, patience_s = self._plan.task, self._plan.timing.patience_s
         for topic in self._hiding():
             if (behind_s := self._inputs[topic].behind_s(now_s)) > patience_s:
                 yield Alert(_LONG_TRANSACTION, (behind_s, self._transaction(topic)))
-        for one in self._buffers.topics:
-            if isinstance(one, MergedInput) and one.has_overflowed:
-                one.has_overflowed = False
-                yield Alert(_OVERFLOW, (task, one.name))
+        for buffer in self._buffers.topics:
+            if isinstance(buffer, MergedInput) and buffer.has_overflowed:
+                buffer.has_overflowed = False
+                yield Alert(_OVERFLOW, (task, buffer.name))
         is_held = isinstance(self._buffers.awaited, MergedInput) and not self._buffers.has_moved
         self._held_since_s = min(self._held_since_s, now_s) if is_held else inf
         self._buffers.has_moved = False
@@ -140,7 +160,10 @@ class Hindrances:
     # Silences
 
     def note_end_of_silence(self, topic: str, time_ms: int, now_s: float) -> None:
-        """A stream that the task reads directly, and that had reached this time, has records again."""
+        """Note that a silent stream, which had reached `time_ms`, has records again.
+
+        The task reads this stream directly, and not through a repartition topic.
+        """
         if self._time is None or self._time.now_ms <= time_ms:
             return
         ends, name = self._inputs[topic].ends, f"{topic}-{self._plan.task.partition}"
@@ -148,26 +171,30 @@ class Hindrances:
         self._ending[topic] = Silence((name,), now_s - since_s, self._time.now_ms)
 
     def note_heard(self, topic: str) -> None:
-        """The task has processed a record of this stream that time can follow."""
+        """Note that the task has processed a record of this stream that time can follow."""
         self.last_silence = self._ending.pop(topic, self.last_silence)
 
     def note_passed(self, topic: str, before: int, after: int, now_s: float) -> None:
-        """A mark has changed which writers of a topic time passes; see `Writers.passed`."""
-        if fallen := after & ~before:
-            self._silent_since_s[topic, fallen] = now_s - self._plan.timing.wait_s
+        """Note that a mark has changed which writers time passes; see `Writers.passed`."""
+        if fell_silent := after & ~before:
+            self._silent_since_s[topic, fell_silent] = now_s - self._plan.timing.wait_s
         if woken := before & ~after:
             since_s = -inf
-            for key in [one for one in self._silent_since_s if one[0] == topic and one[1] & woken]:
+            for key in [
+                group for group in self._silent_since_s if group[0] == topic and group[1] & woken
+            ]:
                 since_s = self._silent_since_s.pop(key)
-                if rest := key[1] & ~woken:
-                    self._silent_since_s[topic, rest] = since_s
+                if still_silent := key[1] & ~woken:
+                    self._silent_since_s[topic, still_silent] = since_s
             inputs = self._upstream.wait_for(Reason.WRITER, topic, woken).inputs
             now_ms = -1 if self._time is None else self._time.now_ms
             self.last_silence = Silence(inputs, now_s - since_s, now_ms)
 
     def why_late(self, time_ms: int) -> Lateness:
-        """For a record that was late at this stream time. Time stands still after a silence,
-        until the partition has caught up."""
+        """Explain why a record was late at this stream time.
+
+        After a silence, time stands still until the partition has caught up.
+        """
         if (silence := self.last_silence) and time_ms <= silence.time_ms > self.forced_ms:
             return silence
         return "forced" if time_ms <= self.forced_ms else "disorder"

@@ -31,7 +31,7 @@ class TimeRules:
 
     @property
     def ahead_ms(self) -> int:
-        """The bound that applies."""
+        """How far ahead a record's time may be: `max_ahead`, or its default."""
         default_ms = TEST_AHEAD_MS if self.is_test else DAY_MS
         return default_ms if self.max_ahead_ms is None else self.max_ahead_ms
 

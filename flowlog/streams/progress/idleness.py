@@ -22,7 +22,10 @@ _WAITS_LONG: Final = (
 
 
 class Idleness:
-    """Times in ms are on the clock that `idle_close` goes by."""
+    """Measures for how long one task has had no input.
+
+    Times in ms are on the clock that `idle_close` goes by.
+    """
 
     def __init__(self, plan: IdleClose, inputs: AllInputs, upstream: Upstream) -> None:
         self._plan = plan
@@ -36,7 +39,7 @@ class Idleness:
         """If a simulation sets it, `idle_close` takes the task to be idle for this long."""
 
     def note_input(self, now_s: float, topic: str = "") -> None:
-        """The task starts, or has had input from this topic."""
+        """Begin the idle time anew, because the task starts or has had input from this topic."""
         if topic not in self._plan.lookups:
             self._since_s, self._since_ms = now_s, self.clock_ms(now_s)
 
@@ -60,11 +63,11 @@ class Idleness:
                         alerts.append(Alert(_WAITS, (table, step)))
                     elif idle_ms > plan.total_ms + TIMING.patience_s * 1000:
                         alerts.append(Alert(_WAITS_LONG, (table, idle_ms / 1000)))
-                    return [one for one in tables if self._closes_alone(one)]
+                    return [name for name in tables if self._closes_alone(name)]
         return tables
 
     def _closes_alone(self, table: str) -> bool:
-        """Whether it has all its input, and closing it leaves the time of other steps as it is."""
+        """Whether a table has all its input, and can close without moving other steps' time."""
         is_waiting = any(map(self._upstream.may_hold, self._plan.holders[table]))
         return table in self._plan.own_clocks and not is_waiting
 

@@ -39,7 +39,10 @@ class InputPlan:
         return InputTopic(name, time_of, is_table=self.is_table, is_loading=loads)
 
     def _time_of(self) -> TimeOf:
-        """A stream's record that has no time goes first, so that it holds up none of those after it."""
+        """The function that gives a message's event time.
+
+        A stream's record that has no time goes first, so that it holds up none of those after it.
+        """
         decode, timestamp_of, is_table = self.decode, self.timestamp_of, self.is_table
         if timestamp_of is None:
             return _timestamp

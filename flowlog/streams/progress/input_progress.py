@@ -16,7 +16,10 @@ from .timing import TIMING
 
 
 class InputProgress:
-    """Follows one input partition. Its buffer reports what it gets and gives."""
+    """How much of one input partition a task has received.
+
+    The client and the partition's buffer keep it current.
+    """
 
     __slots__ = (
         "_limit",
@@ -62,7 +65,7 @@ class InputProgress:
         self.clear()
 
     def clear(self) -> None:
-        """The buffer is dropped: its messages will be fetched again."""
+        """Forget the buffered messages, which will be fetched again."""
         self.is_at_end = False
         """Whether the client has reported the end since the last message."""
         self.buffered_count = 0
@@ -120,7 +123,7 @@ class InputProgress:
         return self.producers.silence_s(self.ends) < self.wait_s <= quiet_s
 
     def end_input(self) -> None:
-        """No producer is left, so it is silent as soon as it is read to its end."""
+        """Let the partition be silent once it is read to its end, as no producer is left."""
         self.wait_s = 0.0
         self.producers.own_steps_s = inf
         self.producers.writable_s = -inf
@@ -132,7 +135,7 @@ class InputProgress:
 
     @property
     def complete_s(self) -> float:
-        """All that was in the partition at this time has been received."""
+        """The latest moment up to which all records of the partition have been received."""
         return self.ends.complete_s(self.fetched_offset)
 
     def behind_s(self, now_s: float) -> float:
@@ -145,20 +148,26 @@ class InputProgress:
     # What the client says
 
     def only_new(self, messages: Sequence[Any]) -> Sequence[Any]:
-        """Around a rebalance the client may deliver messages, and then fetch them again."""
+        """Leave out the messages that were received before.
+
+        Around a rebalance the client may deliver messages, and then fetch them again.
+        """
         if messages[0].offset() >= self.received_offset:
             return messages
         return [message for message in messages if message.offset() >= self.received_offset]
 
     def note_arrival(self, next_offset: int, now_s: float) -> None:
-        """The messages below this offset are about to be buffered."""
+        """Note that the messages below this offset are about to be buffered."""
         self.received_offset, self.was_silent = next_offset, False
         self.given_silence = self.given_silence and False
         if next_offset > self.ends.last_offset:
             self.ends.note(next_offset, now_s)
 
     def note_end(self, end_offset: int) -> bool:
-        """The client reports the end; False if a transaction hides some of a table's first rows."""
+        """Note that the client has reported the partition's end.
+
+        Returns False if a transaction hides some of a table's first rows.
+        """
         self.end_offset = end_offset
         if self.is_loading and self.is_behind and self.complete_s == -inf:
             return False
@@ -167,13 +176,16 @@ class InputProgress:
         return True
 
     def note_more(self) -> None:
-        """There are more messages after all; a table's initial load does not wait for them."""
+        """Note that there are more messages after all.
+
+        A table's initial load does not wait for them.
+        """
         self.is_at_end = self.is_at_end and self.is_loading
 
     def sample(
         self, high_watermark: int, now_s: float, confirmed_s: float, limit: int | None = None
     ) -> None:
-        """The leader had no more than this at `confirmed_s`.
+        """Note the high watermark that the leader had at `confirmed_s`.
 
         `limit`: records from this offset on do not count, for as long as it stays the same.
         """
@@ -188,28 +200,28 @@ class InputProgress:
     # What the buffer says
 
     def note_buffered(self, count: int) -> None:
-        """Messages were added, and it has `count` now."""
+        """Note that messages were added to the buffer, which now has `count`."""
         self.buffered_count, self.is_at_end = count, False
 
 
 class AllInputs(dict[str, InputProgress]):
-    """The partitions of one task, by topic."""
+    """The progress of each input partition of one task, by topic."""
 
     @property
     def is_idle(self) -> bool:
         """Whether all available input has been processed."""
-        return all(one.is_idle for one in self.values())
+        return all(progress.is_idle for progress in self.values())
 
     @property
     def is_drained(self) -> bool:
         """Like `is_idle`, but there may be records that the client cannot deliver yet."""
-        return all(one.is_drained for one in self.values())
+        return all(progress.is_drained for progress in self.values())
 
     @property
     def awaits_producers(self) -> bool:
         """Whether the task must not count as idle, because a leader has failed."""
-        return any(one.awaits_producers for one in self.values())
+        return any(progress.awaits_producers for progress in self.values())
 
     def unfinished(self) -> list[str]:
         """The topics that have, or may have, unprocessed messages."""
-        return [topic for topic, one in self.items() if not one.is_idle]
+        return [topic for topic, progress in self.items() if not progress.is_idle]

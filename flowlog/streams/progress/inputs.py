@@ -54,7 +54,7 @@ def scale_for(size_bytes: int, count: int) -> float:
 
 
 class TimeLimit(Protocol):
-    """See `AheadCheck`."""
+    """Tells whether a time is too far ahead to be believed; see `AheadCheck`."""
 
     limit_ms: int
 
@@ -140,16 +140,19 @@ class InputTopic:
         return not self
 
     def note_passed(self, other: InputTopic) -> None:
-        """Messages of another topic have just been taken."""
+        """Note that messages of another topic have just been taken."""
 
     @property
     def head_ms(self) -> int:
         """The time of the next message. One that is too far ahead does not hold up those after it."""
-        at, times, limit = self._at, self._times, self.time_limit
-        head_ms = times[at] if at < len(times) else self._next_times(1)[0]
+        index, times, limit = self._at, self._times, self.time_limit
+        head_ms = times[index] if index < len(times) else self._next_times(1)[0]
         if limit is None or head_ms <= limit.limit_ms or not limit.is_beyond(head_ms):
             return head_ms
-        return next((ms for ms in self._next_times(SOME_MESSAGES) if ms <= limit.limit_ms), head_ms)
+        return next(
+            (time_ms for time_ms in self._next_times(SOME_MESSAGES) if time_ms <= limit.limit_ms),
+            head_ms,
+        )
 
     def sample(self) -> Sequence[Any]:
         """Some of the buffered messages, and of those that were just taken."""
@@ -158,8 +161,8 @@ class InputTopic:
     @property
     def last_ms(self) -> int:
         """The time of the message that was taken last."""
-        at, times = self._at - 1, self._times
-        return times[at] if 0 <= at < len(times) else self.time_of(self._messages[at])
+        index, times = self._at - 1, self._times
+        return times[index] if 0 <= index < len(times) else self.time_of(self._messages[index])
 
     @property
     def believed_last_ms(self) -> int | None:
@@ -183,7 +186,7 @@ class InputTopic:
     # When its messages were written
 
     def written_times(self) -> Sequence[float]:
-        """Times by which all buffered messages had been written, and the next one."""
+        """The moments by which the last buffered message, and the next one, had been written."""
         ends = self.progress.ends
         last_s = ends.written_s(self._messages[-1].offset())
         head_s = ends.written_s(self._messages[self._at].offset())
@@ -197,7 +200,7 @@ class InputTopic:
 
     @property
     def taken_s(self) -> float:
-        """All that was in the partition at this time has been taken."""
+        """The latest moment up to which all records of the partition have been taken."""
         offset = self._messages[self._at].offset() if self else self.progress.fetched_offset
         return self.progress.ends.complete_s(offset)
 
@@ -206,7 +209,7 @@ class InputTopic:
         return self.taken_s >= written_s
 
     def until_ms(self, written_s: float) -> int:
-        """The messages from before this time that are not received yet are no earlier than this."""
+        """The least event time of messages written before `written_s` that may still arrive."""
         return EVERYTHING if self.progress.complete_s >= written_s else -EVERYTHING
 
     @property
@@ -240,7 +243,9 @@ class InputTopic:
             if len(times) < count:
                 return self.take(len(times))
             count *= 8
-        return self.take(next(n for n, time_ms in enumerate(times) if time_ms >= end_ms) or 1)
+        return self.take(
+            next(index for index, time_ms in enumerate(times) if time_ms >= end_ms) or 1
+        )
 
     def _next_times(self, limit: int) -> Sequence[int]:
         """The times of the next messages, at most `limit`."""
@@ -280,7 +285,7 @@ class Inputs:
         self._by_name[topic].add(messages)
 
     def note_end(self, topic: str) -> None:
-        """There is nothing more in the topic just now."""
+        """Note that the topic has no more messages for now."""
         self.progress[topic].note_end(self.progress[topic].end_offset)
 
     def clear(self) -> None:
@@ -296,9 +301,10 @@ class Inputs:
     def crowded(self) -> list[InputTopic]:
         """The topics that hold too many messages for slow writers."""
         return [
-            one
-            for one in self.topics
-            if len(one) > (most := MANY_MESSAGES * one.scale) and len(one) - one.ready_count > most
+            topic
+            for topic in self.topics
+            if len(topic) > (max_count := MANY_MESSAGES * topic.scale)
+            and len(topic) - topic.ready_count > max_count
         ]
 
     @property
@@ -332,16 +338,16 @@ class Inputs:
                 return None
         if len(waiting) > 1:
             waiting.sort(key=_head_of)
-        for at, topic in enumerate(waiting):
-            if not (most := limit if allowed is None else allowed(topic.name, limit)):
+        for index, topic in enumerate(waiting):
+            if not (allowed_count := limit if allowed is None else allowed(topic.name, limit)):
                 return None
-            if messages := self._take_in_turn(topic, waiting[:at], most):
+            if messages := self._take_in_turn(topic, waiting[:index], allowed_count):
                 self.awaited, self.has_moved = None, True
                 return topic.name, messages
         return None
 
     def _taken(self, topic: InputTopic, messages: Sequence[Any]) -> tuple[str, Sequence[Any]]:
-        """For messages that have waited for no others."""
+        """Note when messages that needed no turn were written; return them as `take` does."""
         progress = topic.progress
         offset = progress.received_offset - 1 if topic.is_sorted else messages[-1].offset()
         self.written_s = progress.ends.written_s(offset)
@@ -350,10 +356,13 @@ class Inputs:
     def _take_in_turn(
         self, topic: InputTopic, earlier: Sequence[InputTopic], limit: int
     ) -> Sequence[Any]:
-        """`earlier`: the topics whose next messages have earlier times, and have to wait."""
+        """Take a topic's next messages, up to the first that another topic must precede.
+
+        `earlier`: the topics whose next messages have earlier times, and have to wait.
+        """
         for written_s in topic.written_times():
             due_s = written_s + self._arrival_s
-            if earlier and not all(one.has_taken(due_s) for one in earlier):
+            if earlier and not all(other.has_taken(due_s) for other in earlier):
                 continue
             end_ms, awaited = self._end_of_turn_ms(topic, earlier, due_s)
             if end_ms <= -EVERYTHING + 1 or (end_ms < EVERYTHING and topic.head_ms >= end_ms):
@@ -364,8 +373,8 @@ class Inputs:
                 return topic.take(limit)
             messages = topic.take_until(end_ms, limit)
             if not topic.is_table:
-                for one in self.topics:
-                    one.note_passed(topic)
+                for other in self.topics:
+                    other.note_passed(topic)
             return messages
         return ()
 
@@ -392,11 +401,13 @@ class Inputs:
 
     def end_empty_loads(self) -> bool:
         """End the load of a routed table whose last marks came before the start; True if one ends."""
-        idle = [one for one in self.topics if one.progress.is_loading and one.progress.is_idle]
+        idle = [
+            topic for topic in self.topics if topic.progress.is_loading and topic.progress.is_idle
+        ]
         for topic in idle:
             if not topic.progress.loads_to_end:
                 topic.load(0)
-        return not all(one.progress.is_loading for one in idle)
+        return not all(topic.progress.is_loading for topic in idle)
 
     def _take_loading(self, limit: int) -> tuple[str, Sequence[Any]] | None:
         for topic in self.topics:

@@ -38,7 +38,10 @@ class JoinTime:
         """For each event time that a partition is at, since when by the wall clock."""
 
     def maybe_hold(self, stream_time_ms: int) -> bool:
-        """Called before stream time moves. Returns whether the join time begins to stay behind."""
+        """Hold the join time if stream time may pass a silent partition.
+
+        Call it before stream time moves. Returns whether a hold begins.
+        """
         if self.hold is not None or not self._time.passes_some():
             return False
         self.hold = JoinHold(stream_time_ms, 0)

@@ -32,7 +32,10 @@ class JointMarks:
         self._reports = defaultdict[tuple[str, int], list[Report]](list)
 
     def add(self, topic: str, state: int, report: Report) -> None:
-        """A writer that is `HOLDING` must send its own mark: it does not report again."""
+        """Collect a writer's mark.
+
+        A writer that is `HOLDING` must send its own mark: it does not report again.
+        """
         assert state != HOLDING
         self._reports[topic, state].append(report)
 
@@ -45,28 +48,31 @@ class JointMarks:
 
 def _groups(reports: Sequence[Report]) -> Iterator[list[Report]]:
     group: list[Report] = []
-    for one in reports:
-        if group and not _is_near(one, group[0]):
+    for report in reports:
+        if group and not _is_near(report, group[0]):
             yield group
             group = []
-        group.append(one)
+        group.append(report)
     yield group
 
 
-def _is_near(one: Report, first: Report) -> bool:
-    """The first is the slowest in both times, so that it need not report again."""
-    leads_ms = one.processed_ms - first.processed_ms, one.time_ms - first.time_ms
+def _is_near(report: Report, first: Report) -> bool:
+    """Whether a report is close enough to the first of a group to share its mark.
+
+    The first must be the slowest in both times, so that it need not report again.
+    """
+    leads_ms = report.processed_ms - first.processed_ms, report.time_ms - first.time_ms
     return min(leads_ms) >= 0 and max(leads_ms) <= SPREAD_MS
 
 
 def _row(topic: str, state: int, group: Sequence[Report]) -> Any:
     slowest = group[0]
     writers, latest_ms = 0, slowest.time_ms
-    for one in group:
-        writers |= 1 << one.number
-        latest_ms = max(latest_ms, one.time_ms)
-        if state != IDLE and one[:2] != slowest[:2]:
-            one.note_understated(topic)
+    for report in group:
+        writers |= 1 << report.number
+        latest_ms = max(latest_ms, report.time_ms)
+        if state != IDLE and report[:2] != slowest[:2]:
+            report.note_understated(topic)
     headers = joint_headers(writers, latest_ms) if len(group) > 1 else None
     mark = pack_mark(slowest.number, slowest.time_ms, state)
     return None, mark, max(0, slowest.processed_ms), headers, None

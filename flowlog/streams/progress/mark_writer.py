@@ -14,7 +14,7 @@ from .upstream import Upstream
 
 
 class Outbox(Protocol):
-    """See `Outputs`."""
+    """The part of a task's `Outputs` that marks are written to."""
 
     def add_to(self, topic: str, partition: int, rows: Sequence[Any]) -> None: ...
 
@@ -51,7 +51,7 @@ class CallHold(NamedTuple):
 
 
 class MarkWriter:
-    """What one task reports downstream. That depends on what its upstream tasks report to it."""
+    """Writes the marks of one task. They depend on what its upstream tasks report to it."""
 
     def __init__(
         self,
@@ -71,7 +71,9 @@ class MarkWriter:
         """Whether a step has yet to emit results that the task's time has made due."""
         self.call_holds: dict[str, CallHold] = {}
         """By topic, as of the last flush."""
-        self.progress_topics = tuple(one.name for one in plan.writes if one.reports_progress)
+        self.progress_topics = tuple(
+            written.name for written in plan.writes if written.reports_progress
+        )
         """The topics whose marks also say how far the task has read its input."""
         self.retimed: dict[str, int] = {}
         """Those of them whose records get other times from a step, with the time of the last one."""
@@ -79,8 +81,12 @@ class MarkWriter:
         """The topics whose last mark was a joint one that said less than the task could."""
         self._plan, self._upstream, self._time = plan, upstream, time
         self._outbox = outbox
-        self._inputs = {topic: one for topic, one in inputs.items() if topic not in plan.reads}
-        self._repartitions = {topic: one for topic, one in inputs.items() if topic in plan.reads}
+        self._inputs = {
+            topic: progress for topic, progress in inputs.items() if topic not in plan.reads
+        }
+        self._repartitions = {
+            topic: progress for topic, progress in inputs.items() if topic in plan.reads
+        }
         self._processed_ms = -1
         self._loops: dict[str, StreamTime] = {}
         """The times that it reports to feedback topics, without their `loop_inputs`."""
@@ -99,7 +105,9 @@ class MarkWriter:
         return self._is_silent(self._plan.lookups)
 
     def note_batch(self, last_ms: int | None, time_of: Callable[[Any], int]) -> None:
-        """The task has processed a batch that ends at this time; None if that is not believed.
+        """Note that the task has processed a batch that ends at `last_ms`.
+
+        That is None if the time is not believed.
 
         `time_of` gives the event time of its messages.
         """
@@ -115,21 +123,30 @@ class MarkWriter:
 
     def clocks_of(self, step: Any) -> list[StreamTime]:
         """The times by which a step releases records into loops; none if it goes by stream time."""
-        writes = (one for one in self._plan.writes if one.has_own_clock and step in one.holders)
-        return [self._loops[one.name] for one in writes]
+        writes = (
+            written
+            for written in self._plan.writes
+            if written.has_own_clock and step in written.holders
+        )
+        return [self._loops[written.name] for written in writes]
 
     def time_before_loop(self, step: Any) -> int:
-        """The latest of its `clocks_of`; else -1."""
+        """The latest time among the `clocks_of` a step; -1 if it has none."""
         return max((clock.now_ms for clock in self.clocks_of(step)), default=-1)
 
     @property
     def are_loops_outdated(self) -> bool:
         """Whether the time or the silence of its input before a loop has changed since its mark."""
         return any(
-            self._loops[one.name].now_ms > self.sent[one.name].time_ms
-            or (self._marked.get(one.name, (0, BUSY))[1] == BUSY and self._is_idle_before(one))
-            for one in self._plan.writes
-            if one.name in self._loops and one.name not in self.backfilled and not self.owes_results
+            self._loops[written.name].now_ms > self.sent[written.name].time_ms
+            or (
+                self._marked.get(written.name, (0, BUSY))[1] == BUSY
+                and self._is_idle_before(written)
+            )
+            for written in self._plan.writes
+            if written.name in self._loops
+            and written.name not in self.backfilled
+            and not self.owes_results
         )
 
     def repeat(self) -> bool:
@@ -164,7 +181,7 @@ class MarkWriter:
     def _mark(
         self, written: WrittenTopic, stream_time_ms: int, is_holding: Callable[[Any], bool]
     ) -> tuple[int, int, int]:
-        """Its time, its state and its timestamp."""
+        """The time, the state and the timestamp of the next mark for a topic."""
         topic, sent = written.name, self.sent[written.name]
         if loop := self._loops.get(topic):
             sent.time_ms = loop.now_ms
@@ -208,13 +225,16 @@ class MarkWriter:
         return not (self._plan.reads or written.holders)
 
     def _sent_ms(self, sent_ms: int) -> int:
-        """Of several streams, one may have yet to reach the latest time that the task has sent."""
+        """Lower the latest time that the task has sent, if one of its streams is still behind."""
         if (time := self._time) is None:
             return sent_ms
         return min(sent_ms, time.now_ms + max(0, sent_ms - time.latest_ms))
 
     def _state(self, written: WrittenTopic, stream_time_ms: int) -> int:
-        """Input that has led to no record for the whole `wait` holds time back less, or not at all."""
+        """The state that the next mark for a topic reports.
+
+        Input that has led to no record for the whole `wait` holds time back less, or not at all.
+        """
         is_quiet = self._was_quiet(written.name, self.now_s)
         if self._is_idle_before(written):
             return IDLE
@@ -230,11 +250,13 @@ class MarkWriter:
         return self._is_silent({*lookups, *written.loop_inputs} if written.loop_inputs else lookups)
 
     def _is_silent(self, besides: Collection[str]) -> bool:
-        for topic, one in self._inputs.items():
-            if not (one.is_silent or topic in besides):
+        for topic, progress in self._inputs.items():
+            if not (progress.is_silent or topic in besides):
                 return False
         return not self._upstream.have_input(besides) and not any(
-            one.buffered_count for topic, one in self._repartitions.items() if topic not in besides
+            progress.buffered_count
+            for topic, progress in self._repartitions.items()
+            if topic not in besides
         )
 
     def _holds_results(self, written: WrittenTopic, is_holding: Callable[[Any], bool]) -> bool:

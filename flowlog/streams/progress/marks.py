@@ -1,5 +1,15 @@
 """The bytes by which a task tells the readers of a repartition topic how far it is.
 
+Records alone cannot tell a reader that: a writer may have none for the reader's partition, or may
+be far behind. Suppose that tasks A and B write the topic, and both are `BUSY`:
+
+    the reader gets        A       B       its stream time
+    marks of A and B       10:00   10:00   10:00
+    a record of A, 10:07   10:00   10:00   10:00    only marks move time
+    a mark of A            10:07   10:00   10:00    B may still send earlier records
+    a record of B, 10:02   10:07   10:00   10:00    so this one is not late
+    a mark of B            10:07   10:05   10:05    the slowest writer's time
+
 A mark is a record without a key, which each writer sends to every partition between its records:
 
     writer, uint32 | its stream time in ms, int64 | format, 4 bits | state, 4 bits
@@ -63,14 +73,17 @@ pack_mark = _MARK.pack
 
 
 def read_mark(mark: bytes) -> tuple[int, int, int]:
-    """Writer, time and state. Raises NewerFormatError."""
+    """Decode a mark's value into writer, time and state. Raises NewerFormatError."""
     if newer := mark[12] >> 4:
         check_format(UNNUMBERED + newer, "a mark in a repartition topic")
     return _MARK.unpack(mark)
 
 
 class Mark(NamedTuple):
-    """writers: a bit for each. time_ms, latest_ms: the least and the greatest of their times."""
+    """A decoded mark, of one writer or of several.
+
+    writers: a bit for each. time_ms, latest_ms: the least and the greatest of their times.
+    """
 
     writers: int
     time_ms: int
@@ -95,7 +108,7 @@ def _decode(value: bytes, joint: bytes) -> Mark:
 
 
 def joint_headers(writers: int, latest_ms: int) -> Headers:
-    """For a joint mark."""
+    """The headers of a joint mark of these writers."""
     bits = writers.to_bytes((writers.bit_length() + 7) // 8)
     return [(JOINT_HEADER, _TIME.pack(latest_ms) + bits)]
 

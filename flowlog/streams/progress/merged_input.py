@@ -118,10 +118,10 @@ class MergedInput(InputTopic):
         is_unsigned = is_native and not any(map(is_signed, messages))  # It has a sole writer.
         if not self._rows or self._rows[0][0] > self._carried_ms:
             self._carried.clear()
-        at, carried, adjusts_times = 0, self._carried, self.adjusts_times
-        while at < len(messages):
-            message = messages[at]
-            offset, at = message.offset(), at + 1
+        index, carried, adjusts_times = 0, self._carried, self.adjusts_times
+        while index < len(messages):
+            message = messages[index]
+            offset, index = message.offset(), index + 1
             if message.key() is None:
                 rows.add(self._note_mark(message), offset, _MARK, message)
                 continue
@@ -141,7 +141,7 @@ class MergedInput(InputTopic):
             last[writer] = row = time_ms, offset, writer, message
             rows.add(*row)
             if is_native and (is_unsigned or writer != UNKNOWN_WRITER) and not carried:
-                at = rows.add_run(messages, at, b"" if is_unsigned else signature(writer))
+                index = rows.add_run(messages, index, b"" if is_unsigned else signature(writer))
                 last[writer] = rows[-1]
         self._end_offset = messages[-1].offset() + 1
         self._next_offset = None
@@ -157,7 +157,10 @@ class MergedInput(InputTopic):
         self._arrivals.append((written_s, self._rows[-1][:2]))
 
     def _sort_time(self, message: Any, time_ms: int) -> float:
-        """A fraction of a millisecond may order the records that have the same time."""
+        """The time by which a message is sorted.
+
+        A fraction of a millisecond may order the records that have the same time.
+        """
         return time_ms
 
     def _note_mark(self, message: Any) -> Any:
@@ -169,8 +172,8 @@ class MergedInput(InputTopic):
         return time_ms
 
     def _has(self, row: Row) -> bool:
-        at = self._rows.count_before(*row[:2])
-        return at < len(self) and self._rows[at][3] is row[3]
+        index = self._rows.count_before(*row[:2])
+        return index < len(self) and self._rows[index][3] is row[3]
 
     def weigh(self, messages: Sequence[Any]) -> None:
         self.rescale()
@@ -203,7 +206,10 @@ class MergedInput(InputTopic):
         return (last_s,) if head_s == last_s else (last_s, head_s)
 
     def count_written_by(self, time_s: float) -> int:
-        """Later messages with earlier times count too: they are not kept waiting."""
+        """How many of the next messages had been written by this time.
+
+        Later messages with earlier times count too: they are not kept waiting.
+        """
         if time_s >= self._arrivals[-1][0]:
             return len(self)
         time_ms, offset = self._arrivals[0][1]
@@ -269,7 +275,7 @@ class MergedInput(InputTopic):
         return messages
 
     def _check_order(self, count: int) -> None:
-        """A subclass may refuse so many next rows, which then stay unprocessed."""
+        """Let a subclass refuse the next `count` rows, which then stay unprocessed."""
 
     # Commits
 
@@ -283,5 +289,9 @@ class MergedInput(InputTopic):
     def pack_done(self) -> str:
         """Encode the processed offsets of the writers that are ahead of `next_offset`."""
         offset = self.next_offset
-        ahead = [(w, end - offset) for w, end in self._done.items() if end > offset and w != _MARK]
-        return b64encode(b"".join(_DONE.pack(*one) for one in ahead)).decode()
+        ahead = [
+            (writer, end - offset)
+            for writer, end in self._done.items()
+            if end > offset and writer != _MARK
+        ]
+        return b64encode(b"".join(_DONE.pack(*pair) for pair in ahead)).decode()

@@ -10,7 +10,7 @@ from .timing import Timing
 
 
 class TaskName(Protocol):
-    """See `TaskId`."""
+    """Identifies a task; see `TaskId`."""
 
     @property
     def sub_topology(self) -> int: ...

@@ -29,7 +29,10 @@ class ProducerWatch:
         self._batch: Sequence[Any] = ()
 
     def note_arrival(self, first: Any, partition_ms: int, now_s: float) -> None:
-        """Messages have arrived. `partition_ms`: the greatest event time before them."""
+        """Note that messages have arrived, and now and then measure the delay of the first.
+
+        `partition_ms` is the greatest event time before them.
+        """
         self._arrived_s = now_s
         if not self._delay_max_s or now_s < self._measured_s + MEASURE_S:
             return
@@ -44,7 +47,7 @@ class ProducerWatch:
         self._producers.note_delay(min((written_ms - time_ms) / 1000, self._delay_max_s))
 
     def begin_batch(self, messages: Sequence[Any]) -> None:
-        """These messages are about to be processed. Until then they count as useful."""
+        """Note the messages that are about to be processed. Until then they count as useful."""
         self._batch = messages
         self._producers.send_only_useless = False
 

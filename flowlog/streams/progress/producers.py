@@ -39,7 +39,10 @@ class Producers:
         self._heard_s = -inf
 
     def note_heard(self, now_s: float) -> None:
-        """A record that time can follow has arrived, or may have before the task started."""
+        """Note that a record has arrived that time can follow.
+
+        A task's start counts too, because one may have arrived just before.
+        """
         self._heard_s = now_s
         self.send_only_useless = False
 
@@ -47,11 +50,11 @@ class Producers:
         self.delay_s = max(delay_s, self.delay_s * DELAY_DECAY)
 
     def heard_s(self, ends: EndOffsets) -> float:
-        """When they last wrote anything but useless records; -inf if they were silent at the start."""
+        """When the producers last wrote a useful record; -inf if they were silent at the start."""
         return self._heard_s if self.send_only_useless else ends.last_moved_s
 
     def silence_s(self, ends: EndOffsets, *, counts_own_steps: bool = True) -> float:
-        """For how long they are known to have had nothing to write."""
+        """For how long the producers are known to have had nothing to write."""
         since_s = max(self.heard_s(ends), self.writable_s)
         if since_s == -inf:
             return inf

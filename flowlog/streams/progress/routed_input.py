@@ -103,12 +103,15 @@ class RoutedInput(MergedInput):
         self.progress.is_loading, self.progress.loads_to_end = is_loading, False
 
     def _sent_until_ms(self, written_s: float) -> int:
-        """A lower partition may still send records with the time of its last mark."""
+        """One ms less than usual: a lower partition may still send the time of its last mark."""
         until_ms = super()._sent_until_ms(written_s)
         return until_ms if until_ms == EVERYTHING else until_ms - 1
 
     def load(self, limit: int) -> Sequence[Any]:
-        """A table is loaded once the task has taken what its input held at some moment."""
+        """Take the next messages of a table's first load.
+
+        A table is loaded once the task has taken what its input held at some moment.
+        """
         messages = self.take(count) if (count := min(limit, self.ready_count)) else ()
         self.progress.is_loading = self.commits.complete_s(self.taken_s) == -inf
         return messages
@@ -146,8 +149,8 @@ class RoutedInput(MergedInput):
 
     def take(self, limit: int) -> Sequence[Any]:
         messages = list(super().take(limit))
-        for at, copy in enumerate(messages):
+        for index, copy in enumerate(messages):
             if copy.key() is not None:
-                message = messages[at] = RoutedMessage(self._input, copy)
+                message = messages[index] = RoutedMessage(self._input, copy)
                 self.input_offsets[message.partition()] = message.offset() + 1
         return messages

@@ -19,7 +19,9 @@ LIGHT_BYTES: Final = 1 << 20
 
 
 class Sizes:
-    """Each measured message stands for its neighbours, and counts until it is taken itself.
+    """An estimate of the bytes in one buffer.
+
+    Each measured message stands for its neighbours, and counts until it is taken itself.
 
     So the estimate follows the buffer when sizes change, and when messages leave out of order.
     """
@@ -32,22 +34,22 @@ class Sizes:
         """A heap: where each is in the buffer's order, and the bytes that it stands for."""
 
     def add(self, messages: Sequence[Any]) -> None:
-        """A batch that will be taken in the order of its offsets."""
+        """Count a batch that will be taken in the order of its offsets."""
         if self._add_light(messages, (messages[len(messages) // 2].offset(),)):
             return
-        for at, count in _sample(len(messages), messages[0].offset()):
-            self._push((messages[at].offset(),), messages[at], count)
+        for index, count in _sample(len(messages), messages[0].offset()):
+            self._push((messages[index].offset(),), messages[index], count)
 
     def add_sorted(self, rows: SortedRows, begin: int, messages: Sequence[Any]) -> None:
-        """The new rows of a `MergedInput`, which are taken by time and offset."""
+        """Count the new rows of a `MergedInput`, which are taken by time and offset."""
         if self._add_light(messages, rows[(begin + len(rows)) // 2][:2]):
             return
-        for at, count in _sample(len(rows) - begin, rows[begin][1]):
-            row = rows[begin + at]
+        for index, count in _sample(len(rows) - begin, rows[begin][1]):
+            row = rows[begin + index]
             self._push(row[:2], row[3], count)
 
     def drop_before(self, head: tuple[int, ...] | None) -> None:
-        """The messages before this place are taken; None: all."""
+        """Stop counting the messages before this place; with None, all of them."""
         while self._measured and (head is None or self._measured[0][0] < head):
             self.total_bytes -= heappop(self._measured)[1]
 

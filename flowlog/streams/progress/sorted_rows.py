@@ -58,5 +58,5 @@ class SortedRows:
         return list(map(itemgetter(3), rows)), dict(map(itemgetter(2, 1), rows))
 
     def lowest_offset(self) -> int:
-        """There must be a row."""
+        """The least offset of any row. There must be a row."""
         return int(min(map(itemgetter(1), self._rows[self._begin :])))

@@ -70,7 +70,7 @@ class InputClock:
 
 
 class StreamTime:
-    """It never decreases."""
+    """The event time that all inputs of one task have reached. It never decreases."""
 
     def __init__(
         self,
@@ -98,9 +98,13 @@ class StreamTime:
         self._writers, self._clocks = writers, clocks
         self._processed_at, self._timing = processed_at, timing
         self._passable_at = passable_at
-        self._backdated = {topic: one for topic, one in backdated.items() if topic in writers}
+        self._backdated = {
+            topic: backdating for topic, backdating in backdated.items() if topic in writers
+        }
         self._tables = tables
-        self._streams = [one for topic, one in writers.items() if topic not in tables]
+        self._streams = [
+            topic_writers for topic, topic_writers in writers.items() if topic not in tables
+        ]
         self._parts: list[StreamTime] = []
         self._seen_ms = max(now_ms, seen_ms)
         self._history: list[_Reached] = []
@@ -110,7 +114,11 @@ class StreamTime:
 
     def without(self, topics: Collection[str], now_ms: int) -> StreamTime:
         """A stream time that ignores these topics; it advances along with this one."""
-        writers = {name: one for name, one in self._writers.items() if name not in topics}
+        writers = {
+            name: topic_writers
+            for name, topic_writers in self._writers.items()
+            if name not in topics
+        }
         part = StreamTime(
             now_ms,
             writers,
@@ -128,28 +136,28 @@ class StreamTime:
     # Changes
 
     def note_start(self, now_s: float) -> None:
-        """A pause of all producers may have ended just before the task started."""
-        for one in self, *self._parts:
-            one._last_input_s = one._resumed_s = now_s
-            one._note_latest(now_s)
+        """Treat the task's start as the end of a pause of all producers, which it may be."""
+        for time in self, *self._parts:
+            time._last_input_s = time._resumed_s = now_s
+            time._note_latest(now_s)
 
     def note_outage(self, writable_s: float) -> None:
-        """A broker is or was away, so a silent partition's producers may hold records until then."""
+        """Note a broker's outage: a silent partition's producers may hold records until then."""
         for time in self, *self._parts:
             time._writable_s = max(time._writable_s, writable_s)
 
     def begin_batch(self, topic: str, written_s: float) -> None:
-        """Messages that were written by this time have been taken, and are about to be processed."""
+        """Set how far the next batch, which was written by `written_s`, may move stream time."""
         if (clock := self._clocks.get(topic)) is None:
             return
-        for one in self, *self._parts:
-            one._note_input(written_s)
+        for time in self, *self._parts:
+            time._note_input(written_s)
         batch = [_Reached(written_s, self._due_s(written_s), -1)]
         is_checked = not self.passes_some(clock) or self._count_due(batch, clock)
         clock.cap_ms = self._limit_ms(clock) if is_checked else -1
 
     def follow_marks(self) -> int:
-        """A writer has changed; return the stream time."""
+        """Move on after a mark has changed a writer; return the stream time."""
         for part in self._parts:
             part.follow_marks()
         if not self.passes_some():
@@ -157,11 +165,14 @@ class StreamTime:
         return self.now_ms
 
     def end_batch(self, written_s: float) -> int:
-        """All input so far was written by this time; return the stream time."""
-        for one in self, *self._parts:
-            if one._streams and any(writers.has_busy for writers in one._streams):
-                one._note_input(written_s)
-            one._note_latest(written_s)
+        """Move on after a batch; return the stream time.
+
+        All input so far was written by `written_s`.
+        """
+        for time in self, *self._parts:
+            if time._streams and any(writers.has_busy for writers in time._streams):
+                time._note_input(written_s)
+            time._note_latest(written_s)
         return self.advance()
 
     def advance(self) -> int:
@@ -171,8 +182,8 @@ class StreamTime:
             part.advance()
         time_ms = self._reached_ms()
         if time_ms > self.now_ms and self.passes_some():
-            at = self._count_due(self._history)
-            time_ms = min(time_ms, self._history[at - 1].latest_ms if at else -1)
+            due_count = self._count_due(self._history)
+            time_ms = min(time_ms, self._history[due_count - 1].latest_ms if due_count else -1)
         self.now_ms = max(self.now_ms, time_ms)
         return self.now_ms
 
@@ -270,9 +281,16 @@ class StreamTime:
 
     def silent_s(self, besides: InputClock | None = None) -> float:
         """The latest moment at which the partitions that time passes are known to have been silent."""
-        times = [self._processed_at(t, w.passed) for t, w in self._writers.items() if w.passed]
-        clocks = (one.progress for one in self._clocks.values() if one is not besides)
-        return min([*times, *(one.complete_s for one in clocks if one.is_silent)], default=inf)
+        times = [
+            self._processed_at(topic, writers.passed)
+            for topic, writers in self._writers.items()
+            if writers.passed
+        ]
+        clocks = (clock.progress for clock in self._clocks.values() if clock is not besides)
+        return min(
+            [*times, *(progress.complete_s for progress in clocks if progress.is_silent)],
+            default=inf,
+        )
 
     def _passable_s(self, besides: InputClock | None) -> float:
         """Like `silent_s`, less their delays and the work that the app's own steps still owe them."""

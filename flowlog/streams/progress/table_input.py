@@ -70,8 +70,8 @@ class TableInput(InputTopic):
             if added[0] < self._passed_ms:
                 note_loss("joined_rows")
                 log.warning(_TOO_FAR, self.name, LOOK_AHEAD * self.scale, extra=RARELY)
-            at = bisect_right(times, added[0])
-            times[at:] = [added[0]] * (len(times) - at) + added
+            index = bisect_right(times, added[0])
+            times[index:] = [added[0]] * (len(times) - index) + added
         return times[self._at : self._at + limit]
 
 

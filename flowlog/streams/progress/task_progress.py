@@ -33,7 +33,7 @@ DELAY_STEP_MS: Final = 250
 
 
 class Steps(Protocol):
-    """See `Pipeline`."""
+    """The part of a task's `Pipeline` that its progress reads and moves."""
 
     stream_time_ms: int
     wall_clock: Callable[[], int]
@@ -63,7 +63,7 @@ NOTHING_DUE: Final = Due(None, ())
 
 
 class TaskProgress:
-    """All rules about time of one task."""
+    """Applies all rules about time to one task."""
 
     def __init__(
         self,
@@ -82,9 +82,14 @@ class TaskProgress:
         self._next_offsets = next_offsets
         self.inputs = buffers.progress
         self.upstream = upstream
-        self._external = {t: one for t, one in self.inputs.items() if t not in plan.reads}
-        for topic, one in self._external.items():
-            one.wait_s, one.was_silent = plan.timing.wait_s, saved.is_idle or topic in saved.silent
+        self._external = {
+            topic: progress for topic, progress in self.inputs.items() if topic not in plan.reads
+        }
+        for topic, progress in self._external.items():
+            progress.wait_s, progress.was_silent = (
+                plan.timing.wait_s,
+                saved.is_idle or topic in saved.silent,
+            )
         self._clocks = {
             topic: InputClock(buffers[topic], saved.clocks.get(topic, saved.stream_time_ms))
             for topic in plan.streams
@@ -121,7 +126,7 @@ class TaskProgress:
         """The results of its last commit were in their topics by this time."""
         self.alerts: list[Alert] = []
         """For the log; whoever writes them clears the list."""
-        self._written = [commits[one.name] for one in plan.writes]
+        self._written = [commits[written.name] for written in plan.writes]
         self.follows_wall_clock = steps.has_wall_timers or bool(plan.idle_close.waits_ms)
         self._has_loop = any(read.is_in_loop for read in plan.reads.values())
         self._taken_s = -inf
@@ -145,7 +150,9 @@ class TaskProgress:
             self._processed_at,
             self._passable_at,
             plan.timing,
-            backdated={n: read.backdating for n, read in plan.reads.items() if read.backdating},
+            backdated={
+                topic: read.backdating for topic, read in plan.reads.items() if read.backdating
+            },
             tables=plan.tables,
             seen_ms=saved.seen_ms,
         )
@@ -153,7 +160,10 @@ class TaskProgress:
     # Starts
 
     def note_start(self, now_s: float) -> None:
-        """The task can run from now on. Whatever it has stored came from earlier input."""
+        """Note that the task can run from now on.
+
+        All that it has stored came from earlier input.
+        """
         self.idleness.note_input(now_s)
         for progress in self._external.values():
             if not progress.was_silent:
@@ -169,8 +179,8 @@ class TaskProgress:
         self._expect_next_offsets()
 
     def _expect_next_offsets(self) -> None:
-        for topic, one in self.inputs.items():
-            one.received_offset = self._next_offsets.get(topic, 0)
+        for topic, progress in self.inputs.items():
+            progress.received_offset = self._next_offsets.get(topic, 0)
 
     def defer_marks(self) -> None:
         """Write no marks until `start_marks`.
@@ -181,7 +191,7 @@ class TaskProgress:
         self.defers_marks = bool(self.marks.sent)
 
     def start_marks(self) -> None:
-        """A commit has named the task's producer."""
+        """Allow marks again, now that a commit has named the task's producer."""
         self.needs_commit |= self.defers_marks
         self.defers_marks = False
 
@@ -207,7 +217,7 @@ class TaskProgress:
             self.stopped = 0
 
     def note_end(self, topic: str, end_offset: int) -> bool:
-        """See `InputProgress.note_end`."""
+        """Note that the client has reported a topic's end; see `InputProgress.note_end`."""
         is_end = self.inputs[topic].note_end(end_offset)
         self._skip_markers(topic)
         return is_end
@@ -216,18 +226,24 @@ class TaskProgress:
     def timed_topics(self) -> list[str]:
         """The inputs that other programs write, and whose records a step could find late."""
         plan = self._plan
-        return [one for one in self._external if one not in plan.tables] if plan.needs_time else []
+        return (
+            [topic for topic in self._external if topic not in plan.tables]
+            if plan.needs_time
+            else []
+        )
 
     # How far it is
 
     def processed_offset(self, topic: str) -> int:
         """The offset below which a topic is processed, the markers of transactions included."""
-        one = self.inputs[topic]
-        return max(self._next_offsets.get(topic, 0), 0 if one.buffered_count else one.end_offset)
+        progress = self.inputs[topic]
+        return max(
+            self._next_offsets.get(topic, 0), 0 if progress.buffered_count else progress.end_offset
+        )
 
     @property
     def processed_s(self) -> float:
-        """The task has processed the results of all input that was written before this moment."""
+        """The moment up to which the task has processed the results of all the app's input."""
         return min([self._processed_at(topic) for topic in self.inputs], default=inf)
 
     def _processed_at(self, topic: str, writers: int = -1) -> float:
@@ -256,7 +272,10 @@ class TaskProgress:
         return self._steps.stream_time_ms if clock is None else clock.time_ms
 
     def _times_moved_by(self, topic: str) -> list[int]:
-        """That time, and those that the task has sent: a step may drop records or give them other times."""
+        """The `_partition_ms` of a topic, and the times that the task has sent.
+
+        They may differ, because a step may drop records or give them other times.
+        """
         return [self._partition_ms(topic), *[sent.time_ms for sent in self.marks.sent.values()]]
 
     @property
@@ -271,7 +290,7 @@ class TaskProgress:
 
     @property
     def wants_news(self) -> bool:
-        """Whether such news may let it do anything."""
+        """Whether news of how far other partitions are may let the task do anything."""
         if self.follows_wall_clock or self.is_unsettled_by_commit:
             return True
         return any(self.inputs[topic].awaits_own_steps for topic in self._own_steps)
@@ -288,7 +307,11 @@ class TaskProgress:
         for topic in self._buffers.crowded():
             read = self._plan.reads[topic.name]
             if read.has_equal_writers and isinstance(topic, MergedInput):
-                numbers = (n for n in numbers_in(topic.writers_ahead()) if n < len(read.writers))
+                numbers = (
+                    number
+                    for number in numbers_in(topic.writers_ahead())
+                    if number < len(read.writers)
+                )
                 ahead.update(read.writers[number] for number in numbers)
         return ahead
 
@@ -306,7 +329,10 @@ class TaskProgress:
     # Time passes
 
     def follow(self) -> None:
-        """Called when more may be known of other partitions: move time, and ask for a commit."""
+        """Move time, and ask for a commit if one is needed.
+
+        It is called when more may be known of other partitions.
+        """
         for topic, commits in self._own_steps.items():
             progress = self.inputs[topic]
             complete_s = commits.complete_s(progress.complete_s)
@@ -330,12 +356,14 @@ class TaskProgress:
         """Whether the task is idle; and if not, which of its inputs are silent."""
         if self.marks.is_idle:
             return True, ()
-        return False, tuple([topic for topic, one in self._external.items() if one.is_silent])
+        return False, tuple(
+            [topic for topic, progress in self._external.items() if progress.is_silent]
+        )
 
     def check(
         self, now_s: float, *, may_idle: bool, is_draining: bool, has_open_calls: bool = False
     ) -> Due:
-        """Called every `check_s`.
+        """Collect warnings, and return what the clock has made due. Called every `check_s`.
 
         Args:
             may_idle: whether to look at wall-clock timers and `idle_close`; not while a rebuild limits
@@ -356,7 +384,7 @@ class TaskProgress:
         )
 
     def end_input(self) -> None:
-        """Nobody writes input any more, so time waits for no partition that is read to its end."""
+        """Stop waiting for partitions that are read to their end: nobody writes input any more."""
         for progress in self._external.values():
             progress.end_input()
         if self.time is not None:
@@ -364,24 +392,34 @@ class TaskProgress:
 
     @property
     def is_settled(self) -> bool:
-        """False while its time, or what it has reported, is about to change after `end_input`."""
-        is_silent = all(one.is_silent for one in self._external.values() if not one.wait_s)
+        """Whether the task's time and its reports have stopped changing after `end_input`."""
+        is_silent = all(
+            progress.is_silent for progress in self._external.values() if not progress.wait_s
+        )
         is_settling = self.time is not None and self.time.is_hurried and self.time.is_settling
         return is_silent and not is_settling and self._silence() == self._reported
 
     # Rebuilds
 
     def stop(self, drain_request: int) -> None:
-        """Called periodically. In a drain, the next commit says if the app's input is processed."""
+        """In a drain, have the next commit report once the app's input is processed.
+
+        It is called periodically.
+        """
         if self.time is not None and (drain_request or self.stopped or self.finished):
             self.time.is_hurried = bool(drain_request)
         if not drain_request:
             self.stopped = 0
-        elif self.stopped != drain_request and all(one.is_idle for one in self._external.values()):
+        elif self.stopped != drain_request and all(
+            progress.is_idle for progress in self._external.values()
+        ):
             self.stopped, self.needs_commit = drain_request, True
 
     def finish(self, drain_request: int, now_s: float) -> None:
-        """Called periodically in a drain: if nothing is left to do, the next commit says so."""
+        """In a drain, have the next commit report once nothing is left to do.
+
+        It is called periodically.
+        """
         if not self.inputs.is_idle or (self.time is not None and self.time.is_settling):
             return
         if self.finished != drain_request:
@@ -396,7 +434,11 @@ class TaskProgress:
         Rows that can cause more such records are left out, or a rebuild might never finish.
         """
         plan, new = self._plan, self.inputs[topic].only_new(messages)
-        if topic not in plan.reads or topic in plan.tables or all(m.key() is None for m in new):
+        if (
+            topic not in plan.reads
+            or topic in plan.tables
+            or all(message.key() is None for message in new)
+        ):
             return ()
         return plan.lookups if plan.reads[topic].is_in_loop else plan.tables
 
@@ -408,7 +450,7 @@ class TaskProgress:
         plan, new = self._plan, self.inputs[topic].only_new(messages)
         if topic not in plan.reads or topic in plan.tables or plan.reads[topic].is_in_loop:
             return ()
-        times = [mark_in(one).latest_ms for one in new if one.key() is None]
+        times = [mark_in(message).latest_ms for message in new if message.key() is None]
         before_ms, self._marked_ms = self._marked_ms, max([self._marked_ms, *times])
         moves_time = len(times) < len(new) or self._marked_ms > before_ms
         # The records of these streams may need newer rows of the task's tables.
@@ -434,7 +476,7 @@ class TaskProgress:
         }
 
     def _apply_mark(self, topic: str, mark: Any, now_ms: int) -> int:
-        """Return the new stream time."""
+        """Apply a mark that the task processes, and return the new stream time."""
         writers = self.upstream.writers[topic]
         passed = writers.passed
         writers.note(mark)
@@ -443,7 +485,7 @@ class TaskProgress:
         return now_ms if self.time is None else max(now_ms, self.time.follow_marks())
 
     def begin_batch(self, topic: str, messages: Sequence[Any]) -> None:
-        """These messages have been taken from an input."""
+        """Prepare for messages that have been taken from an input."""
         if self._first_taken is None:
             self._first_taken = messages[0]
         if (written_s := self._buffers.written_s) > self._taken_s:
@@ -461,7 +503,7 @@ class TaskProgress:
             commits.taken_s = max(commits.taken_s, written_s)
 
     def end_batch(self, topic: str) -> bool:
-        """The task has processed them; return whether that has moved time once more."""
+        """Note that the batch is processed; return whether that has moved time once more."""
         if self.marks.progress_topics:
             self.marks.note_batch(
                 self._buffers[topic].believed_last_ms, self._buffers[topic].time_of
@@ -502,7 +544,7 @@ class TaskProgress:
         """Like `advance_to`, for the time that a step goes by."""
         if not (clocks := self.marks.clocks_of(step)):
             self.advance_to(time_ms)
-        for clock in (one for one in clocks if one.now_ms < time_ms):
+        for clock in (clock for clock in clocks if clock.now_ms < time_ms):
             clock.now_ms, self.needs_commit = time_ms, True
 
     # Commits
@@ -513,13 +555,15 @@ class TaskProgress:
             self._next_offsets[topic], self.needs_commit = offset, True
 
     def begin_commit(self, now_s: float) -> None:
-        """Before the task's steps are flushed."""
+        """Prepare a commit, before the task's steps are flushed."""
         self.marks.now_s = now_s
         for topic in self.inputs:
             self._skip_markers(topic)
 
     def maybe_mark_early(self, record_count: int) -> None:
-        """Within a transaction, a task that holds nothing back has processed so many records in all.
+        """Write marks within a transaction, if enough records have passed since the last ones.
+
+        The task must hold nothing back. `record_count` is how many records it has processed in all.
 
         Without marks in between, readers would have to hold a backlog's whole transaction.
         """
@@ -530,7 +574,7 @@ class TaskProgress:
             self.write_marks()
 
     def write_marks(self, joint: JointMarks | None = None) -> None:
-        """After the task's last results for a commit."""
+        """Write the marks, unless they are deferred. They must follow the task's results."""
         if not self.defers_marks:
             self.marks.write(self._steps.stream_time_ms, self._steps.is_holding, joint)
 
@@ -547,7 +591,11 @@ class TaskProgress:
             "seen_ms": -1 if time is None else time.unreached_ms,
             "is_settling": time is not None and time.is_settling,
             "writers": self.upstream.pack_times(now_ms),
-            "clocks": {t: one.time_ms for t, one in self._clocks.items() if one.time_ms != now_ms},
+            "clocks": {
+                topic: clock.time_ms
+                for topic, clock in self._clocks.items()
+                if clock.time_ms != now_ms
+            },
             "delays_ms": self._delays_ms(),
             "join_hold": join_hold,
             "sent": {topic: sent.time_ms for topic, sent in self.marks.sent.items()},
@@ -565,9 +613,11 @@ class TaskProgress:
         return delays_ms
 
     def written(self, saved: Saved, now_s: float) -> None:
-        """The commit is durable."""
+        """Note that the commit is durable."""
         self.needs_commit, self.committed_s, self._first_taken = False, now_s, None
         self._reported = saved.is_idle, tuple(saved.silent)
         self._set_join_time(saved)
-        for topic, one in self.inputs.items():
-            one.ends.forget_below(saved.settled_offset(topic, self._next_offsets.get(topic, 0)))
+        for topic, progress in self.inputs.items():
+            progress.ends.forget_below(
+                saved.settled_offset(topic, self._next_offsets.get(topic, 0))
+            )

@@ -8,7 +8,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """In seconds."""
+    """The durations that a task's progress depends on, in seconds."""
 
     # These can change a result.
 

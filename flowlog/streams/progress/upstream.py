@@ -14,7 +14,7 @@ from .writers import Writers
 
 
 class Upstream:
-    """Their marks and their commits, by topic."""
+    """The marks and the commits of a task's upstream writers, by topic."""
 
     def __init__(self, plan: Plan, saved: Saved, commits: Mapping[str, WriterCommits]) -> None:
         self._plan = plan
@@ -33,7 +33,9 @@ class Upstream:
 
     def have_input(self, besides: Collection[str] = ()) -> bool:
         """Whether the input of any writer is not silent, except for the writers of these topics."""
-        return any(one.has_input for topic, one in self.writers.items() if topic not in besides)
+        return any(
+            writers.has_input for topic, writers in self.writers.items() if topic not in besides
+        )
 
     def may_hold(self, topic: str) -> bool:
         """Whether a writer holds results back, or is not idle yet and so has not said."""
@@ -57,7 +59,9 @@ class Upstream:
         """The wait for these writers; `numbers` may also be a bit for each."""
         read = self._plan.reads[topic]
         numbers = numbers_in(numbers) if isinstance(numbers, int) else numbers
-        tasks = tuple(read.writers[n] if n < len(read.writers) else None for n in numbers)
+        tasks = tuple(
+            read.writers[number] if number < len(read.writers) else None for number in numbers
+        )
         inputs = tuple(
             f"{name}-{task.partition}"
             for task in filter(None, tasks)
@@ -66,6 +70,8 @@ class Upstream:
         return Wait(reason, topic, self._plan.task.partition, tasks, inputs)
 
     def pack_times(self, stream_time_ms: int) -> dict[str, str]:
-        """For `Saved.writers`."""
-        packed = {name: one.pack_times(stream_time_ms) for name, one in self.writers.items()}
+        """Encode the writers' times for `Saved.writers`."""
+        packed = {
+            name: writers.pack_times(stream_time_ms) for name, writers in self.writers.items()
+        }
         return {name: b64encode(times).decode() for name, times in packed.items()}

@@ -13,7 +13,7 @@ NAMED_MAX: Final = 4
 
 
 class Reason(StrEnum):
-    """The values are fit for the label of a metric."""
+    """Why a task waits. The values are fit for the label of a metric."""
 
     LEADER = "leader"
     PRODUCERS = "producers"
@@ -41,7 +41,7 @@ _TEXTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Its text completes the words "waits for".
+    """What a task waits for. Its text completes the words "waits for".
 
     writers: the upstream tasks; None for one that was added after this worker started.
     inputs: the partitions that those tasks read, such as "clicks-3".

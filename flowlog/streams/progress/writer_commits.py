@@ -27,7 +27,10 @@ COMMITS_MAX: Final = 64
 
 
 class _Commit(Struct, gc=False):
-    """since_s: its records were in the topic by this time. next_ms: see `WriterCommits.note`."""
+    """One commit of a writer.
+
+    since_s: its records were in the topic by this time. next_ms: see `WriterCommits.note`.
+    """
 
     since_s: float
     complete_s: float
@@ -79,7 +82,7 @@ class WriterCommits:
         next_ms: int | None,
         passable_s: float = inf,
     ) -> None:
-        """A writer is complete up to a moment, by its commit of `since_s`.
+        """Note that a writer is complete up to `complete_s`, by its commit of `since_s`.
 
         `next_ms`: the event time of its first input after that commit, if that is known.
         """
@@ -94,7 +97,7 @@ class WriterCommits:
         self._forget_answers()
 
     def forget(self) -> None:
-        """What counts as the end of the input has changed."""
+        """Drop all known commits, because what counts as the end of the input has changed."""
         for commits in self._commits.values():
             del commits[1:]
         self._forget_answers()
@@ -108,7 +111,7 @@ class WriterCommits:
         """The moment up to which a reader has the results of these writers, or of all."""
         key = received_s, writers & self._all
         if key not in self._complete:
-            times = (self._received(n, received_s).complete_s for n in numbers_in(key[1]))
+            times = (self._received(number, received_s).complete_s for number in numbers_in(key[1]))
             self._complete[key] = min(times, default=inf)
         return self._complete[key]
 

@@ -99,7 +99,7 @@ class Writers:
         return min([row.processed_ms for row in self.rows if row.members & members], default=-1)
 
     def times(self) -> Iterator[tuple[int, bool]]:
-        """See `StreamTime.partition_times`."""
+        """The time of each row of writers, and whether they are silent."""
         for row in self.rows:
             if row.state == FILTERING:
                 yield max(row.marked_ms, row.processed_ms), False
@@ -116,19 +116,19 @@ class Writers:
         return any(row.members >> number & 1 and row.state == HOLDING for row in self.rows)
 
     def _split(self, members: int) -> list[Writer]:
-        """The rows of these writers, which then have no others."""
+        """Return the rows of these writers, after moving all other writers out of them."""
         if members >> self.count:  # The writers' topics have grown since this worker started.
             self.rows.append(Writer((1 << members.bit_length()) - (1 << self.count)))
             self.count = members.bit_length()
-        own, rests = [], []
+        selected, split_off = [], []
         for row in self.rows:
             if common := row.members & members:
                 if common != row.members:
-                    rests.append(structs.replace(row, members=row.members ^ common))
+                    split_off.append(structs.replace(row, members=row.members ^ common))
                     row.members = common
-                own.append(row)
-        self.rows += rests
-        return own
+                selected.append(row)
+        self.rows += split_off
+        return selected
 
     def note(self, message: Any) -> Mark:
         """Apply a mark, and return it.
@@ -137,16 +137,16 @@ class Writers:
         """
         mark, offset, processed_ms = mark_in(message), message.offset(), message.timestamp()[1]
         self.latest_ms = max(self.latest_ms, mark.latest_ms)
-        same: Writer | None = None
+        shared_row: Writer | None = None
         for row in self._split(mark.writers):
             if offset < row.noted_offset or row.members & self._absent:
                 continue
             if row.time_ms <= mark.time_ms:
-                if same is not None:
-                    same.members |= row.members
+                if shared_row is not None:
+                    shared_row.members |= row.members
                     self.rows.remove(row)
                     continue
-                same, row.time_ms = row, mark.time_ms
+                shared_row, row.time_ms = row, mark.time_ms
             row.state, row.processed_ms, row.noted_offset = mark.state, processed_ms, offset
             row.marked_ms = mark.time_ms
         self._sum_up()
@@ -177,7 +177,7 @@ class Writers:
         self._sum_up()
 
     def restore_idle(self) -> None:
-        """For a commit that has no times, but says that its task was idle."""
+        """Make all writers idle, for a commit that has no times but says that its task was idle."""
         self.restore_times(bytes([_IDLE_CODE]) * self.count, -1)
 
 
@@ -188,7 +188,10 @@ def _ones(members: int) -> int:
 
 
 def _time_code(row: Writer, base_ms: int) -> int:
-    """A writer that is `FILTERING` is stored as busy. Its next mark corrects that."""
+    """The byte that stands for a writer in a commit.
+
+    A writer that is `FILTERING` is stored as busy. Its next mark corrects that.
+    """
     if row.state == IDLE:
         return _IDLE_CODE
     bits = max(0, row.time_ms - base_ms).bit_length()
