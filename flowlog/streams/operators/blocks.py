@@ -35,7 +35,7 @@ _START: Final = struct.Struct(">Iq")
 
 
 class Block(Struct, gc=False):
-    """Stands for the value in a row."""
+    """The aggregate of `count` records. In a row, it takes the place of the value."""
 
     count: int
     state: Any
@@ -50,7 +50,9 @@ def is_block(message: Any) -> bool:
 def read_block(
     decode_state: Callable[[bytes], Any], empty_state: Any, message: Any
 ) -> list[tuple[Block, int]]:
-    """The values and times of its rows. Pass an `empty_state` for sessions, and else None.
+    """Decode a block into the values and times of its rows.
+
+    Pass an `empty_state` for sessions, and else None.
 
     A session must reach back to the block's earliest record, even if the one before that was late.
     """
@@ -64,7 +66,9 @@ def taking_blocks(
     update: Callable[[Any, Any], Any], merge: Callable[[Any, Any], Any]
 ) -> Callable[[Any, Any], Any]:
     """A fold's function that also takes blocks."""
-    return lambda state, one: merge(state, one.state) if type(one) is Block else update(state, one)
+    return lambda state, value: (
+        merge(state, value.state) if type(value) is Block else update(state, value)
+    )
 
 
 def record_count(rows: Iterable[Row]) -> int:
@@ -85,7 +89,7 @@ class Combiner:
 
     @property
     def rows_per_block(self) -> int:
-        """See `read_block`."""
+        """How many rows `read_block` makes of one block."""
         return 2 if isinstance(self.window, SessionWindow) else 1
 
     def combine(
@@ -106,16 +110,16 @@ class Combiner:
             or min(batch.times) < self.earliest_ms
         ):
             return None
-        window, everyone = self.window, range(len(batch))
+        window, all_indexes = self.window, range(len(batch))
         may_be_late = window is not None
         if isinstance(window, SessionWindow):
             # Records within one gap share a session, which the earliest begins and the block ends.
             if max(map(sub, batch.clocks, batch.times)) > window.grace_ms:
                 return None
             window, may_be_late = TumblingWindow(window.gap_ms, window.grace_ms), False
-            groups, _ = batch.groups(window, everyone, batch.times)
-            batch = batch.without(at[times.index(min(times))] for *_, at, times in groups)
-        groups, rest = batch.groups(window, everyone, batch.times, *self.fold.columns(batch))
+            groups, _ = batch.groups(window, all_indexes, batch.times)
+            batch = batch.without(indexes[times.index(min(times))] for *_, indexes, times in groups)
+        groups, rest = batch.groups(window, all_indexes, batch.times, *self.fold.columns(batch))
         if rest and may_be_late and not tells_lateness:
             return None
         if len(groups) + len(rest) > len(batch) * SENT_SHARE_MAX:

@@ -23,7 +23,7 @@ Group = tuple[Any, ...]
 
 @dataclass(frozen=True, slots=True)
 class ColumnBatch:
-    """Each sequence has an item for each record.
+    """A batch of records as columns. Each sequence has an item for each record.
 
     values: still encoded. They are known to fit their type.
     clocks: the stream time that decides whether the record is late.
@@ -46,11 +46,15 @@ class ColumnBatch:
 
     def only(self, places: Sequence[int]) -> ColumnBatch:
         """The records at these indexes."""
-        return self._with(lambda column: [column[at] for at in places])
+        return self._with(lambda column: [column[index] for index in places])
 
     def where(self, conditions: Sequence[Any]) -> ColumnBatch:
         """The records whose condition is true."""
-        return self if all(conditions) else self._with(lambda x: list(compress(x, conditions)))
+        return (
+            self
+            if all(conditions)
+            else self._with(lambda column: list(compress(column, conditions)))
+        )
 
     def _with(self, pick: Callable[[Sequence[Any]], list[Any]]) -> ColumnBatch:
         fields = {name: pick(column) for name, column in self.fields.items()}
@@ -58,27 +62,31 @@ class ColumnBatch:
         return ColumnBatch(*records, pick(self.times), pick(self.clocks), fields, self.decode)
 
     def without_keys(self, keys: Collection[bytes]) -> ColumnBatch:
-        """With None in place of these keys, so that their records are in no group."""
+        """The batch with None in place of these keys, so that their records are in no group."""
         if not keys:
             return self
         return replace(self, keys=[None if key in keys else key for key in self.keys])
 
     def without(self, places: Iterable[int]) -> ColumnBatch:
-        """With None in place of the keys at these indexes."""
+        """The batch with None in place of the keys at these indexes."""
         keys = self.keys.copy()
-        for at in places:
-            keys[at] = None
+        for index in places:
+            keys[index] = None
         return replace(self, keys=keys)
 
-    def row(self, at: int, *, has_value: bool) -> Row:
+    def row(self, index: int, *, has_value: bool) -> Row:
         """One record, as generated code gives it to a table."""
-        value = self.decode(self.values[at]) if has_value else None
-        return self.keys[at], value, self.times[at], self.messages[at], self.clocks[at]
+        value = self.decode(self.values[index]) if has_value else None
+        return self.keys[index], value, self.times[index], self.messages[index], self.clocks[index]
 
     def groups(
         self, window: WindowKind | None, *columns: Sequence[Any]
     ) -> tuple[Sequence[Group], list[int]]:
-        """Also the indexes of the records that have no key, or are late for one of their windows."""
+        """Group the records by key and pane.
+
+        Also returns the indexes of the records that have no key, or are late for one of their
+        windows.
+        """
         grid = 0, 0, 0, 0
         if window is not None:
             assert isinstance(window, TumblingWindow | HoppingWindow), window
@@ -87,8 +95,8 @@ class ColumnBatch:
         groups, rest = codec.group_rows(self.keys, self.times, self.clocks, grid, columns)
         return list(groups), rest
 
-    def places_of(self, window: WindowKind | None, some: Sequence[Group]) -> list[int]:
+    def places_of(self, window: WindowKind | None, chosen_groups: Sequence[Group]) -> list[int]:
         """The indexes of the records in some of its groups."""
-        wanted = {group[:2] for group in some}
+        wanted = {group[:2] for group in chosen_groups}
         groups, _ = self.groups(window, range(len(self)))
-        return [at for group in groups if group[:2] in wanted for at in group[4]]
+        return [index for group in groups if group[:2] in wanted for index in group[4]]

@@ -39,21 +39,24 @@ class GroupInput:
         return self.classes is not None and (len(self.classes) == 1 or self.classes <= {int, float})
 
     def column(self, batch: ColumnBatch) -> list[Any]:
-        """Raises ValueError if a value needs the checks that single records get."""
+        """This input's value for each record.
+
+        Raises ValueError if a value needs the checks that single records get.
+        """
         column = batch.column(self.function)
-        held = set(map(type, column)) - {NoneType}
+        value_classes = set(map(type, column)) - {NoneType}
         if self.classes is None:
-            fits = all(one is None or self.fits(one) for one in column)
+            fits = all(value is None or self.fits(value) for value in column)
         else:
-            fits = held <= self.classes
-        if not fits or (not held <= _NEVER_NAN and any(map(ne, column, column))):
+            fits = value_classes <= self.classes
+        if not fits or (not value_classes <= _NEVER_NAN and any(map(ne, column, column))):
             raise ValueError("a value is NaN, or lacks its declared type")
         return column
 
 
 @dataclass(frozen=True, slots=True)
 class GroupFold:
-    """It gives the same state as folding the records one by one.
+    """A fold of whole groups. It gives the same state as folding the records one by one.
 
     can_combine: states of its groups merge exactly, and no merge can fail; see `blocks`.
     """
@@ -64,10 +67,10 @@ class GroupFold:
 
     def columns(self, batch: ColumnBatch) -> Iterator[list[Any]]:
         """The columns that `update` expects in a group. Raises whatever an input raises."""
-        for one in self.inputs:
-            column = one.column(batch)
+        for group_input in self.inputs:
+            column = group_input.column(batch)
             yield column
-            if one.needs_records:
+            if group_input.needs_records:
                 pairs = zip(column, batch.values, strict=True)
                 yield [None if score is None else (batch.decode, value) for score, value in pairs]
 

@@ -86,7 +86,9 @@ class Operator:
         return results
 
     def resume_due(self, stream_time_ms: int, count: int) -> None:
-        """An earlier task has emitted so many results of `advance` to this time: make the rest `due`.
+        """Continue an `advance` to this time, of which an earlier task has emitted `count` results.
+
+        The rest becomes `due`.
 
         The operator was built with the time before that call.
         """
@@ -100,7 +102,10 @@ class Operator:
         return None
 
     def closing_ms(self) -> int | None:
-        """At the end of the input, right after a commit: the time at which it has emitted all it holds."""
+        """The time at which the operator has emitted all that it holds.
+
+        The task asks at the end of the input, right after a commit.
+        """
         return self.held_until_ms()
 
     @property
@@ -113,7 +118,7 @@ class Operator:
         return self.held_until_ms() is not None
 
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
-        """Right after a commit: have the next one delete these stored rows.
+        """Have the next commit delete these stored rows. It is called right after a commit.
 
         If it returns False, the task deletes the rows and builds a new operator. That will not do
         for an operator that other steps refer to.

@@ -109,8 +109,8 @@ class Schedule(Operator):
 
     def pop_due_of(self, keys: Iterable[bytes], time_ms: int) -> tuple[bytes, int, bytes] | None:
         """Like `pop_due`, but only for these keys."""
-        found = ((due_ms, key) for key in keys if (due_ms := self._due_of(key)) is not None)
-        due_ms, key = min(found, default=(time_ms + 1, b""))
+        due_times = ((due_ms, key) for key in keys if (due_ms := self._due_of(key)) is not None)
+        due_ms, key = min(due_times, default=(time_ms + 1, b""))
         if due_ms > time_ms:
             return None
         _, note = self._read(key)
@@ -146,7 +146,10 @@ class Schedule(Operator):
         return _ENTRY_BYTES + (len(changes[0][0]) if changes else 0)
 
     def _due_of(self, key: bytes) -> int | None:
-        """A note that was spilled comes back into memory."""
+        """When a key's note is due; None if it has none.
+
+        A note that was spilled comes back into memory.
+        """
         if key in self._due_ms or not self._spilled.first or key in self._removed:
             return self._due_ms.get(key)
         if (stored := self._store.get(key)) is None:

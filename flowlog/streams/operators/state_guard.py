@@ -115,7 +115,9 @@ class StateGuard:
         entries_of: EntriesOf,
         outcome: Callable[[], Folded] | None = None,
     ) -> Iterable[Any]:
-        """The same rows. From the first large state on, those that succeed have a `Folded` as their value.
+        """Pass the rows on, and fold them ahead from the first large state on.
+
+        Rows that were folded ahead have a `Folded` as their value.
 
         `outcome` describes the call that has just returned. Rows that are no list stay as they are,
         because whoever yields them may look at the states in between.

@@ -46,7 +46,11 @@ _LAST_MS: Final = (1 << 8 * _TIME_BYTES) - 1
 
 def _by_time(name: str, prefix: bytes, expiry: Expiry) -> RowKind:
     return RowKind(
-        name, lambda at: leading_key(at[1 + _TIME_BYTES :]), expiry, prefix, prefix_end(prefix)
+        name,
+        lambda row_key: leading_key(row_key[1 + _TIME_BYTES :]),
+        expiry,
+        prefix,
+        prefix_end(prefix),
     )
 
 
@@ -77,7 +81,9 @@ class _Note(NamedTuple):
 
 
 class _Readings(NamedTuple):
-    """A reading of the clock is trusted once it is `KEPT_MS` old. So no single jump drops a row.
+    """The readings of the wall clock that decide when a row may be dropped.
+
+    A reading of the clock is trusted once it is `KEPT_MS` old. So no single jump drops a row.
 
     trusted_ms: the rows that have left by this time may be dropped.
     candidate_ms: the reading that is trusted next.
@@ -111,7 +117,7 @@ class ClockRules:
 
 
 class ClockRows(SortedRows):
-    """One partition of that step. `jobs.clock` calls `tick`."""
+    """One partition of a step whose rows change with the clock. `jobs.clock` calls `tick`."""
 
     def __init__(
         self,
@@ -184,7 +190,10 @@ class ClockRows(SortedRows):
             self._replace(name, before, self._visited(name, before, now_ms))
 
     def maybe_report_loss(self) -> None:
-        """The loss lasts until the clock has got there again, so each new operator reports it."""
+        """Log an error if rows were dropped by a clock that was ahead.
+
+        The loss lasts until the clock has got there again, so each new operator reports it.
+        """
         missing_ms = self._readings.dropped_ms - self.now_ms() if self._readings else 0
         if missing_ms > 0 and not self._has_reported:
             self._has_reported = True
@@ -197,8 +206,8 @@ class ClockRows(SortedRows):
             )
 
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
-        """Its input only grows, so nothing else retracts these rows."""
-        for name in (at[len(_ROWS) :] for at in row_keys if at.startswith(_ROWS)):
+        """Retract these rows. The step's input only grows, so nothing else would."""
+        for name in (row_key[len(_ROWS) :] for row_key in row_keys if row_key.startswith(_ROWS)):
             self._replace(name, self.get(_ROWS, name), Counted(0, time_ms=time_ms))
         return True
 
@@ -213,12 +222,16 @@ class ClockRows(SortedRows):
         return _LAST_MS - int.from_bytes(first[0][0][:_TIME_BYTES]) if first else 0
 
     def _due_names(self, now_ms: int, limit: int) -> list[bytes]:
-        """Those that were computed for a later time; or else those whose time has come."""
+        """The rows to visit: those computed for a later time, or else those whose time has come."""
         prefix, end = _DUE, now_ms + 1
         if self._latest_ms() > now_ms:
             prefix, end = _SINCE, _LAST_MS - now_ms
         end_name = end.to_bytes(_TIME_BYTES)
-        return [at[_TIME_BYTES:] for at, _ in self.first(prefix, limit) if at < end_name]
+        return [
+            entry_name[_TIME_BYTES:]
+            for entry_name, _ in self.first(prefix, limit)
+            if entry_name < end_name
+        ]
 
     def _visited(self, name: bytes, before: Counted, now_ms: int) -> Counted:
         # With the row's own time, the change would be late for any window behind this step.
@@ -256,7 +269,7 @@ class ClockRows(SortedRows):
         return Counted(count, encoded, _Note(now_ms + KEPT_MS, None, now_ms, True), time_ms)
 
     def _dropped(self, now_ms: int, time_ms: int) -> Counted:
-        """For a row that had left by the trusted time."""
+        """The empty entry for a row that had left by the trusted time. The drop is recorded."""
         readings = self._read_clock(now_ms)
         if readings.dropped_ms < readings.trusted_ms:
             self._store_readings(readings._replace(dropped_ms=readings.trusted_ms))
@@ -277,11 +290,15 @@ class ClockRows(SortedRows):
         (old_places, old), (new_places, new) = _state(before), _state(after)
         time_ms = after.time_ms
         self.put(_ROWS, name, after, is_new=before is None)
-        for prefix, was, now in zip((_DUE, _SINCE), old_places, new_places, strict=True):
-            for place, count in ((was, 0), (now, 1)) if was != now else ():
+        for prefix, old_place, new_place in zip(
+            (_DUE, _SINCE), old_places, new_places, strict=True
+        ):
+            for place, count in ((old_place, 0), (new_place, 1)) if old_place != new_place else ():
                 if place is not None:
-                    at = place.to_bytes(_TIME_BYTES) + name
-                    self.put(prefix, at, Counted(count, time_ms=time_ms), is_new=bool(count))
+                    entry_name = place.to_bytes(_TIME_BYTES) + name
+                    self.put(
+                        prefix, entry_name, Counted(count, time_ms=time_ms), is_new=bool(count)
+                    )
         if old != new:
             key, identity = _parts(name)
             self._results.note(key, pack((key, 0, identity)), old, new, time_ms)

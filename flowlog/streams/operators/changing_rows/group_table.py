@@ -58,7 +58,7 @@ class _Group:
 
 
 class GroupTable(KeyedStates):
-    """One partition of such a fold. It takes `RowChange`s."""
+    """One partition of a fold that adds and subtracts rows. It takes `RowChange`s."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class GroupTable(KeyedStates):
         if self._fold.needs_guard:
             self._guard = StateGuard(self._serde)
         self._lists, self._decode_row = lists, decode_row
-        self._columns = [(one, b"=%b\0" % one.name.encode()) for one in columns]
+        self._columns = [(column, b"=%b\0" % column.name.encode()) for column in columns]
         self._drops_empty, self._on_retraction = drops_empty, on_retraction
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
@@ -122,7 +122,9 @@ class GroupTable(KeyedStates):
         key, state, columns = entry.key, entry.value, self._columns
         try:
             value = self._decode_row(encoded)
-            found = [one.entry_of(value, identity) for one, _ in columns] if columns else ()
+            column_entries = (
+                [column.entry_of(value, identity) for column, _ in columns] if columns else ()
+            )
             if state is UNSET:
                 state = fold.init()
             elif guard is not None:
@@ -146,8 +148,8 @@ class GroupTable(KeyedStates):
         if not entry.is_dirty:
             entry.is_dirty = True
             self._dirty.append(entry)
-        if found:
-            self._sort_in(entry, found, weight, time_ms)
+        if column_entries:
+            self._sort_in(entry, column_entries, weight, time_ms)
         if self._drops_empty:
             if (size := group.size + weight) < 0:
                 report_unknown_row(fold.name)
@@ -157,10 +159,14 @@ class GroupTable(KeyedStates):
         return True
 
     def _sort_in(
-        self, group: Entry, found: Sequence[tuple[bytes, bytes] | None], weight: int, time_ms: int
+        self,
+        group: Entry,
+        column_entries: Sequence[tuple[bytes, bytes] | None],
+        weight: int,
+        time_ms: int,
     ) -> None:
         """Add or subtract a row's entries in the lists of the sorted columns."""
-        for (column, name), entry in zip(self._columns, found, strict=True):
+        for (column, name), entry in zip(self._columns, column_entries, strict=True):
             if entry is None:
                 continue
             if column.split_at is not None:
@@ -181,7 +187,7 @@ class GroupTable(KeyedStates):
             if column.value_of is None:
                 continue
             if column.split_at is None:
-                entries = [one for _, one in self._lists.first(list_of(key, name), column.size)]
+                entries = [entry for _, entry in self._lists.first(list_of(key, name), column.size)]
             else:
                 values = SplitList(self._lists, key, name)
                 entries = values.split(values.size and column.split_at(values.size), time_ms)

@@ -77,7 +77,10 @@ class Placed:
 
 
 class OverFunction(ABC):
-    """Nothing in it may raise. A state is made of what MessagePack keeps, and is None before the first row.
+    """A window function of SQL's OVER, computed by folding a state along the rows.
+
+    Its methods must not raise. A state is made of what MessagePack keeps, and is None before the
+    first row.
 
     `is_peer`: the row has the same sort values as the one that the given state is from.
     """
@@ -96,12 +99,18 @@ class OverFunction(ABC):
 
     @abstractmethod
     def values(self, rows: Sequence[Placed], at: int, number: int) -> Sequence[Any] | None:
-        """Those of `rows[at]`; None leaves it out. `number` is this function's place in the states."""
+        """The function's values for `rows[at]`; None leaves the row out.
+
+        `number` is this function's place in the states.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class OverRules:
-    """`order_of` gives the sort values of a row as bytes, or raises if a function could not take it."""
+    """The order and the functions of one OVER.
+
+    `order_of` gives the sort values of a row as bytes, or raises if a function could not take it.
+    """
 
     order_of: Callable[[Any], bytes]
     functions: Sequence[OverFunction]
@@ -109,7 +118,7 @@ class OverRules:
 
 
 class OverRows(SortedRows):
-    """One partition of such a step. Its rows are pairs: a row, and the values of all functions."""
+    """One partition of an OVER step. It emits pairs: a row, and the values of all functions."""
 
     def __init__(
         self,
@@ -124,17 +133,24 @@ class OverRows(SortedRows):
         super().__init__(store, cache_entries)
         self._name, self._rules, self._on_failure = name, rules, on_failure
         self._decode_row, functions = decode_row, rules.functions
-        self._reach = max(one.before for one in functions), max(one.after for one in functions)
+        self._reach = (
+            max(function.before for function in functions),
+            max(function.after for function in functions),
+        )
         """For each way, how many rows beyond a change may read it."""
-        goes_back = self._reach[BACKWARD] or any(one.has_backward_state for one in functions)
+        goes_back = self._reach[BACKWARD] or any(
+            function.has_backward_state for function in functions
+        )
         self._ways = (FORWARD, BACKWARD) if goes_back else (FORWARD,)
-        self._cost = max(one.cost for one in functions)
+        self._cost = max(function.cost for function in functions)
         self._results = NetChanges()
         self._change_count = 0
         self._page_rows = 0
         """It doubles while a sweep goes on."""
         marks = store.scan(WAITING, None)
-        self._marked_keys = dict.fromkeys(leading_key(at[len(WAITING) :]) for at, _ in marks)
+        self._marked_keys = dict.fromkeys(
+            leading_key(row_key[len(WAITING) :]) for row_key, _ in marks
+        )
         self.due = iter(()) if self._marked_keys else None
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
@@ -157,8 +173,8 @@ class OverRows(SortedRows):
                 self._emit(key, name, entry, NO_ROW, time_ms)
 
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
-        """Its input only grows, so nothing else retracts these keys' rows."""
-        keys = sorted({leading_key(at.removeprefix(WAITING)) for at in row_keys})
+        """Retract the rows of these keys. The step's input only grows, so nothing else would."""
+        keys = sorted({leading_key(row_key.removeprefix(WAITING)) for row_key in row_keys})
         for key, start, letter in product(keys, (b"", WAITING), _LISTS):
             prefix = start + list_of(key, letter)
             while entries := self.first(prefix, PAGE_ROWS):
@@ -177,7 +193,10 @@ class OverRows(SortedRows):
         return flushed
 
     def take_due(self, limit: int) -> list[Update]:
-        """`limit` counts the rows that it visits, because they may give no results."""
+        """Continue the sweeps.
+
+        `limit` counts the rows that it visits, because they may give no results.
+        """
         while self._marked_keys and limit > 0:
             key, _ = self._marked_keys.popitem()
             for way in self._ways:
@@ -217,7 +236,10 @@ class OverRows(SortedRows):
         identity: bytes,
         removed: dict[int, tuple[bytes, Counted]],
     ) -> None:
-        """A copy that replaces one of `removed` shows that one's result until a sweep reaches it."""
+        """Insert the copies of a row.
+
+        A copy that replaces one of `removed` shows that one's result until a sweep reaches it.
+        """
         had_count = self._count_copies(list_of(key, _LISTS[FORWARD]), order, identity, new.count)
         for copy in range(had_count, had_count + new.count):
             note = _Note(len(order))
@@ -263,7 +285,10 @@ class OverRows(SortedRows):
         self.put(prefix, name, Counted(count, time_ms=time_ms), is_new=known is None)
 
     def _take_marks(self, prefix: bytes, until: bytes | None) -> tuple[int, int]:
-        """Remove those up to a name, inclusive, or all. Returns their greatest count and time."""
+        """Remove the marks up to a name, inclusive, or all.
+
+        Returns their greatest count and time.
+        """
         count = time_ms = 0
         while (first := self.first(prefix, 1)) and (until is None or first[0][0] <= until):
             [(name, mark)] = first
@@ -303,8 +328,8 @@ class OverRows(SortedRows):
         if way == BACKWARD:
             rows.reverse()
             visited = range(len(rows) - end, len(rows) - start)
-        for at in visited:
-            self._store_row(key, rows, at, time_ms, is_last=is_last)
+        for index in visited:
+            self._store_row(key, rows, index, time_ms, is_last=is_last)
         if visited and not is_last:
             self._mark(key, BACKWARD, inverted(rows[end - 1].name), 1, time_ms)
         return 1 + behind + len(visited) * self._cost
@@ -313,9 +338,9 @@ class OverRows(SortedRows):
         rows, prefix = [], list_of(key, _LISTS[FORWARD])
         for name, entry in self.page(list_of(key, _LISTS[way]), begin, limit):
             if way == BACKWARD:
-                found = self.get(prefix, name := inverted(name))
-                assert found is not None, "both lists have the same names"
-                entry = found
+                row_entry = self.get(prefix, name := inverted(name))
+                assert row_entry is not None, "both lists have the same names"
+                entry = row_entry
             note = _Note(*entry.note)
             states = [note.forward, note.backward]
             rows.append(Placed(self._decode_row(entry.row), states, name, entry))
@@ -323,25 +348,28 @@ class OverRows(SortedRows):
 
     def _states(self, way: int, neighbour: Placed | None, row: Placed) -> list[Any]:
         functions, value = self._rules.functions, row.value
-        given, is_peer = [None] * len(functions), False
+        neighbour_states, is_peer = [None] * len(functions), False
         if neighbour is not None:
             order = row.name[: _Note(*row.entry.note).order_size]
-            given, is_peer = neighbour.states[way], neighbour.name.startswith(order)
+            neighbour_states, is_peer = neighbour.states[way], neighbour.name.startswith(order)
         if way == FORWARD:
-            pairs = zip(functions, given, strict=True)
-            return [one.forward(state, value, is_peer=is_peer) for one, state in pairs]
-        triples = zip(functions, given, row.states[FORWARD], strict=True)
-        return [one.backward(state, value, own, is_peer=is_peer) for one, state, own in triples]
+            pairs = zip(functions, neighbour_states, strict=True)
+            return [function.forward(state, value, is_peer=is_peer) for function, state in pairs]
+        triples = zip(functions, neighbour_states, row.states[FORWARD], strict=True)
+        return [
+            function.backward(state, value, forward_state, is_peer=is_peer)
+            for function, state, forward_state in triples
+        ]
 
     def _store_row(
-        self, key: bytes, rows: Sequence[Placed], at: int, time_ms: int, *, is_last: bool
+        self, key: bytes, rows: Sequence[Placed], index: int, time_ms: int, *, is_last: bool
     ) -> None:
         """Write a visited row. The last sweep also emits its result."""
-        row, entry = rows[at], rows[at].entry
+        row, entry = rows[index], rows[index].entry
         before = _Note(*entry.note)
         values, shown_row = before.values, before.shown_row
         if is_last:
-            values, shown_row = self._values(rows, at), None
+            values, shown_row = self._values(rows, index), None
             new = NO_ROW if values is None else (pack((entry.row, values)), 1)
             self._emit(key, row.name, entry, new, time_ms)
         forward, backward = row.states
@@ -350,12 +378,12 @@ class OverRows(SortedRows):
             written = Counted(entry.count, entry.row, note, max(time_ms, entry.time_ms))
             self.put(list_of(key, _LISTS[FORWARD]), row.name, written, is_new=False)
 
-    def _values(self, rows: Sequence[Placed], at: int) -> bytes | None:
+    def _values(self, rows: Sequence[Placed], index: int) -> bytes | None:
         values: list[Any] = []
         for number, function in enumerate(self._rules.functions):
-            if (own := function.values(rows, at, number)) is None:
+            if (function_values := function.values(rows, index, number)) is None:
                 return None
-            values += own
+            values += function_values
         return self._rules.encode_values(tuple(values))
 
 

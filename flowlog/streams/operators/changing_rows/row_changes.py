@@ -1,5 +1,16 @@
 """What travels between the steps over changing rows; `api/row_steps.py` describes those steps.
 
+A change retracts a row, adds one, or does both. Its *identity* says which row it is about, and its
+count how many copies. Suppose that a later step sums the amounts of orders:
+
+                         row before   row now   identity   count   the sum
+    order a is placed    None         10        a          1       10
+    order b is placed    None         5         b          1       15
+    a is corrected       10           12        a          1       17
+    b is cancelled       5            None      b          1       12
+
+If `NetChanges` gathers all four, it emits only (None, 12, a, 1).
+
 In a repartition topic a change is the pair of `table_rows`, followed by two more values:
 
     msgpack: [row before, row now, identity, count]
@@ -38,7 +49,7 @@ CHANGES: Final[Serde[RowChange]] = Serde(
 
 
 def row_json(serde: Serde[Any], row: Any) -> bytes:
-    """For people to read."""
+    """A row as JSON, for people to read."""
     if row is None:
         return b"null"
     if serde.to_json is not None:
@@ -47,7 +58,7 @@ def row_json(serde: Serde[Any], row: Any) -> bytes:
 
 
 def pair_serde(left: Serde[Any], right: Serde[Any]) -> Serde[tuple[Any, Any]]:
-    """For the rows of a join: the left and the right row, or None for one of them."""
+    """The serde of a join's rows: the left and the right row, or None for one of them."""
 
     decode_left, decode_right = left.decode, right.decode
 
@@ -56,10 +67,10 @@ def pair_serde(left: Serde[Any], right: Serde[Any]) -> Serde[tuple[Any, Any]]:
         return pack([None if row is None else serde.encode(row) for serde, row in both])
 
     def decode(data: bytes) -> tuple[Any, Any]:
-        one, other = _unpack_pair(data)
+        left_bytes, right_bytes = _unpack_pair(data)
         return (
-            None if one is None else decode_left(one),
-            None if other is None else decode_right(other),
+            None if left_bytes is None else decode_left(left_bytes),
+            None if right_bytes is None else decode_right(right_bytes),
         )
 
     def to_json(pair: tuple[Any, Any]) -> bytes:
@@ -69,7 +80,7 @@ def pair_serde(left: Serde[Any], right: Serde[Any]) -> Serde[tuple[Any, Any]]:
 
 
 def numbered_serde(row: Serde[Any]) -> Serde[tuple[int, Any]]:
-    """For the rows of a top N with their ranks."""
+    """The serde of the rows of a top N with their ranks."""
 
     def decode(data: bytes) -> tuple[int, Any]:
         rank, encoded = _unpack_numbered(data)
@@ -78,9 +89,9 @@ def numbered_serde(row: Serde[Any]) -> Serde[tuple[int, Any]]:
     return Serde(
         f"rank:{row.name}",
         tuple,
-        lambda one: pack((one[0], row.encode(one[1]))),
+        lambda ranked: pack((ranked[0], row.encode(ranked[1]))),
         decode,
-        to_json=lambda one: b"[%d,%b]" % (one[0], row_json(row, one[1])),
+        to_json=lambda ranked: b"[%d,%b]" % (ranked[0], row_json(row, ranked[1])),
     )
 
 
@@ -100,7 +111,7 @@ def placed_identity(identity: bytes) -> bytes:
 
 
 def report_unknown_row(step: str) -> None:
-    """For a retraction that finds nothing to cancel."""
+    """Log an error about a retraction that finds nothing to cancel."""
     log.error(
         "%s is wrong: it retracts a row that it never got. Do its functions depend only on the row?"
         " Recompute it with flowlog app rebuild or reset",
@@ -126,18 +137,22 @@ class NetChanges:
         self._states[identity] = key, old, new, time_ms
 
     def take(self) -> list[Update]:
-        """Their values are `RowChange`s."""
+        """Remove the net changes, and return them as updates whose values are `RowChange`s."""
         updates: list[Update] = []
-        for identity, (key, (old, had), (new, has), time_ms) in self._states.items():
-            if not had:
-                if has:
-                    updates.append((key, (None, new, identity, has), time_ms, None, None))
+        for identity, (key, (old, old_count), (new, new_count), time_ms) in self._states.items():
+            if not old_count:
+                if new_count:
+                    updates.append((key, (None, new, identity, new_count), time_ms, None, None))
                 continue
-            if (kept := min(had, has)) < had:
-                updates.append((key, (old, None, identity, had - kept), time_ms, None, None))
-            if kept and old != new:
-                updates.append((key, (old, new, identity, kept), time_ms, None, None))
-            if kept < has:
-                updates.append((key, (None, new, identity, has - kept), time_ms, None, None))
+            if (kept_count := min(old_count, new_count)) < old_count:
+                updates.append(
+                    (key, (old, None, identity, old_count - kept_count), time_ms, None, None)
+                )
+            if kept_count and old != new:
+                updates.append((key, (old, new, identity, kept_count), time_ms, None, None))
+            if kept_count < new_count:
+                updates.append(
+                    (key, (None, new, identity, new_count - kept_count), time_ms, None, None)
+                )
         self._states = {}
         return updates

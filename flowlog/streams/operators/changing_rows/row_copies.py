@@ -16,7 +16,10 @@ from .sorted_rows import SortedRows, list_of
 
 
 class RowCopies(SortedRows):
-    """One partition of that step. The copy that was added last is the first to be retracted."""
+    """One partition of the step that numbers copies.
+
+    The copy that was added last is the first to be retracted.
+    """
 
     def __init__(self, store: Store, cache_entries: int) -> None:
         super().__init__(store, cache_entries)
@@ -29,9 +32,9 @@ class RowCopies(SortedRows):
                 continue
             weight = count * ((new is not None) - (old is not None))
             end = self.add(list_of(key), identity, weight, time_ms) + max(0, weight)
-            was, now = (NO_ROW if row is None else (row, 1) for row in (old, new))
+            old_copy, new_copy = (NO_ROW if row is None else (row, 1) for row in (old, new))
             for copy in range(max(0, end - count), end):
-                self._results.note(key, pack((key, copy, identity)), was, now, time_ms)
+                self._results.note(key, pack((key, copy, identity)), old_copy, new_copy, time_ms)
 
     def flush(self) -> Flushed:
         flushed = super().flush()

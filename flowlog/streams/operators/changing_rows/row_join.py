@@ -1,5 +1,13 @@
 """Joins changing rows that have the same key, many to many.
 
+In a left join of orders with their customer, with a commit after each change:
+
+    change                   the join retracts   and adds
+    order 1 is added                             (1, None)
+    customer Ann is added    (1, None)           (1, Ann)
+    order 2 is added                             (2, Ann)
+    Ann is renamed to Anna   (1, Ann) (2, Ann)   (1, Anna) (2, Anna)
+
 A key has a list in `sorted_rows` for each side, whose entries are named by their identities. With a
 condition, an entry's note is how many rows it matches. Without one it matches the whole other list, so
 a row of a semi or anti join reads that list only if it is the first or the last on its own side.
@@ -73,7 +81,9 @@ class _Work(msgspec.Struct, array_like=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class JoinRules:
-    """`condition` takes the encoded left and right row.
+    """Which rows a join matches, and which it emits.
+
+    `condition` takes the encoded left and right row.
 
     record_sides: those whose rows are the records of streams. Only an erasure retracts them.
     only_grows: later steps take no retractions, so an erasure emits none.
@@ -96,7 +106,7 @@ class JoinRules:
 
 
 class RowJoin(SortedRows):
-    """One partition of such a join."""
+    """One partition of a join of changing rows."""
 
     def __init__(
         self,
@@ -115,7 +125,7 @@ class RowJoin(SortedRows):
         self._fresh: dict[tuple[bytes, int, bytes], _Work] = {}
         self._results = NetChanges()
         stored = (read_entry(value).row for _, value in store.scan(WAITING, None))
-        waiting = [msgspec.msgpack.decode(one, type=_Work) for one in stored]
+        waiting = [msgspec.msgpack.decode(encoded, type=_Work) for encoded in stored]
         self._queue = deque(sorted(waiting, key=lambda work: work.number))
         self._next_number = self._queue[-1].number + 1 if waiting else 0
         self.due = iter(()) if waiting else None
@@ -140,13 +150,17 @@ class RowJoin(SortedRows):
 
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
         """Retract the records of these rows' keys, also those that wait. A table's rows follow their table."""
-        keys = {leading_key(at.removeprefix(WAITING)) for at in row_keys}
+        keys = {leading_key(row_key.removeprefix(WAITING)) for row_key in row_keys}
         for key, side in product(sorted(keys), self._rules.record_sides):
             prefix = list_of(key, _SIDES[side])
-            stored = (at for at in row_keys if at.startswith(prefix))
-            entries = ((name := at[len(prefix) :], self.get(prefix, name)) for at in stored)
+            stored = (row_key for row_key in row_keys if row_key.startswith(prefix))
+            entries = (
+                (name := row_key[len(prefix) :], self.get(prefix, name)) for row_key in stored
+            )
             counts = Counter({name: entry.count for name, entry in entries if entry})
-            for work in (x for x in self._queue if (x.key, x.side) == (key, side)):
+            for work in (
+                queued for queued in self._queue if (queued.key, queued.side) == (key, side)
+            ):
                 counts[work.identity] += work.weight
             for name, count in (+counts).items():
                 self._fresh[key, side, name] = _Work(key, side, name, -count, time_ms=time_ms)
@@ -171,7 +185,10 @@ class RowJoin(SortedRows):
         return flushed
 
     def take_due(self, limit: int) -> list[Update]:
-        """`limit` counts the rows that it reads, because they may give no results."""
+        """Apply the changes that wait.
+
+        `limit` counts the rows that it reads, because they may give no results.
+        """
         queue = self._queue
         while queue and limit > 0:
             read_count, is_done = self._apply(queue[0], limit)
@@ -219,17 +236,20 @@ class RowJoin(SortedRows):
             else:
                 note = work.match_count
                 had_match, has_match = before is not None and before.note > 0, note > 0
-            was, now = (
+            old_result, new_result = (
                 self._if_alone(work.side, old, had_match),
                 self._if_alone(work.side, new, has_match),
             )
-            self._note(work, work.identity, None, was, now, work.time_ms)
+            self._note(work, work.identity, None, old_result, new_result, work.time_ms)
         entry = Counted(new[1], new[0] or b"", note, work.time_ms)
         self.put(own, work.identity, entry, is_new=before is None)
         return read_count, True
 
     def _is_only(self, work: _Work, own: bytes, old: Copies, new: Copies) -> bool:
-        """Whether the other side's rows, which all have the same matches, get their first or lose their last."""
+        """Whether a change gives the other side's rows their first match, or takes their last.
+
+        Without a condition, all those rows have the same matches.
+        """
         if self._rules.condition is not None:
             return False
         comes_or_goes = not (old[1] and new[1])
@@ -247,7 +267,7 @@ class RowJoin(SortedRows):
     ) -> None:
         """Emit what a change means for these entries of the other side."""
         key, own, is_left = work.key, work.identity, work.side == LEFT
-        (old_row, had), (new_row, has), rules = old, new, self._rules
+        (old_row, old_count), (new_row, new_count), rules = old, new, self._rules
         matched, matches = old_row is not None, new_row is not None
         for name, entry in rows:
             row, time_ms = (
@@ -259,14 +279,20 @@ class RowJoin(SortedRows):
                 matches = self._matches(work, new_row, name, row, is_new=True)
                 work.match_count += matches
             if self._has_pairs and (matched or matches):
-                was = now = NO_ROW
+                old_result = new_result = NO_ROW
                 if matched:
-                    was = pack((old_row, row) if is_left else (row, old_row)), had * entry.count
+                    old_result = (
+                        pack((old_row, row) if is_left else (row, old_row)),
+                        old_count * entry.count,
+                    )
                 if matches:
-                    now = pack((new_row, row) if is_left else (row, new_row)), has * entry.count
-                if not (rules.only_grows and now[1] < was[1]):
+                    new_result = (
+                        pack((new_row, row) if is_left else (row, new_row)),
+                        new_count * entry.count,
+                    )
+                if not (rules.only_grows and new_result[1] < old_result[1]):
                     identity = pack((key, own, name) if is_left else (key, name, own))
-                    self._results.note(key, identity, was, now, time_ms)
+                    self._results.note(key, identity, old_result, new_result, time_ms)
             if matched != matches and self._alone[1 - work.side]:
                 self._count_match(work, prefix, name, entry, matches, is_only=is_only)
 
@@ -280,7 +306,7 @@ class RowJoin(SortedRows):
         *,
         is_only: bool,
     ) -> None:
-        """An entry that may be a result by itself gets or loses a match."""
+        """Add or subtract a match of an entry that may be a result by itself."""
         if self._rules.condition is not None:
             match_count = entry.note + (1 if matches else -1)
             is_only = not (match_count and entry.note)
@@ -288,13 +314,18 @@ class RowJoin(SortedRows):
             self.put(prefix, name, counted, is_new=False)
         if is_only:
             copies, side = (entry.row, entry.count), 1 - work.side
-            was, now = (self._if_alone(side, copies, one) for one in (not matches, matches))
-            self._note(work, None, name, was, now, max(work.time_ms, entry.time_ms))
+            old_result, new_result = (
+                self._if_alone(side, copies, has_match) for has_match in (not matches, matches)
+            )
+            self._note(work, None, name, old_result, new_result, max(work.time_ms, entry.time_ms))
 
     def _matches(
         self, work: _Work, own: bytes | None, name: bytes, other: bytes, *, is_new: bool
     ) -> bool:
-        """A pair for which the condition raises is no match, and is reported when it is new."""
+        """Whether two rows meet the condition.
+
+        A pair for which the condition raises is no match, and is reported when it is new.
+        """
         if own is None or (condition := self._rules.condition) is None:
             return own is not None
         try:
@@ -343,7 +374,10 @@ class RangeJoin(RowJoin):
         if work.side != LEFT:
             return self._apply_in_range(work, before, limit) or super()._apply(work, limit)
         progress = super()._apply(work, limit)
-        old, new = (x and self._value(LEFT, x.row) for x in (before, self.get(own, work.identity)))
+        old, new = (
+            entry and self._value(LEFT, entry.row)
+            for entry in (before, self.get(own, work.identity))
+        )
         for value, weight in ((old, -1), (new, 1)) if old != new else ():
             if value:
                 place = list_of(work.key, _BY_VALUE), value + work.identity
@@ -356,17 +390,19 @@ class RangeJoin(RowJoin):
         """Like `_apply`; None if the change may concern any row."""
         if before is None or work.row is None or work.weight:
             return None
-        low, high = sorted(self._value(work.side, one) for one in (before.row, work.row))
-        by_value, left = (list_of(work.key, one) for one in (_BY_VALUE, _SIDES[LEFT]))
+        low, high = sorted(self._value(work.side, row) for row in (before.row, work.row))
+        by_value, left = (list_of(work.key, list_name) for list_name in (_BY_VALUE, _SIDES[LEFT]))
         # A failure is reported with the right row, and may be excused for some of its values.
         has_failures = any(name.startswith(_FAILS) for name, _ in self.first(by_value, 1))
         if has_failures or low == _FAILS or high == NONE:
             return None
         size, end = min(limit, PAGE_ROWS if work.next_name else SPARE_ENTRIES), prefix_end(high)
         assert end is not None, "a value begins with a letter"
-        page = [one for one in self.page(by_value, work.next_name or low, size) if one[0] < end]
+        page = [
+            named for named in self.page(by_value, work.next_name or low, size) if named[0] < end
+        ]
         identities = (name[entry.note :] for name, entry in page)
-        rows = [(one, entry) for one in identities if (entry := self.get(left, one))]
+        rows = [(identity, entry) for identity in identities if (entry := self.get(left, identity))]
         old, new = (before.row, before.count), (work.row, before.count)
         self._meet(work, old, new, left, rows, is_only=False)
         if len(page) == size:

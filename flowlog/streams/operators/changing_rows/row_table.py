@@ -49,17 +49,19 @@ class RowTable(Table):
             entry = self._identities.get(prefix, window)
             before = [] if entry is None else entry.note
             shown, shown_ms = self._row_of(key + window) if before else (None, -1)
-            held = {name: (n, shown if row is None else row) for name, n, row in before}
-            had_count, row = held.get(identity, (0, None))
+            by_identity = {
+                name: (copies, shown if row is None else row) for name, copies, row in before
+            }
+            had_count, row = by_identity.get(identity, (0, None))
             left_count = had_count if old is None else max(0, had_count - count)
             if new is not None:
-                held.pop(identity, None)
-                held[identity] = left_count + count, new
+                by_identity.pop(identity, None)
+                by_identity[identity] = left_count + count, new
             elif left_count:
-                held[identity] = left_count, row
+                by_identity[identity] = left_count, row
             else:
-                held.pop(identity, None)
-            after, row = [[name, n, row] for name, (n, row) in held.items()], None
+                by_identity.pop(identity, None)
+            after, row = [[name, copies, row] for name, (copies, row) in by_identity.items()], None
             if after:
                 row, after[-1][2] = after[-1][2], None
             if row != shown:

@@ -33,7 +33,10 @@ HEAD_ENTRIES: Final = 256
 
 
 class Counted(msgspec.Struct, array_like=True, gc=False):
-    """An entry. It is replaced, and never changed. `note` is whatever else its operator needs."""
+    """An entry of a list: a row, and how many copies of it there are.
+
+    It is replaced, and never changed. `note` is whatever else its operator needs.
+    """
 
     count: int
     row: bytes = b""
@@ -54,7 +57,10 @@ def list_of(key: bytes, name: bytes = b"") -> bytes:
 
 
 def inverted(name: bytes) -> bytes:
-    """For a list in the opposite order. No name may then be the beginning of another."""
+    """A name with its bits inverted, for a list in the opposite order.
+
+    No name in that list may be the beginning of another.
+    """
     return name.translate(_INVERTED)
 
 
@@ -66,7 +72,9 @@ def read_entry(stored: bytes) -> Counted:
 
 
 class _Head(msgspec.Struct, gc=False):
-    """All entries of a list whose names are below `end`; if that is None, the whole list.
+    """The cached beginning of a list.
+
+    It has all entries whose names are below `end`; if that is None, the whole list.
 
     size: how many entries its readers need, at most.
     """
@@ -78,7 +86,10 @@ class _Head(msgspec.Struct, gc=False):
 
 
 class SortedRows(Operator):
-    """One partition of such a store. Reads see the changes that are not committed yet."""
+    """One partition of a store of sorted lists.
+
+    Reads see the changes that are not committed yet.
+    """
 
     def __init__(
         self, store: Store, cache_entries: int = CACHE_ENTRIES, *, is_swept: bool = False
@@ -114,18 +125,18 @@ class SortedRows(Operator):
 
     def put(self, prefix: bytes, name: bytes, entry: Counted, *, is_new: bool) -> None:
         """Write an entry. One with a count of 0 deletes the entry that is there."""
-        at, pending = prefix + name, self._pending
+        row_key, pending = prefix + name, self._pending
         if entry.count:
-            if is_new and at not in pending:
-                self._new.add(at)
-            pending[at] = entry
+            if is_new and row_key not in pending:
+                self._new.add(row_key)
+            pending[row_key] = entry
         elif is_new:
             return
-        elif at in self._new:
-            self._new.remove(at)
-            del pending[at]
+        elif row_key in self._new:
+            self._new.remove(row_key)
+            del pending[row_key]
         else:
-            pending[at] = entry
+            pending[row_key] = entry
         if (head := self._heads.get(prefix)) is None and self._has_all_heads:
             head = self._heads[prefix] = _Head([], {}, None)
             self._cached_count += 1
@@ -196,11 +207,11 @@ class SortedRows(Operator):
         """The entries of a list from a name on."""
         if (head := self._heads.get(prefix)) is None:
             return self._read(prefix, begin, limit)
-        at = bisect_left(head.names, begin)
-        found = [(name, head.entries[name]) for name in head.names[at : at + limit]]
-        if head.end is not None and len(found) < limit:
-            found += self._read(prefix, max(begin, head.end), limit - len(found))
-        return found
+        start = bisect_left(head.names, begin)
+        entries = [(name, head.entries[name]) for name in head.names[start : start + limit]]
+        if head.end is not None and len(entries) < limit:
+            entries += self._read(prefix, max(begin, head.end), limit - len(entries))
+        return entries
 
     def _read(self, prefix: bytes, begin: bytes, limit: int) -> list[Named]:
         """Like `page`, from a name beyond the list's head."""
@@ -212,7 +223,9 @@ class SortedRows(Operator):
             names = self._names_beyond_heads[prefix] = sorted(unwritten)
         later = map(names.__getitem__, range(bisect_left(names, begin), len(names)))
         changed = ((name, unwritten[name]) for name in later if unwritten[name].count)
-        stored = ((key[size:], read_entry(x)) for key, x in rows if key[size:] not in unwritten)
+        stored = (
+            (key[size:], read_entry(value)) for key, value in rows if key[size:] not in unwritten
+        )
         return list(islice(merge(changed, stored, key=_name_of), limit))
 
     def dirty_count(self) -> int:
@@ -220,11 +233,21 @@ class SortedRows(Operator):
 
     def flush(self) -> Flushed:
         changelog: list[Any] = [
-            (at, pack((x.count, x.row, x.note)) if x.count else None, x.time_ms)
-            for at, x in self._pending.items()
+            (
+                row_key,
+                pack((entry.count, entry.row, entry.note)) if entry.count else None,
+                entry.time_ms,
+            )
+            for row_key, entry in self._pending.items()
         ]
         self._pending, self._new = {}, set()
-        return Flushed([(at, x and pack_timestamp(ms) + x) for at, x, ms in changelog], changelog)
+        return Flushed(
+            [
+                (row_key, encoded and pack_timestamp(time_ms) + encoded)
+                for row_key, encoded, time_ms in changelog
+            ],
+            changelog,
+        )
 
     def cached_count(self) -> int:
         return self._cached_count

@@ -19,7 +19,7 @@ _UPPER: Final = b">"
 
 
 class SplitList:
-    """One key's. No value may be the beginning of another."""
+    """One key's values, in a lower and an upper part. No value may be the beginning of another."""
 
     def __init__(self, lists: SortedRows, key: bytes, name: bytes) -> None:
         self._lists, self._sizes = lists, list_of(key, b"%" + name)
@@ -52,7 +52,11 @@ class SplitList:
             count = min(first.count, abs(lacking))
             self._add(source, first.row, -count, time_ms)
             self._add(target, first.row, count, time_ms)
-        return [Counted(self._size(x), one.row) for x in self._parts if (one := self._first(x))]
+        return [
+            Counted(self._size(part), entry.row)
+            for part in self._parts
+            if (entry := self._first(part))
+        ]
 
     def _add(self, part: bytes, value: bytes, weight: int, time_ms: int) -> None:
         name = inverted(value) if part == _LOWER else value

@@ -89,16 +89,19 @@ class TopRows(SortedRows):
                 self.add(prefix, name, count, time_ms, new, identity)
 
     def erase(self, row_keys: Collection[bytes], time_ms: int) -> bool:
-        """Its input only grows, so nothing else retracts these rows."""
-        for at in row_keys:
-            prefix = list_of(key := leading_key(at))
+        """Retract these rows. The step's input only grows, so nothing else would."""
+        for row_key in row_keys:
+            prefix = list_of(key := leading_key(row_key))
             if key not in self._before:
                 self._before[key], self._times[key] = self._top(prefix), time_ms
-            self.put(prefix, at[len(prefix) :], Counted(0, time_ms=time_ms), is_new=False)
+            self.put(prefix, row_key[len(prefix) :], Counted(0, time_ms=time_ms), is_new=False)
         return True
 
     def dirty_count(self) -> int:
-        """One new row may change the ranks of all others."""
+        """How many rows the next commit may change.
+
+        One new row may change the ranks of all others.
+        """
         moved_count = len(self._before) * self._rules.size * self._rules.is_numbered
         return super().dirty_count() + moved_count
 
@@ -151,7 +154,7 @@ class TopRows(SortedRows):
         return [entry for _, entry in self.first(prefix, self._rules.size)]
 
     def _shown(self, key: bytes, entries: list[Counted]) -> dict[bytes, Copies]:
-        """By their new identities. Each copy of a row has a rank of its own."""
+        """The rows to emit, by their new identities. Each copy of a row has a rank of its own."""
         shown: dict[bytes, Copies] = {}
         copies: Iterable[tuple[int, Any]] = chain.from_iterable(
             enumerate(repeat(entry, entry.count)) for entry in entries

@@ -61,22 +61,25 @@ def place_of(step: str, key: bytes, identity: bytes, window_bytes: int) -> Place
 
 
 class UnreportedFailures(SortedRows):
-    """One partition of such a store. What it finds there at the start counts as of the first commit."""
+    """One partition of the store of a view's failed rows.
+
+    The failures that it finds there at the start count as those of the first commit.
+    """
 
     def __init__(self, store: Store, cache_entries: int) -> None:
         super().__init__(store, cache_entries)
         self._ages: dict[Place, _Age] = {}
         """The oldest first."""
-        for at, _ in store.scan(b"", None):
-            prefix = list_of(leading_key(at))
-            self._ages[prefix, at[len(prefix) :]] = _Age()
+        for row_key, _ in store.scan(b"", None):
+            prefix = list_of(leading_key(row_key))
+            self._ages[prefix, row_key[len(prefix) :]] = _Age()
         self._retracted: set[Place] = set()
         """They keep their age until the flush, because the identity's next row may fail too."""
 
     @property
     def oldest_commit(self) -> int:
-        """0 if it has no failure."""
-        return next((one.first for one in self._ages.values()), 0)
+        """The commit in which the oldest failure began; 0 if there is none."""
+        return next((age.first for age in self._ages.values()), 0)
 
     @property
     def is_empty(self) -> bool:
@@ -85,7 +88,10 @@ class UnreportedFailures(SortedRows):
     def hold(
         self, place: Place, failure: Failure, raised: Exception, *, count: int, commit: int
     ) -> None:
-        """`commit`: a number above those of the task's earlier commits."""
+        """Keep a failure until it is retracted or reported.
+
+        `commit`: a number above those of the task's earlier commits.
+        """
         age = self._ages.setdefault(place, _Age(commit))
         age.last, age.raised = commit, raised if len(self._ages) <= RAISED_MAX else None
         self.add(*place, count, max(0, failure.time_ms), pack(failure))

@@ -71,7 +71,10 @@ decode_verdict: Final = msgspec.json.Decoder(Verdict).decode
 def command_headers(
     *, id: str | None, expected_version: int | None, reply: bytes | None = None
 ) -> tuple[tuple[str, bytes], ...]:
-    """Raises TypeError or ValueError for an id or a version that cannot be one."""
+    """The headers of a command.
+
+    Raises TypeError or ValueError for an id or a version that cannot be one.
+    """
     headers = [] if reply is None else [(REPLY, reply)]
     if id is not None:
         if not isinstance(id, str) or not id:

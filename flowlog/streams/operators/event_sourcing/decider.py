@@ -141,6 +141,8 @@ class Outlet(NamedTuple):
 
 
 class _Outcome(NamedTuple):
+    """The verdict on a command, with its encoded events and the state after them."""
+
     verdict: Verdict
     events: Sequence[bytes] = ()
     state: bytes | None = None
@@ -169,7 +171,10 @@ class EventMessage:
 
 
 class Decider(KeyedStates):
-    """Gets the raw records of all three topics, and emits events."""
+    """One partition of an aggregate.
+
+    It gets the raw records of all three topics, and emits events.
+    """
 
     def __init__(
         self,
@@ -214,10 +219,19 @@ class Decider(KeyedStates):
                 continue
             entry = self._young.get(key) or self._load(key)
             try:
-                for event, seen in self._handlers[message.topic()](
+                for event, event_message in self._handlers[message.topic()](
                     entry, raw, time_ms, message, dict(headers or ())
                 ):
-                    results.append((key, event, time_ms, seen, stream_time_ms, seen.headers()))
+                    results.append(
+                        (
+                            key,
+                            event,
+                            time_ms,
+                            event_message,
+                            stream_time_ms,
+                            event_message.headers(),
+                        )
+                    )
             except StateError:
                 raise
             except Exception as error:
@@ -274,28 +288,35 @@ class Decider(KeyedStates):
         origin += [(records.SENT_TO, copy_of)] if copy_of else []
         origin += [(sealed.ERA, b"%d" % self._keyring.era_of(key))] if self._keyring else []
         origin_ms = records.origin_in(headers.items())
-        for at, event in enumerate(events):
-            tags = [(records.VERSION, b"%d" % (before.version + 1 + at)), *origin]
+        for index, event in enumerate(events):
+            tags = [(records.VERSION, b"%d" % (before.version + 1 + index)), *origin]
             if origin_ms is not None:
                 tags.append((records.ORIGIN, b"%d" % origin_ms))
-            stored = self._sealed(key, before.version + 1 + at, outcome.events[at], message)
+            stored = self._sealed(key, before.version + 1 + index, outcome.events[index], message)
             send(topics.events, key, stored, time_ms, tags, message)
-            yield event, EventMessage(message, outcome.events[at], tags)
+            yield event, EventMessage(message, outcome.events[index], tags)
         self._answer(key, outcome, origin, headers.get(records.REPLY), message)
 
     def _is_known_copy(self, place: bytes | None) -> bool:
         """Whether the command that was sent to this place is decided; see `records.COPY_OF`."""
-        found = place and _PLACE.fullmatch(place)
-        if not found or (last := self._ids.get(_FORWARDED + found[1])) is UNSET:
+        place_match = place and _PLACE.fullmatch(place)
+        if not place_match or (last := self._ids.get(_FORWARDED + place_match[1])) is UNSET:
             return False
         _, last_offset, *times_ms = map(int, last.split())
-        return int(found[2]) <= last_offset and int(found[3]) <= max(times_ms)
+        return int(place_match[2]) <= last_offset and int(place_match[3]) <= max(times_ms)
 
     def _note_copy(self, place: bytes | None) -> None:
-        """The latest time is kept too: a partition's next leader may have a clock that is behind."""
-        if not place or not (found := _PLACE.fullmatch(place)):
+        """Note that the command that was sent to this place is decided.
+
+        The latest time is kept too: a partition's next leader may have a clock that is behind.
+        """
+        if not place or not (place_match := _PLACE.fullmatch(place)):
             return
-        name, offset, time_ms = _FORWARDED + found[1], int(found[2]), int(found[3])
+        name, offset, time_ms = (
+            _FORWARDED + place_match[1],
+            int(place_match[2]),
+            int(place_match[3]),
+        )
         last = self._ids.get(name)
         _, last_offset, *times_ms = (0, -1, time_ms) if last is UNSET else map(int, last.split())
         if offset > last_offset or time_ms > times_ms[0]:
@@ -333,7 +354,10 @@ class Decider(KeyedStates):
         return _Outcome(Verdict("accepted", version + len(events)), encoded, after), events
 
     def _applied(self, stored: bytes, events: Sequence[bytes]) -> bytes:
-        """Events are applied as they are read back, so a replay gives the same state."""
+        """The encoded state after these events.
+
+        Events are applied as they are read back, so a replay gives the same state.
+        """
         model, state = self._model, self._state_serde.decode(stored)
         for event in events:
             state = model.apply(state, model.events.decode(event))
@@ -402,7 +426,10 @@ class Decider(KeyedStates):
         return is_own and sealed.era_in(dict(message.headers() or ())) < era
 
     def _sealed(self, key: bytes, version: int, event: bytes, message: Any) -> bytes:
-        """A key's first event makes its secret. Both are written in one transaction."""
+        """Encrypt an event, if the aggregate is erasable.
+
+        A key's first event makes its secret. Both are written in one transaction.
+        """
         if (keyring := self._keyring) is None:
             return event
         if (secret := self._ids.get(_SECRET)) is UNSET:
@@ -431,12 +458,12 @@ class Decider(KeyedStates):
     def _on_event(
         self, entry: Entry, raw: bytes, time_ms: int, message: Any, headers: Mapping[str, Any]
     ) -> Iterator[tuple[Any, EventMessage]]:
-        before, given = self._snapshot(entry), headers.get(records.VERSION) or b""
-        if given.isdigit() and int(given) <= before.version:
+        before, version_text = self._snapshot(entry), headers.get(records.VERSION) or b""
+        if version_text.isdigit() and int(version_text) <= before.version:
             return
         if entry.value is UNSET and self._outlet.has_moved(entry.key):
             return
-        if given != b"%d" % (before.version + 1) or not self._outlet.is_own_key(entry.key):
+        if version_text != b"%d" % (before.version + 1) or not self._outlet.is_own_key(entry.key):
             where = message.topic(), message.partition(), message.offset()
             raise records.broken_events(*where, entry.key, before.version + 1)
         if sealed.ERA in headers:
@@ -444,7 +471,10 @@ class Decider(KeyedStates):
         state = self._applied(before.state, [raw])
         offset = self._note_command(entry.key, time_ms, message, headers)
         after = Snapshot(
-            int(given), before.command_offset if offset < 0 else offset, before.oldest_id_ms, state
+            int(version_text),
+            before.command_offset if offset < 0 else offset,
+            before.oldest_id_ms,
+            state,
         )
         self._keep(entry, after, time_ms)
         tags = [*message.headers(), (records.REPLAYED, b"")]

@@ -62,7 +62,9 @@ _DELETED: Final = b"-"
 _time_of: Final = itemgetter(0)
 
 AS_OF_LAYOUT: Final = StoreLayout(
-    RowKind("version", lambda at: at[_VERSIONS.size : -_TIME.size], Expiry.NEVER, b"v", b"\xff"),
+    RowKind(
+        "version", lambda index: index[_VERSIONS.size : -_TIME.size], Expiry.NEVER, b"v", b"\xff"
+    ),
     others=(RowKind("waiting record", KeyAfter(_RECORD.size), Expiry.WHEN_DUE, b"r", b"s"),),
 )
 
@@ -167,8 +169,8 @@ class AsOfJoin(Operator):
     def version_of(self, table: int, key: bytes, timestamp_ms: int) -> tuple[bool, bytes | None]:
         """Whether the key has a version of exactly this time, and its row; None for a delete."""
         versions = self._versions_of(table, key, timestamp_ms)
-        at = bisect_right(versions, timestamp_ms, key=_time_of)
-        return bool(at) and versions[at - 1][0] == timestamp_ms, self._row_at(
+        index = bisect_right(versions, timestamp_ms, key=_time_of)
+        return bool(index) and versions[index - 1][0] == timestamp_ms, self._row_at(
             key, timestamp_ms, table
         )
 
@@ -208,7 +210,9 @@ class AsOfJoin(Operator):
         if released and not self._may_split_causes():
             # `ctx.id` counts a message's results within a commit, so the rest would repeat its ids.
             heap = self._waiting.heap
-            heap[:] = [(*x[:4], None) if id(x[4]) in released else x for x in heap]
+            heap[:] = [
+                (*waiting[:4], None) if id(waiting[4]) in released else waiting for waiting in heap
+            ]
         return self._writes.flush()
 
     def cached_count(self) -> int:
@@ -242,8 +246,8 @@ class AsOfJoin(Operator):
 
     def _row_at(self, key: bytes, timestamp_ms: int, table: int) -> bytes | None:
         versions = self._versions_of(table, key, timestamp_ms)
-        at = bisect_right(versions, timestamp_ms, key=_time_of)
-        return versions[at - 1][1][1:] if at and versions[at - 1][1] != _DELETED else None
+        index = bisect_right(versions, timestamp_ms, key=_time_of)
+        return versions[index - 1][1][1:] if index and versions[index - 1][1] != _DELETED else None
 
     def _emit(
         self, row: Row, stored: Callable[[int], bytes | None] | None, results: list[Joined]
@@ -265,12 +269,12 @@ class AsOfJoin(Operator):
         late_ms = self._joined_ms.get(key, -1) - timestamp_ms
         versions = self._versions_of(table, key, timestamp_ms if late_ms > 0 else -1)
         stored = _DELETED if value is None else b"+" + value
-        at = bisect_right(versions, timestamp_ms, key=_time_of)
-        is_new = not at or versions[at - 1][0] != timestamp_ms
-        if late_ms > 0 and stored != (versions[at - 1][1] if at else _DELETED):
+        index = bisect_right(versions, timestamp_ms, key=_time_of)
+        is_new = not index or versions[index - 1][0] != timestamp_ms
+        if late_ms > 0 and stored != (versions[index - 1][1] if index else _DELETED):
             note_loss("joined_rows")
             log.warning(MISSED_VERSION, self._name, key, late_ms, _MORE_GRACE, extra=RARELY)
-        versions[at if is_new else at - 1 : at] = [(timestamp_ms, stored)]
+        versions[index if is_new else index - 1 : index] = [(timestamp_ms, stored)]
         self._cached_count += is_new
         if self._unread_ms and timestamp_ms >= self._unread_ms.get((table, key), inf):
             is_new = False  # The store may have it.
@@ -303,17 +307,22 @@ class AsOfJoin(Operator):
         return versions
 
     def _read_versions(self, table: int, key: bytes, from_ms: int, until_ms: float) -> None:
-        """A table that is far ahead of the records has more versions than fit the memory."""
+        """Cache a key's stored versions from `from_ms` to a little beyond `until_ms`.
+
+        A table that is far ahead of the records has more versions than fit the memory.
+        """
         versions, begin = self._versions[table][key], _version_key(table, key, from_ms)
-        left = min(_READ_AHEAD, self.cache_entries)
+        spare_count = min(_READ_AHEAD, self.cache_entries)
         for stored_key, stored in self._store.scan(begin, prefix_end(begin[: -_TIME.size])):
             [timestamp_ms] = _TIME.unpack(stored_key[-_TIME.size :])
-            if timestamp_ms > until_ms and (left := left - 1) < 0:
+            if timestamp_ms > until_ms and (spare_count := spare_count - 1) < 0:
                 self._unread_ms[table, key] = timestamp_ms
                 return
-            at = bisect_right(versions, timestamp_ms, key=_time_of)
-            if not at or versions[at - 1][0] != timestamp_ms:  # Otherwise the cached one is newer.
-                versions.insert(at, (timestamp_ms, unpack_value(stored)[1]))
+            index = bisect_right(versions, timestamp_ms, key=_time_of)
+            if (
+                not index or versions[index - 1][0] != timestamp_ms
+            ):  # Otherwise the cached one is newer.
+                versions.insert(index, (timestamp_ms, unpack_value(stored)[1]))
                 self._cached_count += 1
 
 

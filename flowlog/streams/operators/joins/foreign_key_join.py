@@ -221,7 +221,10 @@ class Subscriptions(Operator):
         return flushed
 
     def _answers(self) -> Iterator[Update]:
-        """For the stored rows of the changed foreign keys. Commits may come between two of them."""
+        """Yield answers for the stored rows of the changed foreign keys.
+
+        Commits may come between two answers.
+        """
         unanswered = self._unanswered
         while unanswered:
             for foreign_key in list(unanswered):
@@ -251,7 +254,7 @@ class Subscriptions(Operator):
         self._commit_count += 1
 
     def _answer(self, row: Row) -> tuple[Update, ...]:
-        """No answer if the join function fails."""
+        """Join a left row with its right row. There is no answer if the join function fails."""
         foreign_key, (left_key, encoded, version, _), left_ms, _, _ = row
         # Looked up for each left row: `join` may change what it is given.
         right, right_ms = (None, -1) if foreign_key is None else self._right(foreign_key)

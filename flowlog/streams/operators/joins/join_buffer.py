@@ -1,5 +1,13 @@
 """The rows that one side of a stream join keeps, in memory and in the store.
 
+Suppose that rows are kept for 10 s and fit the memory, and that a commit follows each line:
+
+    stream time   new rows, as key@time   slot 0      slot 1
+    2 s           a@1 b@2                 a@1 b@2
+    8 s           a@8                     a@1 b@2     a@8
+    12 s                                  a@1 b@2     a@8      a@1 stays until b@2 expires
+    14 s          b@13 c@14               b@13 c@14   a@8      the slot is reused, with no delete
+
 Rows that arrive together form a batch. While all rows fit the memory, a batch is stored as one *pack*, in
 the lowest free slot. A new pack takes the slot of one that has expired, so the changelog gets few deletes.
 
@@ -54,7 +62,7 @@ _decode_pack: Final = msgspec.msgpack.Decoder(list[Buffered]).decode
 
 
 class _Packs:
-    """See `Packing`."""
+    """The `Packing` of a join's packs, by which a repartition or an erasure splits them by key."""
 
     def owners(self, value: bytes) -> set[bytes]:
         return set(map(_KEY, _decode_pack(value)))
@@ -82,7 +90,10 @@ class _Batch:
 
 
 class JoinBuffer:
-    """The join itself adds each row to `by_key` and to `new`, which saves a call."""
+    """The buffered rows of one side of a stream join, in one partition.
+
+    The join itself adds each row to `by_key` and to `new`, which saves a call.
+    """
 
     def __init__(self, store: Store, side: int, keep_ms: int) -> None:
         self.by_key: dict[bytes, list[Buffered]] = {}
@@ -130,12 +141,12 @@ class JoinBuffer:
 
     def has_any(self, key: bytes, from_ms: int, to_ms: int) -> bool:
         rows = self.by_key.get(key, [])
-        at = bisect_left(rows, (from_ms,))
-        is_hot = at < len(rows) and rows[at][0] <= to_ms
+        index = bisect_left(rows, (from_ms,))
+        is_hot = index < len(rows) and rows[index][0] <= to_ms
         return is_hot or any(self._cold_rows(key, from_ms, to_ms))
 
     def _cold_rows(self, key: bytes, from_ms: int, to_ms: int) -> Iterator[Buffered]:
-        """Some of them may be in memory too."""
+        """Read a key's cold rows from the store. Some of them may be in memory too."""
         if from_ms > self.cold_until_ms or not self._cold_keys[hash(key) % len(self._cold_keys)]:
             return
         end_ms = int(min(to_ms, self.cold_until_ms)) + 1
@@ -168,12 +179,12 @@ class JoinBuffer:
     def take(self, timestamp_ms: int, sequence: int, key: bytes) -> bytes:
         """Remove one row; return its encoded value."""
         rows = self.by_key.get(key, [])
-        at = bisect_left(rows, (timestamp_ms, sequence))
-        if at == len(rows) or rows[at][1] != sequence:
+        index = bisect_left(rows, (timestamp_ms, sequence))
+        if index == len(rows) or rows[index][1] != sequence:
             stored = self._store.get(self._delete_single(timestamp_ms, sequence, key))
             assert stored is not None, f"row {sequence} at {timestamp_ms} is not in the buffer"
             return unpack_value(stored)[1]
-        value = rows.pop(at)[3]
+        value = rows.pop(index)[3]
         if not rows:
             del self.by_key[key]
         if self.new and sequence >= self.new[0][1]:
@@ -237,7 +248,10 @@ class JoinBuffer:
         del self._batches[:count]
 
     def _forget_dropped(self) -> None:
-        """This filters the rows of each key, so it is cheaper for many batches at once."""
+        """Remove the rows of dropped batches from `by_key`.
+
+        This filters the rows of each key, so it is cheaper for many batches at once.
+        """
         batches, by_key, self._dropped = self._dropped, self.by_key, []
         if not batches:
             return
@@ -261,7 +275,9 @@ class JoinBuffer:
     def dirty_count(self, *, kept_rows: int, step_rows: int) -> int:
         """How many changes `flush` adds, at most. A pack that is unpacked also gets a delete."""
         count = self._unstored_count + len(self.new) + len(self._rewritten) + self.expired_count
-        return count + sum(1 + len(one.rows) for one in self._surplus_packs(kept_rows, step_rows))
+        return count + sum(
+            1 + len(batch.rows) for batch in self._surplus_packs(kept_rows, step_rows)
+        )
 
     def has_work_left(self, *, packs: bool) -> bool:
         """Whether it needs another commit, even without input."""
@@ -308,8 +324,8 @@ class JoinBuffer:
         self._flushed_count, self._unstored_count = self._unstored_count, 0
 
     def _end_batch(self) -> None:
-        for at in range(0, len(self.new), BATCH_ROWS):
-            self._add_batch(self.new[at : at + BATCH_ROWS])
+        for start in range(0, len(self.new), BATCH_ROWS):
+            self._add_batch(self.new[start : start + BATCH_ROWS])
         self._batched_count += len(self.new)
         self._unstored_count += len(self.new)
         self.new.clear()
@@ -342,7 +358,7 @@ class JoinBuffer:
             puts[self._row_key(key, timestamp_ms, sequence)] = timestamp_ms, value
 
     def written(self, *, kept_rows: int, step_rows: int) -> None:
-        """The flushed changes are stored: evict the oldest single rows, and go on with the sweep."""
+        """Evict the oldest single rows and continue the sweep, once the flush is stored."""
         self._taken_before_flush.clear()
         count, surplus = 0, len(self) - kept_rows
         for batch in self._batches:
@@ -397,13 +413,16 @@ class JoinBuffer:
 
     def _is_hot(self, timestamp_ms: int, sequence: int, key: bytes) -> bool:
         rows = self.by_key.get(key, [])
-        at = bisect_right(rows, (timestamp_ms, sequence))
-        return at < len(rows) and rows[at][1] == sequence
+        index = bisect_right(rows, (timestamp_ms, sequence))
+        return index < len(rows) and rows[index][1] == sequence
 
     # Restoring
 
     def restore(self, kept_rows: int) -> int:
-        """Return the last sequence. Its single rows stay cold unless all of them fit the memory."""
+        """Load the buffer from the store, and return the last sequence.
+
+        Single rows stay cold unless all of them fit the memory.
+        """
         slots: dict[int, int] = {}
         hot: list[Buffered] = []
         packs = _SLOT.pack(_PACKS, self._side, 0), _SLOT.pack(_PACKS, self._side + 1, 0)
@@ -425,14 +444,16 @@ class JoinBuffer:
         return last_sequence
 
     def _restore_batches(self, rows: list[Buffered], slots: dict[int, int]) -> None:
-        """`slots`: by the sequence of a row."""
-        for slot, found in groupby(sorted(rows, key=_SEQUENCE), lambda row: slots.get(row[1])):
-            first, some = len(self._batches), list(found)
+        """Group restored rows into batches. `slots` has the slot of each packed row's sequence."""
+        for slot, slot_rows in groupby(sorted(rows, key=_SEQUENCE), lambda row: slots.get(row[1])):
+            first, batch_rows = len(self._batches), list(slot_rows)
             if slot is None:
-                for at in range(0, len(some), BATCH_ROWS):
-                    self._add_batch(some[at : at + BATCH_ROWS])
+                for start in range(0, len(batch_rows), BATCH_ROWS):
+                    self._add_batch(batch_rows[start : start + BATCH_ROWS])
             else:
-                self._batches.append(_Batch(some, some[-1][1], max(map(_TIME, some))))
+                self._batches.append(
+                    _Batch(batch_rows, batch_rows[-1][1], max(map(_TIME, batch_rows)))
+                )
             for batch in self._batches[first:]:
                 batch.is_stored, batch.slot = True, slot
         for row in sorted(rows):

@@ -150,11 +150,11 @@ class StreamJoin(Operator):
                         value = decode(encoded)
                     if pulse.is_due:
                         pulse.beat()
-                    if (found := decoded.get(partner_sequence)) is None:
-                        found = decode_other(partner)
+                    if (partner_value := decoded.get(partner_sequence)) is None:
+                        partner_value = decode_other(partner)
                         if shares_others:
-                            decoded[partner_sequence] = found
-                    result = join(value, found) if is_left else join(found, value)
+                            decoded[partner_sequence] = partner_value
+                    result = join(value, partner_value) if is_left else join(partner_value, value)
                     if not shares_own:
                         value = UNSET
                     result_ms = timestamp_ms if timestamp_ms > partner_ms else partner_ms
@@ -168,12 +168,12 @@ class StreamJoin(Operator):
             sequence += 1
             buffered = (timestamp_ms, sequence, key, encoded)
             add_new(buffered)
-            if (own := own_rows.get(key)) is None:
+            if (key_rows := own_rows.get(key)) is None:
                 own_rows[key] = [buffered]
-            elif own[-1][0] > timestamp_ms:
-                insort(own, buffered, key=_time_of)
+            elif key_rows[-1][0] > timestamp_ms:
+                insort(key_rows, buffered, key=_time_of)
             else:
-                own.append(buffered)
+                key_rows.append(buffered)
             if may_be_alone and len(results) == result_count:
                 alone.add(sequence)
                 heappush(queue, (timestamp_ms, sequence, key))
@@ -201,7 +201,7 @@ class StreamJoin(Operator):
         return min(self.join_time_ms, stream_time_ms)
 
     def resume_due(self, stream_time_ms: int, count: int) -> None:
-        """The rows that were emitted have left the store."""
+        """Continue to emit unmatched rows. Those that were emitted have left the store."""
         if count:
             self.due = self._unmatched(stream_time_ms)
 
@@ -230,7 +230,7 @@ class StreamJoin(Operator):
         ]
 
     def _take_overdue(self) -> list[Joined]:
-        """Go on until all rows that are left would still wait in a new operator."""
+        """Emit unmatched rows until all that are left would still wait in a new operator."""
         results: list[Joined] = []
         while self.due and self._heads_due(self._settled_ms) and (more := [*islice(self.due, 1)]):
             results += more
@@ -288,7 +288,10 @@ class StreamJoin(Operator):
         self.is_expiring = any(buffer.has_work_left(packs=packs) for buffer in self._buffers)
 
     def _kept_rows(self) -> list[int]:
-        """By side. The larger side gives way first: the smaller one is looked up more often."""
+        """How many rows each side may keep in memory.
+
+        The larger side gives way first, because the smaller one is looked up more often.
+        """
         half = self.cache_entries // 2
         return [self.cache_entries - min(len(other), half) for other in reversed(self._buffers)]
 
@@ -297,7 +300,7 @@ class StreamJoin(Operator):
         return self._kept_rows() if self.may_use_new_layout else [-1, -1]
 
     def _process_null(self, side: int, row: Row, results: list[Joined]) -> None:
-        """A row without a key is unmatched at once; a row without a value is dropped."""
+        """Treat a row without a key as unmatched at once, and drop a row without a value."""
         if row[1] is not None and self._may_be_alone[side]:
             self._emit_unmatched(side, row, results)
         else:

@@ -56,7 +56,7 @@ class TableHistory(Operator):
             self._add(*unpack_value(stored_key), unpack_value(stored)[1])
 
     def watch(self, rows: Iterable[Row]) -> Iterable[Row]:
-        """One of the table's `watchers`."""
+        """Pass the rows on, and save what each replaces. This is one of the table's `watchers`."""
         return self._keeping(rows) if self._is_needed() else rows
 
     def _keeping(self, rows: Iterable[Row]) -> Iterator[Row]:
@@ -106,7 +106,7 @@ class TableHistory(Operator):
             key = unpack_value(row_key)[1]
             self._size_bytes -= sum(_size_bytes(key, row) for _, row in self._rows.pop(key, ()))
             self._writes.delete(row_key, time_ms)
-        self._oldest = sorted(one for one in self._oldest if one[1] in self._rows)
+        self._oldest = sorted(version for version in self._oldest if version[1] in self._rows)
         return True
 
     def cached_count(self) -> int:

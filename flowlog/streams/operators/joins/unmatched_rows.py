@@ -17,7 +17,11 @@ Unmatched = tuple[int, int, bytes]
 
 
 class UnmatchedRows(TimeQueue[Unmatched]):
-    """The join itself adds each row to `heap` and to `sequences`, and takes matched rows out of the latter."""
+    """A queue of the rows that wait for a partner, by time.
+
+    The join itself adds each row to `heap` and to `sequences`, and takes matched rows out of
+    `sequences`.
+    """
 
     def __init__(self, store: Store, side: int) -> None:
         super().__init__(store, b"%d" % side)

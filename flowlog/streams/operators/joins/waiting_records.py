@@ -20,6 +20,8 @@ Waiting = tuple[int, int, bytes, bytes, Any]
 
 
 class _Message(ParkedMessage, array_like=True):
+    """The source message of a spilled record, as it is read back."""
+
     header_pairs: list[tuple[str, Any]]
     """A cluster in memory passes on headers of any type."""
 
@@ -29,6 +31,8 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[bytes, _Message | None, TimerCaus
 
 
 class WaitingRecords(TimeQueue[Waiting]):
+    """A queue of the records that wait in one partition of an as-of join, by time."""
+
     def __init__(self, store: Store, may_split_causes: Callable[[], bool]) -> None:
         super().__init__(store, b"r")
         self._may_split_causes = may_split_causes
@@ -38,15 +42,15 @@ class WaitingRecords(TimeQueue[Waiting]):
 
     def _spill(self, items: list[Waiting]) -> Iterator[tuple[Timed, bytes]]:
         shared = set() if self._may_split_causes() else _shared_causes([*self.heap, *items])
-        for item in items:
-            _, _, _, encoded, cause = item
+        for record in items:
+            _, _, _, encoded, cause = record
             if id(cause) in shared or hasattr(cause, "letter"):  # A replay needs its dead letter.
-                self.heap.append(item)
+                self.heap.append(record)
             elif cause is None or type(cause) is TimerCause:
-                yield self._entry_of(item), _encode((encoded, None, cause))
+                yield self._entry_of(record), _encode((encoded, None, cause))
             else:
                 message = ParkedMessage.of(cause, getattr(cause, "era", 0))
-                yield self._entry_of(item), _encode((encoded, message, None))
+                yield self._entry_of(record), _encode((encoded, message, None))
 
     def _load(self, entry: Timed, value: bytes) -> Waiting:
         timestamp_ms, rest = entry
@@ -55,7 +59,7 @@ class WaitingRecords(TimeQueue[Waiting]):
         return timestamp_ms, sequence, key, encoded, message or timer
 
 
-def _shared_causes(items: list[Waiting]) -> set[int]:
+def _shared_causes(records: list[Waiting]) -> set[int]:
     """By identity, the causes whose copies would make `ctx.id` repeat itself.
 
     It counts the results of a message within a commit, and those of a timer by identity.
@@ -63,8 +67,8 @@ def _shared_causes(items: list[Waiting]) -> set[int]:
     first: dict[int, Waiting] = {}
     return {
         id(cause)
-        for item in items
-        if (cause := item[4]) is not None
-        and (other := first.setdefault(id(cause), item)) is not item
-        and (other[0] != item[0] or type(cause) is TimerCause)
+        for record in records
+        if (cause := record[4]) is not None
+        and (other := first.setdefault(id(cause), record)) is not record
+        and (other[0] != record[0] or type(cause) is TimerCause)
     }

@@ -14,7 +14,10 @@ from .sorter import Rank
 
 
 class LatestTable(KeyedTable):
-    """One partition. It ends with the rows that a `Sorter` before a plain table would leave."""
+    """One partition of a table of latest values.
+
+    It ends with the rows that a `Sorter` before a plain table would leave.
+    """
 
     def __init__(
         self, *arguments: Any, deletes: SourceTable, rank: Rank | None, **options: Any

@@ -55,15 +55,15 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_pack: Final = msgspec.msgpack.Decoder(list[_Stored]).decode
 
 
-def _key_in(at: bytes) -> bytes:
-    return at[_HEAD.size : -_SEQUENCE_BYTES]
+def _key_in(row_key: bytes) -> bytes:
+    return row_key[_HEAD.size : -_SEQUENCE_BYTES]
 
 
 class _Packs:
-    """See `Packing`."""
+    """The `Packing` of a sorter's packs, by which a repartition or an erasure splits them by key."""
 
     def owners(self, value: bytes) -> set[bytes]:
-        return {_key_in(at) for at, _ in _decode_pack(value)}
+        return {_key_in(row_key) for row_key, _ in _decode_pack(value)}
 
     def only(self, value: bytes, is_kept: Callable[[bytes], bool]) -> bytes | None:
         rows = [row for row in _decode_pack(value) if is_kept(_key_in(row[0]))]
@@ -80,7 +80,10 @@ Rank = Callable[[Any], Any]
 
 
 class _Held(msgspec.Struct, array_like=True, gc=False):
-    """value: True if it is the message's, and None for a delete."""
+    """A waiting record, as it is stored.
+
+    value: True if it is the message's, and None for a delete.
+    """
 
     headers: list[tuple[str, bytes | None]] | None
     message: ParkedMessage | None
@@ -126,12 +129,12 @@ class Sorter(Operator):
         self._opened: list[_Stored] = []
         """The rows of opened packs that are not emitted, in order."""
         self._last_ms = self._sequence = self._packed_bytes = 0
-        for at, stored in store.scan(b"", None):
-            keys = [at]
-            if at < _PACKS:
-                self._first = self._first or at
+        for row_key, stored in store.scan(b"", None):
+            keys = [row_key]
+            if row_key < _PACKS:
+                self._first = self._first or row_key
             else:
-                self._first_pack = self._first_pack or at
+                self._first_pack = self._first_pack or row_key
                 self._packed_bytes += len(stored) - TIMESTAMP_BYTES
                 keys += (row[0] for row in _decode_pack(stored[TIMESTAMP_BYTES:]))
             self._last_ms = max(self._last_ms, _time_in(keys[-1]))
@@ -154,12 +157,15 @@ class Sorter(Operator):
         return self.take_due(self.step_rows)
 
     def resume_due(self, stream_time_ms: int, count: int) -> None:
-        """The records that were emitted are gone from the store."""
+        """Continue to emit due records. Those that were emitted are gone from the store."""
         self._open_ms = max(self._open_ms, stream_time_ms - self._grace_ms)
         self.due = iter(())
 
     def take_due(self, limit: int) -> list[Record]:
-        """`limit` counts stored records. A step never ends among a key's records of one time."""
+        """Remove and return the next due records, in order.
+
+        `limit` counts stored records. A step never ends among a key's records of one time.
+        """
         records = self._read_due(limit) if self._has_due_rows() else []
         self.due = iter(()) if self._has_due_rows() else None
         fresh = self._fresh
@@ -176,7 +182,10 @@ class Sorter(Operator):
         del fresh[:count]
         if self._rank is not None and _has_ties(records):
             records = self._ranked(records, self._rank)
-        return [one if one[1] is not None else (one[0], Tombstone, *one[2:]) for one in records]
+        return [
+            record if record[1] is not None else (record[0], Tombstone, *record[2:])
+            for record in records
+        ]
 
     def held_until_ms(self) -> int | None:
         if not self.is_holding():
@@ -215,14 +224,14 @@ class Sorter(Operator):
         singles += self._opened
         self._first = _least(self._first, singles)
         self._first_pack = _least(self._first_pack, packs)
-        for at, value in (*singles, *packs):
-            time_ms = _time_in(at.removeprefix(_PACKS))
-            self._unwritten.append(row := (at, pack_timestamp(time_ms) + value))
+        for row_key, value in (*singles, *packs):
+            time_ms = _time_in(row_key.removeprefix(_PACKS))
+            self._unwritten.append(row := (row_key, pack_timestamp(time_ms) + value))
             flushed.changes.append(row)
-            flushed.changelog.append((at, value, time_ms))
+            flushed.changelog.append((row_key, value, time_ms))
         # Without a transaction, a commit may be cut off. A pack must not go before its rows are back.
-        flushed.changes += [(at, None) for at in self._emitted]
-        flushed.changelog += [(at, None, 0) for at in self._emitted]
+        flushed.changes += [(row_key, None) for row_key in self._emitted]
+        flushed.changelog += [(row_key, None, 0) for row_key in self._emitted]
         self._fresh, self._emitted, self._opened = [], [], []
         return flushed
 
@@ -234,14 +243,18 @@ class Sorter(Operator):
         first = bisect_left(rows, pack_timestamp(self._open_ms), key=_key_of)
         singles, packs = rows[:first], list[_Stored]()
         for start in range(first, len(rows), PACK_ROWS):
-            some = rows[start : start + PACK_ROWS]
-            may_pack = len(some) >= self.pack_rows_min and self._packed_bytes < PACKED_BYTES_MAX
-            if may_pack and len(value := _encode(some)) <= PACK_BYTES_MAX:
+            pack_rows = rows[start : start + PACK_ROWS]
+            may_pack = (
+                len(pack_rows) >= self.pack_rows_min and self._packed_bytes < PACKED_BYTES_MAX
+            )
+            if may_pack and len(value := _encode(pack_rows)) <= PACK_BYTES_MAX:
                 self._packed_bytes += len(value)
-                at = some[0][0]
-                packs.append((_PACKS + at[:TIMESTAMP_BYTES] + at[-_SEQUENCE_BYTES:], value))
+                row_key = pack_rows[0][0]
+                packs.append(
+                    (_PACKS + row_key[:TIMESTAMP_BYTES] + row_key[-_SEQUENCE_BYTES:], value)
+                )
             else:
-                singles += some
+                singles += pack_rows
         return singles, packs
 
     def written(self, stream_time_ms: int) -> None:
@@ -270,9 +283,9 @@ class Sorter(Operator):
     # Emitting
 
     def _next_group(self) -> bytes:
-        """No stored record that is still to be emitted lies before this `_group_of`."""
+        """A lower bound for the `_group_of` all stored records that are still to be emitted."""
         firsts = self._first, self._opened[0][0] if self._opened else None
-        groups = [at[:-_SEQUENCE_BYTES] for at in firsts if at is not None]
+        groups = [row_key[:-_SEQUENCE_BYTES] for row_key in firsts if row_key is not None]
         if self._first_pack is not None:
             groups.append(self._first_pack[len(_PACKS) : -_SEQUENCE_BYTES])
         return min(groups, default=_PACKS)
@@ -290,9 +303,9 @@ class Sorter(Operator):
             rows = sorted(rows + self._opened[:count], key=_key_of)
             del self._opened[:count]
         records: list[Record] = []
-        for at, stored in rows:
-            timestamp_ms = _HEAD.unpack_from(at)[0]
-            held, key = _decode(stored), at[_HEAD.size : -_SEQUENCE_BYTES]
+        for row_key, stored in rows:
+            timestamp_ms = _HEAD.unpack_from(row_key)[0]
+            held, key = _decode(stored), row_key[_HEAD.size : -_SEQUENCE_BYTES]
             encoded, cause = held.value, held.message or held.timer
             if isinstance(encoded, bool):
                 encoded = None if held.message is None else held.message.value_bytes
@@ -305,41 +318,46 @@ class Sorter(Operator):
         return records
 
     def _open_packs(self, end: bytes, limit: int) -> bytes:
-        """Open some that begin before this time. Returns the time before which no pack is left."""
+        """Open some packs that begin before `end`.
+
+        Returns the time before which no pack is left.
+        """
         if self._first_pack is None or self._first_pack >= _PACKS + end:
             return end
         packs, opened = self._rows_from(self._first_pack, None), self._opened
         self._first_pack = None
-        for number, (at, stored) in enumerate(packs):
-            if at >= _PACKS + end or (number and len(opened) >= limit):
-                self._first_pack, end = at, min(end, at[len(_PACKS) : -_SEQUENCE_BYTES])
+        for number, (row_key, stored) in enumerate(packs):
+            if row_key >= _PACKS + end or (number and len(opened) >= limit):
+                self._first_pack, end = row_key, min(end, row_key[len(_PACKS) : -_SEQUENCE_BYTES])
                 break
-            self._emitted.append(at)
+            self._emitted.append(row_key)
             self._packed_bytes -= len(stored) - TIMESTAMP_BYTES
             opened += _decode_pack(stored[TIMESTAMP_BYTES:])
         opened.sort(key=_key_of)
         return end
 
     def _take_singles(self, end: bytes, limit: int) -> list[_Stored]:
-        """Some of those before this time."""
+        """Remove and return about `limit` of the single rows before the time `end`."""
         rows: list[_Stored] = []
         if self._first is None or self._first >= end:
             return rows
         stored, self._first = self._rows_from(self._first, _PACKS), None
-        for at, value in stored:
-            if at >= end or (
-                len(rows) >= limit and at[:-_SEQUENCE_BYTES] != rows[-1][0][:-_SEQUENCE_BYTES]
+        for row_key, value in stored:
+            if row_key >= end or (
+                len(rows) >= limit and row_key[:-_SEQUENCE_BYTES] != rows[-1][0][:-_SEQUENCE_BYTES]
             ):
-                self._first = at
+                self._first = row_key
                 break
-            rows.append((at, value[TIMESTAMP_BYTES:]))
+            rows.append((row_key, value[TIMESTAMP_BYTES:]))
         self._emitted += map(_key_of, rows)
         return rows
 
     def _rows_from(self, first: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         rows = self._store.scan(first, end)
-        own = sorted(x for x in self._unwritten if x[0] >= first and (end is None or x[0] < end))
-        return iter(merge(rows, own)) if own else rows
+        unwritten = sorted(
+            row for row in self._unwritten if row[0] >= first and (end is None or row[0] < end)
+        )
+        return iter(merge(rows, unwritten)) if unwritten else rows
 
     def _ranked(self, records: list[Record], rank: Rank) -> list[Record]:
         """Order each key's records of one time. If they cannot be compared, they fail."""
@@ -367,7 +385,10 @@ class Sorter(Operator):
 
 
 def rank_by(serde: Serde[Any], first: Callable[[Any], Any] | None) -> Rank:
-    """Values rank by `first`, where None is the greatest, and then by their bytes. Deletes come last."""
+    """Make the function that orders values of the same time.
+
+    Values rank by `first`, where None is the greatest, and then by their bytes. Deletes come last.
+    """
 
     def rank(value: Any) -> tuple[Any, ...]:
         if value is None:
@@ -384,12 +405,12 @@ def _group_of(record: Record) -> bytes:
     return _HEAD.pack(record[2], len(key)) + key
 
 
-def _time_in(at: bytes) -> int:
-    return int.from_bytes(at[:TIMESTAMP_BYTES])
+def _time_in(row_key: bytes) -> int:
+    return int.from_bytes(row_key[:TIMESTAMP_BYTES])
 
 
-def _sequence_in(at: bytes) -> int:
-    return int.from_bytes(at[-_SEQUENCE_BYTES:])
+def _sequence_in(row_key: bytes) -> int:
+    return int.from_bytes(row_key[-_SEQUENCE_BYTES:])
 
 
 def _least(first: bytes | None, rows: list[_Stored]) -> bytes | None:

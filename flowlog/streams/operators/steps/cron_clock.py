@@ -24,7 +24,7 @@ _LAST: Final = b"last"
 
 
 class CronClock(Operator):
-    """Of the ticks that are due, it emits the latest."""
+    """The operator of one cron. Of the ticks that are due, it emits the latest."""
 
     def __init__(
         self, store: Store, schedule: CronSchedule, key: bytes, wall_clock: Callable[[], int]
@@ -59,7 +59,7 @@ class CronClock(Operator):
             yield [(self._key, tick_ms, tick_ms, cause, stream_time_ms, None)]
 
     def skip_until(self, tick_ms: int) -> None:
-        """Another version of the app has run the ticks up to this one."""
+        """Skip the ticks up to this one, which another version of the app has run."""
         if self._next_ms <= tick_ms:
             self._next_ms = self._schedule.next_after(tick_ms)
 

@@ -122,8 +122,8 @@ class ExpiringStep(ExpiringStates, StatefulStep):
         return results
 
     def flush(self) -> Flushed:
-        for one in self._maps:  # They are flushed after their step.
-            one.now_ms = self.now_ms
+        for state_map in self._maps:  # They are flushed after their step.
+            state_map.now_ms = self.now_ms
         return super().flush()
 
     def _run(self, records: Iterable[Record]) -> list[Record]:
@@ -134,8 +134,8 @@ class ExpiringStep(ExpiringStates, StatefulStep):
             key, value, timestamp_ms, message, stream_time_ms, _ = record
             if key is not None:
                 now_ms = max(timestamp_ms, stream_time_ms)  # Stream time lags after rekeying.
-                for one in self._maps:
-                    one.now_ms = now_ms
+                for state_map in self._maps:
+                    state_map.now_ms = now_ms
                 entry = self._young.get(key) or self._load(key)
                 self._end_if_old(entry, now_ms)
                 self._is_timer = type(value) is Fired

@@ -23,7 +23,9 @@ _ONLY_TOGETHER: Final = "%s failed for a frame of %d records, but not for its ha
 
 
 class FrameStep(Operator):
-    """A frame that fails is halved, until `on_error` can apply to single records.
+    """One partition of a step that takes frames.
+
+    A frame that fails is halved, until `on_error` can apply to single records.
 
     The results of a call are emitted together, or not at all.
     """
@@ -48,12 +50,12 @@ class FrameStep(Operator):
 
     def process(self, rows: Iterable[Any], side: int = LEFT) -> Results:
         rows, results = list(rows), list[Record]()
-        for at in range(0, len(rows), FRAME_ROWS_MAX):
-            self._process(rows[at : at + FRAME_ROWS_MAX], results)
+        for start in range(0, len(rows), FRAME_ROWS_MAX):
+            self._process(rows[start : start + FRAME_ROWS_MAX], results)
         return results
 
     def _process(self, rows: Sequence[Record], results: list[Record]) -> int:
-        """Returns how many records have failed."""
+        """Call the function for these rows, or else for their halves; return how many failed."""
         try:
             frame, latest_ms = self.inputs.of_rows(rows), _latest_ms(rows)
             # Encoded rows would overtake the results that wait to be encoded.
@@ -75,7 +77,9 @@ class FrameStep(Operator):
     def call(
         self, frame: Any, latest_ms: int, stream_time_ms: int, *, may_write: bool = True
     ) -> list[Record]:
-        """The results that it has not given to the `writers`. If it raises, it has given none.
+        """Call the function, and return the results that did not go to the `writers`.
+
+        If it raises, the writers have got nothing.
 
         `latest_ms`: the frame's latest time. `stream_time_ms`: as of its first record.
         """
@@ -89,10 +93,13 @@ class FrameStep(Operator):
             return []
         # With -1 as the record's time, the next segment checks each result's time as a new one.
         records = self.results.records(table, latest_ms)
-        return [(None, one, -1, None, stream_time_ms, None) for one in records]
+        return [(None, record, -1, None, stream_time_ms, None) for record in records]
 
 
 def _latest_ms(rows: Sequence[Record]) -> int:
-    """A time that is too far ahead has not moved stream time, and must not pass to all results."""
+    """The latest time of these rows, preferring those that stream time has reached.
+
+    A time that is too far ahead has not moved stream time, and must not pass to all results.
+    """
     believed = [row[2] for row in rows if row[2] <= row[4]]
     return max(believed or [row[2] for row in rows])

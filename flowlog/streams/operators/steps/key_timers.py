@@ -22,14 +22,14 @@ class DueTimer(NamedTuple):
     clock: TimerClock
 
     def firing_at(self, now_ms: int) -> DueTimer:
-        """It fires once, however many periods time has jumped."""
+        """The timer at its last due period: it fires once, however many periods time has jumped."""
         if not self.every_ms:
             return self
         skipped_ms = (now_ms - self.at_ms) // self.every_ms * self.every_ms
         return self._replace(at_ms=self.at_ms + skipped_ms)
 
     def end(self, key: bytes) -> None:
-        """It has fired: remove it, or set it to its next period."""
+        """Remove the timer after it has fired, or set it to its next period."""
         next_ms = self.at_ms + self.every_ms if self.every_ms else None
         self.clock.set(key, self.name, next_ms, self.every_ms)
 

@@ -28,12 +28,17 @@ RECORD_MAX_BYTES: Final = 500_000
 
 
 class ParkedMessage(StoredMessage, array_like=True):
+    """The source message of a record that waits in a store."""
+
     era: int
     """See `EraMessage`."""
 
 
 class _Parked(msgspec.Struct, array_like=True):
-    """is_later: it came after the time that made the timers due."""
+    """A waiting record, as it is stored.
+
+    is_later: it came after the time that made the timers due.
+    """
 
     is_later: bool
     key: bytes | None
@@ -46,7 +51,7 @@ class _Parked(msgspec.Struct, array_like=True):
 
 
 class ParkedRecords:
-    """For one partition of a step with timers."""
+    """The stored waiting records of one partition of a step with timers."""
 
     def __init__(
         self,
@@ -62,16 +67,23 @@ class ParkedRecords:
 
     def load(self) -> tuple[list[Record], list[Record]]:
         """What `replace` was last given."""
-        found: tuple[list[Record], list[Record]] = [], []
+        first_and_later: tuple[list[Record], list[Record]] = [], []
         for _, stored in self._store.scan(PARKED, None):
-            one = msgspec.msgpack.decode(unpack_value(stored)[1], type=_Parked)
+            parked = msgspec.msgpack.decode(unpack_value(stored)[1], type=_Parked)
             assert self._serde is not None, "only records with a type are parked"
-            value = None if one.value is None else self._serde.decode(one.value)
-            cause = one.message or one.timer
-            record = one.key, value, one.timestamp_ms, cause, one.stream_time_ms, one.headers
-            found[one.is_later].append(record)
-        self._records = [*found[0], *found[1]]
-        return found
+            value = None if parked.value is None else self._serde.decode(parked.value)
+            cause = parked.message or parked.timer
+            record = (
+                parked.key,
+                value,
+                parked.timestamp_ms,
+                cause,
+                parked.stream_time_ms,
+                parked.headers,
+            )
+            first_and_later[parked.is_later].append(record)
+        self._records = [*first_and_later[0], *first_and_later[1]]
+        return first_and_later
 
     def replace(self, first: Sequence[Record], later: Sequence[Record]) -> bool:
         """Have the next commit store exactly these. Returns False, and changes nothing, if it cannot."""
@@ -81,13 +93,15 @@ class ParkedRecords:
         if records and not self._may_park():
             return False
         try:
-            rows = [self._encode(one, at >= len(first)) for at, one in enumerate(records)]
+            rows = [
+                self._encode(record, number >= len(first)) for number, record in enumerate(records)
+            ]
         except Exception:  # A serde may raise anything.
             return False
-        for at, row in enumerate(rows):
-            self._writes.put(_key(at), row, 0, is_new=at >= len(self._records))
-        for at in range(len(rows), len(self._records)):
-            self._writes.delete(_key(at), 0)
+        for number, row in enumerate(rows):
+            self._writes.put(_key(number), row, 0, is_new=number >= len(self._records))
+        for number in range(len(rows), len(self._records)):
+            self._writes.delete(_key(number), 0)
         self._records = records
         return True
 

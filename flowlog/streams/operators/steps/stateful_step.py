@@ -93,7 +93,10 @@ class StatefulStep(KeyedStates):
         """The records of the last `advance` that still wait for earlier timers."""
 
     def process(self, rows: Iterable[Any], side: int = LEFT) -> list[Record] | None:
-        """With timers, records wait for `advance`: its time says which timers fire among them."""
+        """Call the step for each record.
+
+        With timers, records wait for `advance`: its time says which timers fire among them.
+        """
         if self._timers is None:
             if self._guard is not None:
                 rows = self._guard.folding_ahead(
@@ -116,7 +119,10 @@ class StatefulStep(KeyedStates):
             raise
 
     def take_due(self, limit: int) -> list[Record]:
-        """`limit` counts the calls of the step, whatever they return."""
+        """Run the next due timers and records.
+
+        `limit` counts the calls of the step, whatever they return.
+        """
         assert self.due is not None, "something is due"
         return self._run(islice(chain(self.due, self._end_due()), limit))
 
@@ -125,7 +131,7 @@ class StatefulStep(KeyedStates):
         yield from ()
 
     def resume_due(self, stream_time_ms: int, count: int) -> None:
-        """The timers that have fired are gone from the schedule."""
+        """Continue to fire timers. Those that have fired are gone from the schedule."""
         if self._timers is not None:
             self.due = self._timers.among(self._among_timers, stream_time_ms)
 
@@ -134,7 +140,10 @@ class StatefulStep(KeyedStates):
 
     @property
     def closing_count(self) -> int:
-        """A timer may set one of another name. One that repeats would never let the input end."""
+        """One round for each name of a timer, because a timer may set one of another name.
+
+        Without a limit, a timer that repeats would never let the input end.
+        """
         return 0 if self._timers is None else len(self._timers.names)
 
     def fire_wall_timers(self, until_ms: int, stream_time_ms: int) -> Iterator[list[Record]]:
@@ -143,7 +152,10 @@ class StatefulStep(KeyedStates):
                 yield self._run((record,))
 
     def _run(self, records: Iterable[Record]) -> list[Record]:
-        """The results; a record whose function raises gives none and changes no state."""
+        """Call the step for each record, and return the results.
+
+        A record whose function raises gives none and changes no state.
+        """
         results: list[Record] = []
         entries, state, call = self._young, self._state, self._call
         guard, bind = self._guard, self._fold.bind
@@ -166,7 +178,7 @@ class StatefulStep(KeyedStates):
             try:
                 if bind is not None:
                     bind(message, key, timestamp_ms)
-                given = call(value)
+                outputs = call(value)
             except Exception as error:
                 if guard is not None:
                     guard.undo(entry)
@@ -175,7 +187,7 @@ class StatefulStep(KeyedStates):
                 )
                 continue
             results += [
-                (key, result, timestamp_ms, message, stream_time_ms, headers) for result in given
+                (key, result, timestamp_ms, message, stream_time_ms, headers) for result in outputs
             ]
             self._remember(entry, before, state.value, timestamp_ms)
             if guard is not None:
@@ -193,7 +205,10 @@ class StatefulStep(KeyedStates):
         return flushed
 
     def _finish_timers(self) -> list[Record]:
-        """Records that cannot be stored must be processed before the commit, and so must their timers."""
+        """Run all waiting records and due timers now.
+
+        Records that cannot be stored must be processed before the commit, and so must their timers.
+        """
         assert self._timers is not None, "only timers make records wait"
         assert self.due is not None, "otherwise `advance` has taken the records"
         records, self._waiting, due, self.due = deque(self._waiting), [], self.due, None

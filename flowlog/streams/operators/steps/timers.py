@@ -81,8 +81,8 @@ class TimerClock:
             self.schedule.put(timer_key(name, key), at_ms, b"%d" % every_ms)
 
     def _due(self, pop_due: PopDue, now_ms: int) -> Iterator[tuple[bytes, Fired, int]]:
-        while found := pop_due(now_ms):
-            stored_key, at_ms, note = found
+        while timer := pop_due(now_ms):
+            stored_key, at_ms, note = timer
             if every_ms := int(note):  # Once, however many periods time has jumped.
                 at_ms += (now_ms - at_ms) // every_ms * every_ms
                 self.schedule.put(stored_key, at_ms + every_ms, note)
@@ -116,8 +116,8 @@ class StreamTimers(TimerClock):
             self._now_ms = max(self._now_ms, now_ms)
             if timestamp_ms > now_ms and key is not None:
                 # Stream time lags after rekeying: the record must not replace a timer that is due.
-                own = [timer_key(name, key) for name in self.names]
-                yield from self._fire(partial(self.schedule.pop_due_of, own), timestamp_ms)
+                timer_keys = [timer_key(name, key) for name in self.names]
+                yield from self._fire(partial(self.schedule.pop_due_of, timer_keys), timestamp_ms)
             if key in self._fired_ms and timestamp_ms < (fired_ms := self._fired_ms[key]):
                 self.on_late([(key, None, timestamp_ms, None, fired_ms)])
             yield records.popleft()

@@ -152,7 +152,7 @@ class ExpiringTable(ExpiringStates, KeyedTable):
         super().process(self._after_expiry(rows))
 
     def _unexpired_entries_for(self, row: Any) -> Sequence[Entry]:
-        """See `state_guard.EntriesOf`."""
+        """A row's entry, unless it is empty or has expired; see `state_guard.EntriesOf`."""
         [entry] = self._entries_for(row)
         if entry.value is UNSET or entry.timestamp_ms + self._ttl_ms < max(row[2], row[4]):
             return ()

@@ -154,7 +154,7 @@ class KeyedStates(Table):
             self._ahead = dict(zip(keys, self._store.get_many(keys), strict=True))
 
     def _entries_for(self, row: Any) -> Sequence[Entry]:
-        """See `state_guard.EntriesOf`."""
+        """The entry that a row is folded into; see `state_guard.EntriesOf`."""
         return (self._young.get(row[0]) or self._load(row[0]),)
 
     def _load(self, key: bytes) -> Entry:

@@ -43,8 +43,8 @@ class RateLimit:
         self._committed_ms = stream_time_ms
         flushed.updates = []
         until_ms = TIME_MAX_MS if self._schedule.releases_updates else stream_time_ms
-        while found := self._schedule.pop_due(until_ms):
-            key, _, note = found
+        while due := self._schedule.pop_due(until_ms):
+            key, _, note = due
             timestamp_ms, encoded, old = _decode(note)
             value = Tombstone if encoded is None else self._serde.decode(encoded)
             flushed.updates.append((key, value, timestamp_ms, encoded, old))

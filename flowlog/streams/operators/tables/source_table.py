@@ -68,7 +68,7 @@ class SourceTable(Table):
         return None
 
     def row_of(self, key: bytes | None) -> tuple[Any, int]:
-        """In one call if the value is cached: joins ask for every record."""
+        """Like `Table.row_of`, but in one call if the value is cached: joins ask for every record."""
         return (None, -1) if key is None else self._decoded.get(key) or self.value_of(key)
 
     def value_of(self, key: bytes) -> tuple[Any, int]:
@@ -76,17 +76,17 @@ class SourceTable(Table):
 
         A mutable value is decoded again for each reader.
         """
-        found = self._decoded.get(key)
-        if found is None:
+        row = self._decoded.get(key)
+        if row is None:
             encoded, timestamp_ms = (
                 self._latest.get(key) or self._looked_up.get(key) or self._look_up(key)
             )
-            found = None if encoded is None else self._serde.decode(encoded), timestamp_ms
+            row = None if encoded is None else self._serde.decode(encoded), timestamp_ms
             if self._serde.is_immutable:
                 if len(self._decoded) >= self.cache_entries:
                     self._decoded.clear()
-                self._decoded[key] = found
-        return found
+                self._decoded[key] = row
+        return row
 
     def shared_value_of(self, key: bytes) -> tuple[Any, int]:
         encoded, time_ms = self._latest.get(key) or self._looked_up.get(key) or self._look_up(key)
@@ -101,8 +101,13 @@ class SourceTable(Table):
         return len(self._latest)
 
     def flush(self) -> Flushed:
-        changelog: list[Any] = [(key, value, ms) for key, (value, ms) in self._latest.items()]
-        changes = [(key, x if x is None else pack_timestamp(ms) + x) for key, x, ms in changelog]
+        changelog: list[Any] = [
+            (key, value, time_ms) for key, (value, time_ms) in self._latest.items()
+        ]
+        changes = [
+            (key, value if value is None else pack_timestamp(time_ms) + value)
+            for key, value, time_ms in changelog
+        ]
         flushed = Flushed(changes, changelog, self._updates())
         if self._looked_up:
             for key in self._latest:
@@ -115,8 +120,10 @@ class SourceTable(Table):
         before: dict[bytes, bytes | None] = {}
         if self._keeps_old and self._store is not None:
             unknown = [*self._latest.keys() - self._flushed.keys()]
-            found = zip(unknown, self._store.get_many(unknown), strict=True)
-            before = {key: stored[TIMESTAMP_BYTES:] for key, stored in found if stored is not None}
+            stored_rows = zip(unknown, self._store.get_many(unknown), strict=True)
+            before = {
+                key: stored[TIMESTAMP_BYTES:] for key, stored in stored_rows if stored is not None
+            }
             before |= {key: row[0] for key, row in self._flushed.items()}
         return [
             (key, Tombstone if value is None else value, time_ms, value, before.get(key))
@@ -134,18 +141,18 @@ class SourceTable(Table):
         return max(len(self._decoded), len(self._looked_up))
 
     def _look_up(self, key: bytes) -> tuple[bytes | None, int]:
-        found = self._flushed.get(key)
-        if found is None:
+        row = self._flushed.get(key)
+        if row is None:
             stored = None if self._store is None else self._store.get(key)
             if stored is None:
-                found = None, -1
+                row = None, -1
             else:
                 timestamp_ms, encoded = unpack_value(stored)
-                found = encoded, timestamp_ms
+                row = encoded, timestamp_ms
         if len(self._looked_up) >= self.cache_entries:
             self._looked_up.clear()
-        self._looked_up[key] = found
-        return found
+        self._looked_up[key] = row
+        return row
 
 
 class EachRowTable(SourceTable):

@@ -94,21 +94,23 @@ class CustomTable(WindowTable):
         """Add a window unless it is known. Raises ValueError if it overlaps another."""
         if self._ends.get(start_ms) == end_ms:
             return
-        at = bisect_left(self._starts, start_ms)
-        for other_ms in self._starts[max(0, at - 1) : at + 1]:
+        index = bisect_left(self._starts, start_ms)
+        for other_ms in self._starts[max(0, index - 1) : index + 1]:
             if other_ms < end_ms and start_ms < self._ends[other_ms]:
                 raise ValueError(
                     f"the windows [{start_ms}, {end_ms}) and [{other_ms}, {self._ends[other_ms]})"
                     " overlap: each time must be in only one"
                 )
-        self._starts.insert(at, start_ms)
+        self._starts.insert(index, start_ms)
         self._ends[start_ms] = end_ms
         self._unwritten.add(start_ms)
 
     def _last_start_ms(self, timestamp_ms: int) -> int:
-        at = bisect_left(self._starts, timestamp_ms + 1)
+        index = bisect_left(self._starts, timestamp_ms + 1)
         return (
-            self._starts[at - 1] if at and timestamp_ms < self._ends[self._starts[at - 1]] else -1
+            self._starts[index - 1]
+            if index and timestamp_ms < self._ends[self._starts[index - 1]]
+            else -1
         )
 
     def _close_ms(self, start_ms: int) -> int:
@@ -145,8 +147,8 @@ def _write_end(flushed: Flushed, start_ms: int, end: bytes | None) -> None:
 
 def _check_unchanged(table: str, window: CustomWindow, start_ms: int, end_ms: int) -> None:
     try:
-        now = window.checked_bounds(start_ms)
-        change = "" if now == (start_ms, end_ms) else f"is now [{now[0]}, {now[1]})"
+        bounds = window.checked_bounds(start_ms)
+        change = "" if bounds == (start_ms, end_ms) else f"is now [{bounds[0]}, {bounds[1]})"
     except Exception as error:
         change = f"now fails: {error}"
     if change:

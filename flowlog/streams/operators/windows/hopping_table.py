@@ -64,7 +64,10 @@ class HoppingTable(WindowTable):
                 entry.timestamp_ms = timestamp_ms
 
     def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
-        parts = {ms: self._open_part(ms) for ms in dict.fromkeys(group[1] for group in groups)}
+        parts = {
+            start_ms: self._open_part(start_ms)
+            for start_ms in dict.fromkeys(group[1] for group in groups)
+        }
         entries = [
             parts[group[1]].get(group[0]) or parts[group[1]].setdefault(group[0], Entry(group[0]))
             for group in groups
@@ -91,10 +94,10 @@ class HoppingTable(WindowTable):
 
     def _merge_parts(self, before_ms: float = inf) -> None:
         """Merge parts into all their windows, even those that closed after their records came."""
-        for part_start_ms in [ms for ms in self._parts if ms < before_ms]:
+        for part_start_ms in [start_ms for start_ms in self._parts if start_ms < before_ms]:
             # A part has no value if its only record failed.
             parts = [
-                one for one in self._parts.pop(part_start_ms).values() if one.value is not UNSET
+                part for part in self._parts.pop(part_start_ms).values() if part.value is not UNSET
             ]
             for start_ms in self._starts_over(part_start_ms):
                 self._merge_into(start_ms, parts)

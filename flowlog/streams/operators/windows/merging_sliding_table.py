@@ -127,13 +127,13 @@ class MergingSlidingTable(SlidingTable):
     def _visible(self, key: bytes, start_ms: int, gathered: Gathered) -> Span | None:
         """Make or show a window; None if readers have it already. See `_make`."""
         spans = self._spans.get(key, [])
-        at = bisect_left(spans, start_ms, key=_START)
-        if at < len(spans) and (span := spans[at]).start_ms == start_ms:
+        index = bisect_left(spans, start_ms, key=_START)
+        if index < len(spans) and (span := spans[index]).start_ms == start_ms:
             was_hidden, span.is_hidden = span.is_hidden, False
             return span if was_hidden else None
         span = Span(key, start_ms, start_ms + self._size_ms)
-        if at:
-            last = spans[at - 1]
+        if index:
+            last = spans[index - 1]
             state, timestamp_ms = gathered.before.get(last) or (None, last.timestamp_ms)
             if timestamp_ms >= start_ms:
                 span.value = self._copy(self._state_of(last) if state is None else state)

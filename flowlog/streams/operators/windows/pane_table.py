@@ -27,7 +27,10 @@ from .hopping_table import HoppingTable
 
 
 class PaneTable(HoppingTable):
-    """Until it may use panes, it is a `HoppingTable`. Once it has them, only `Panes.give_up_some` ends that."""
+    """One partition of a table that stores its open hopping windows as panes.
+
+    Until it may use panes, it is a `HoppingTable`. Once it has them, only `Panes.give_up_some` ends that.
+    """
 
     def __init__(self, *args: Any, panes: Panes, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -38,7 +41,7 @@ class PaneTable(HoppingTable):
         """Both by a pane's prefix, and then by key."""
         self._cached_count = 0
         self._stored = set(self._stored_prefixes())
-        self._by_start = sorted((one[-START_BYTES:], one) for one in self._stored)
+        self._by_start = sorted((prefix[-START_BYTES:], prefix) for prefix in self._stored)
         """A heap of the panes that are cached or stored."""
         self._partial: set[bytes] = set(self._stored)
         """The panes of which the store has keys that are not cached."""
@@ -54,9 +57,9 @@ class PaneTable(HoppingTable):
 
     def _stored_prefixes(self) -> Iterator[bytes]:
         begin = NEW_ROWS
-        while found := next(self._store.scan(begin, CURSOR_KEY), None):
-            level, start_ms, _ = split_pane_key(found[0])
-            yield found[0][:PREFIX_BYTES]
+        while first_row := next(self._store.scan(begin, CURSOR_KEY), None):
+            level, start_ms, _ = split_pane_key(first_row[0])
+            yield first_row[0][:PREFIX_BYTES]
             begin = pane_prefix(level, start_ms + 1)
 
     @property
@@ -97,7 +100,7 @@ class PaneTable(HoppingTable):
             super()._merge_parts(before_ms)
             return
         for start_ms in [ms for ms in self._parts if ms < before_ms]:
-            parts = [one for one in self._parts.pop(start_ms).values() if one.value is not UNSET]
+            parts = [part for part in self._parts.pop(start_ms).values() if part.value is not UNSET]
             for level, width_ms in enumerate(self._panes.widths_ms):
                 self._merge_into_pane(pane_prefix(level, start_ms - start_ms % width_ms), parts)
 
@@ -106,9 +109,11 @@ class PaneTable(HoppingTable):
             heappush(self._by_start, (prefix[-START_BYTES:], prefix))
         entries, changed = self._cached.setdefault(prefix, {}), self._changed.setdefault(prefix, {})
         self._cached_count -= len(entries)
-        if prefix in self._partial and (keys := [x.key for x in parts if x.key not in entries]):
-            found = self._store.get_many([prefix + key for key in keys])
-            for key, stored in zip(keys, found, strict=True):
+        if prefix in self._partial and (
+            keys := [part.key for part in parts if part.key not in entries]
+        ):
+            stored_values = self._store.get_many([prefix + key for key in keys])
+            for key, stored in zip(keys, stored_values, strict=True):
                 if stored is not None:
                     entries[key] = self._panes.entry_of(prefix, key, stored)
         init, merge = self._panes.init, self._panes.merge
@@ -130,20 +135,24 @@ class PaneTable(HoppingTable):
             yield from super()._pages_of(start_ms)
             return
         limit = max(1, self.step_rows // 8)
-        own = self._reader(start, self._windows.get(start_ms, {}), start_ms in self._stored_starts)
+        read_window = self._reader(
+            start, self._windows.get(start_ms, {}), start_ms in self._stored_starts
+        )
         panes = [
-            self._reader(one, self._cached.get(one, {}), one in self._partial)
-            for one in self._panes.of_window(start_ms)
-            if one in self._cached or one in self._partial
+            self._reader(prefix, self._cached.get(prefix, {}), prefix in self._partial)
+            for prefix in self._panes.of_window(start_ms)
+            if prefix in self._cached or prefix in self._partial
         ]
         merged_before = self._cursor[len(start) :] if self._cursor.startswith(start) else b""
         begin: bytes | None = b""
         while begin is not None and begin < merged_before:  # An earlier task has merged these.
-            entries, begin = self._panes.merge_page([own(begin, limit)], limit)
-            yield self._final_values([one for one in entries if one.key < merged_before], start)
+            entries, begin = self._panes.merge_page([read_window(begin, limit)], limit)
+            yield self._final_values(
+                [entry for entry in entries if entry.key < merged_before], start
+            )
         begin = merged_before
         while begin is not None:
-            parts = [read(begin, limit) for read in (own, *panes)]
+            parts = [read(begin, limit) for read in (read_window, *panes)]
             entries, begin = self._panes.merge_page(parts, limit)
             for entry in entries:
                 entry.start_ms = start_ms
@@ -154,16 +163,19 @@ class PaneTable(HoppingTable):
     def _reader(
         self, prefix: bytes, cached: dict[bytes, Entry], has_stored: bool
     ) -> Callable[[bytes, int], list[Entry]]:
-        """Gives so many entries from a key on. Commits may come between its calls."""
+        """Make a function that reads `limit` entries from a key on.
+
+        Commits may come between its calls.
+        """
         keys = sorted(cached)
 
         def read(begin: bytes, limit: int) -> list[Entry]:
-            at = bisect_left(keys, begin)
-            entries = [cached[key] for key in keys[at : at + limit]]
+            start = bisect_left(keys, begin)
+            entries = [cached[key] for key in keys[start : start + limit]]
             if has_stored:
                 stored = self._panes.read(self._store, prefix, begin, None, limit)
-                entries += (one for one in stored if one.key not in cached)
-                entries.sort(key=lambda one: one.key)
+                entries += (entry for entry in stored if entry.key not in cached)
+                entries.sort(key=lambda entry: entry.key)
             return entries[:limit]
 
         return read
@@ -177,7 +189,10 @@ class PaneTable(HoppingTable):
         return super().dirty_count() + sum(map(len, self._changed.values()))
 
     def flush(self) -> Flushed:
-        """Without a transaction, a part of these records must lose nothing; hence their order."""
+        """Write the windows, the panes, the cursor and the deletes, in this order.
+
+        Without a transaction a commit may be cut short, and in this order that loses nothing.
+        """
         flushed = super().flush()
         if has_moved := self._cursor != self._flushed_cursor:
             self._drop_passed()
@@ -213,11 +228,11 @@ class PaneTable(HoppingTable):
             self._cached = {prefix: dict(entries) for prefix, entries in self._changed.items()}
             self._cached_count = sum(map(len, self._cached.values()))
         super().written(stream_time_ms)
-        left = self.step_rows + self._flushed_count
-        while self._passed and left:
+        rows_left = self.step_rows + self._flushed_count
+        while self._passed and rows_left:
             level, start_ms, _ = split_pane_key(begin := self._passed.pop())
-            rows = islice(self._store.scan(begin, pane_prefix(level, start_ms + 1)), left)
+            rows = islice(self._store.scan(begin, pane_prefix(level, start_ms + 1)), rows_left)
             self._deleted += (keys := [row_key for row_key, _ in rows])
-            if not (left := left - len(keys)):
+            if not (rows_left := rows_left - len(keys)):
                 self._passed.append(keys[-1] + b"\0")
         self.is_expiring |= bool(self._deleted)

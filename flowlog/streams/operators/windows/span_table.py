@@ -125,7 +125,7 @@ class SpanTable(WindowedFold):
     # For the subclasses
 
     def _with_near_windows(self, rows: Iterable[Row]) -> Iterable[Row]:
-        """The same rows. When one is taken, all windows that it may need are listed."""
+        """Pass the rows on, and before each list the spilled windows that it may need."""
         return rows if self._spilled.by_end.first is None else self._listing_near(rows)
 
     def _listing_near(self, rows: Iterable[Row]) -> Iterator[Row]:
@@ -237,7 +237,10 @@ class SpanTable(WindowedFold):
             yield from closed
 
     def _list_first_spilled(self, open_from_ms: int) -> None:
-        """Closed windows make room for them, since any number may close before the next commit."""
+        """List the spilled windows that end first.
+
+        Closed windows make room for them, since any number may close before the next commit.
+        """
         needed_from_ms = open_from_ms - self._needed_ms
         for _ in range(len(self._closed)):
             if (span := self._closed.popleft()).is_gone:

@@ -27,7 +27,7 @@ StoredSpan = tuple[int, bytes]
 
 
 class SpilledSpans:
-    """It begins empty."""
+    """The open windows that one operator has moved out of memory. It begins empty."""
 
     def __init__(self, store: Store) -> None:
         self.by_end = SpilledTimes(store, b"e")
@@ -37,21 +37,33 @@ class SpilledSpans:
 
     def add(self, spans: Sequence[StoredSpan]) -> None:
         self.write()
-        self.by_end.add(((_end_ms(at), at), pack_timestamp(ms)) for ms, at in spans)
-        write_spilled(self._store, ((_place(at), pack_value(ms, at)) for ms, at in spans))
+        self.by_end.add(
+            ((_end_ms(stored_key), stored_key), pack_timestamp(timestamp_ms))
+            for timestamp_ms, stored_key in spans
+        )
+        write_spilled(
+            self._store,
+            (
+                (_place(stored_key), pack_value(timestamp_ms, stored_key))
+                for timestamp_ms, stored_key in spans
+            ),
+        )
 
     def take_first(self, limit: int) -> list[StoredSpan]:
-        """Remove those that end first."""
+        """Remove and return the windows that end first."""
         self.write()
-        found = [(unpack_value(value)[0], at) for (_, at), value in self.by_end.take(limit)]
-        self._removed.update(_place(at) for _, at in found)
-        return found
+        spans = [
+            (unpack_value(value)[0], stored_key)
+            for (_, stored_key), value in self.by_end.take(limit)
+        ]
+        self._removed.update(_place(stored_key) for _, stored_key in spans)
+        return spans
 
     def take_near(self, key: bytes, first_end_ms: int, last_start_ms: int) -> list[StoredSpan]:
         """Remove a key's windows within these bounds. Of those from `first_end_ms` on, none may lie within another."""
-        found: list[StoredSpan] = []
+        spans: list[StoredSpan] = []
         if self.by_end.first is None or first_end_ms > self.by_end.last[0]:
-            return found
+            return spans
         head = _head(key)
         begin = head + pack_start(max(0, first_end_ms))
         for place, value in self._store.scan_index(begin, head + b"\x80"):
@@ -63,8 +75,8 @@ class SpilledSpans:
                 break
             self._removed.add(place)
             self.by_end.remove((end_ms, stored_key))
-            found.append((timestamp_ms, stored_key))
-        return found
+            spans.append((timestamp_ms, stored_key))
+        return spans
 
     def write(self) -> None:
         """Delete from the disk what was taken."""

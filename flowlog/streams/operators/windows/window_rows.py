@@ -21,7 +21,7 @@ SWEEPS_PER_RETENTION: Final = 10
 
 
 class ExpiredRows:
-    """Sweeps one partition of such a table."""
+    """Sweeps the expired rows out of one partition of a table whose rows are windows."""
 
     def __init__(self, store: Store, window: WindowKind, *, delay_ms: int) -> None:
         """`delay_ms`: how far behind the task's time a change of a window may come."""
@@ -38,7 +38,10 @@ class ExpiredRows:
             self._time_at = -2 * START_BYTES
 
     def delete(self, flushed: Flushed, stream_time_ms: int) -> None:
-        """The table's `after_flush`. Rows may stay in its cache: nothing asks for them again."""
+        """Add the deletes of expired rows to a flush; this is the table's `after_flush`.
+
+        The rows may stay in the table's cache, because nothing asks for them again.
+        """
         for key in self._find(self._committed_ms):
             flushed.changes.append((key, None))
             flushed.changelog.append((key, None, stream_time_ms))

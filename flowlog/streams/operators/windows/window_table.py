@@ -169,18 +169,18 @@ class WindowTable(WindowedFold):
         """Finds the windows of the rows of one batch, unless a row is late for one of them."""
         part_ms = gcd(self._window.size_ms, self._window.every_ms)
         wait_ms = self._window.wait_ms
-        found: dict[tuple[bytes, int], list[Entry]] = {}
+        entries_by_part: dict[tuple[bytes, int], list[Entry]] = {}
 
         def entries_of(row: Any) -> Sequence[Entry]:
             key, _, timestamp_ms, _, stream_time_ms = row
             part_start_ms = timestamp_ms - timestamp_ms % part_ms
-            if entries := found.get((key, part_start_ms)):
+            if entries := entries_by_part.get((key, part_start_ms)):
                 return entries if entries[0].start_ms + wait_ms > stream_time_ms else ()
             starts = self._starts_over(part_start_ms)
             if timestamp_ms < 0 or starts.start + wait_ms <= stream_time_ms:
                 return ()
             entries = [self._entry(key, start_ms) for start_ms in starts]
-            found[key, part_start_ms] = entries
+            entries_by_part[key, part_start_ms] = entries
             return entries
 
         return entries_of
@@ -189,7 +189,10 @@ class WindowTable(WindowedFold):
         keys = defaultdict(list)
         for group in groups:
             keys[group[1]].append(group[0])
-        windows = {start_ms: self._with_keys(start_ms, some) for start_ms, some in keys.items()}
+        windows = {
+            start_ms: self._with_keys(start_ms, window_keys)
+            for start_ms, window_keys in keys.items()
+        }
         entries = [windows[group[1]][group[0]] for group in groups]
         return fold_groups(groups, entries, update, self._fold.init, self._dirty)
 
@@ -221,7 +224,8 @@ class WindowTable(WindowedFold):
             if entries is None:
                 if not windows:
                     windows = [
-                        (ms, self._entries_of(ms)) for ms in self._starts_over(part_start_ms)
+                        (start, self._entries_of(start))
+                        for start in self._starts_over(part_start_ms)
                     ]
                 entries = part[key] = []
                 for start_ms, window in windows:
@@ -391,7 +395,9 @@ class WindowTable(WindowedFold):
     def written(self, stream_time_ms: int) -> None:
         """Called once the flushed changes are stored: evict closed and excess windows."""
         self._stored_starts.update(self._windows)
-        for start_ms in [s for s in self._windows if self._close_ms(s) <= stream_time_ms]:
+        for start_ms in [
+            start for start in self._windows if self._close_ms(start) <= stream_time_ms
+        ]:
             self._forget(start_ms)
         if self.cached_count() > self.cache_entries:
             for start_ms in list(self._windows):
@@ -413,8 +419,8 @@ class WindowTable(WindowedFold):
         new = {key: Entry(key, UNSET, -1, start_ms) for key in keys if key not in entries}
         if new and start_ms not in self._complete:
             start = pack_start(start_ms)
-            found = self._store.get_many([start + key for key in new])
-            for entry, stored in zip(new.values(), found, strict=True):
+            stored_values = self._store.get_many([start + key for key in new])
+            for entry, stored in zip(new.values(), stored_values, strict=True):
                 if stored is not None:
                     entry.timestamp_ms, encoded = unpack_value(stored)
                     entry.value = self._serde.decode(encoded)
@@ -446,35 +452,41 @@ class WindowTable(WindowedFold):
         """Take a window out of the cache, except what has changed since the last flush."""
         self._complete.discard(start_ms)
         entries = self._windows.pop(start_ms)
-        if self._dirty and (kept := {key: e for key, e in entries.items() if e.is_dirty}):
+        if self._dirty and (
+            kept := {key: entry for key, entry in entries.items() if entry.is_dirty}
+        ):
             self._windows[start_ms] = kept
 
     def _pages_of(self, start_ms: int) -> Iterator[list[Update]]:
         """A closed window's final values by key. Commits may come between two pages."""
         cached, start = self._windows.get(start_ms, {}), pack_start(start_ms)
-        keys, at = sorted(cached), 0
+        keys, index = sorted(cached), 0
         begin, end = start, pack_start(start_ms + 1)
         has_stored = start_ms not in self._complete
-        while has_stored or at < len(keys):
+        while has_stored or index < len(keys):
             rows = list(islice(self._store.scan(begin, end), self.step_rows)) if has_stored else []
             if has_stored := len(rows) == self.step_rows:
                 begin = rows[-1][0] + b"\0"
-                until = bisect_left(keys, begin[START_BYTES:], at)
+                until = bisect_left(keys, begin[START_BYTES:], index)
             else:
-                until = len(keys) if rows else at + self.step_rows
-            page, at = [cached[key] for key in keys[at:until]], until
+                until = len(keys) if rows else index + self.step_rows
+            page, index = [cached[key] for key in keys[index:until]], until
             if rows:
                 for stored_key, stored in rows:
                     if (key := stored_key[START_BYTES:]) not in cached:
                         timestamp_ms, encoded = unpack_value(stored)
                         page.append(Entry(key, self._serde.decode(encoded), timestamp_ms))
                 page.sort(key=attrgetter("key"))
-            yield self._final_values([one for one in page if one.value is not UNSET], start)
+            yield self._final_values([entry for entry in page if entry.value is not UNSET], start)
 
-    def _final_values(self, found: Sequence[Entry], start: bytes) -> list[Update]:
+    def _final_values(self, entries: Sequence[Entry], start: bytes) -> list[Update]:
         if self._fold.result is not None:
-            return [self._final(one.key + start, one.value, one.timestamp_ms) for one in found]
-        return [(one.key + start, one.value, one.timestamp_ms, None, None) for one in found]
+            return [
+                self._final(entry.key + start, entry.value, entry.timestamp_ms) for entry in entries
+            ]
+        return [
+            (entry.key + start, entry.value, entry.timestamp_ms, None, None) for entry in entries
+        ]
 
     def _expire(self, stream_time_ms: int) -> None:
         """Have the next commit delete windows past retention, from store and changelog alike.
