@@ -1,0 +1,1 @@
+"""Stores: their interface, the ones in memory and in RocksDB, their indexes and their budget."""

@@ -85,11 +85,11 @@ class StateMemory:
 
     @property
     def used_bytes(self) -> int:
-        """Of the half for objects, as estimated."""
+        """An estimate of how much of the half for Python objects is in use."""
         return self._cached_bytes + self._pinned_bytes + self.input_bytes
 
     def report(self, user: Hashable, use: MemoryUse) -> None:
-        """It replaces the user's last report."""
+        """Record what a user of the budget has in memory, in place of its last report."""
         self.release(user)
         self._uses[user] = use
         self._cached_bytes += use.cached_bytes
@@ -110,7 +110,7 @@ class StateMemory:
         return min(scale * ROWS_MAX, allowed_bytes // row_bytes)
 
     def _room_bytes(self) -> int:
-        """For all caches. Without any, each record would read the disk."""
+        """The room for all caches. Some is always left, or each record would read the disk."""
         left_bytes = self._objects_bytes - self._pinned_bytes - self.input_bytes
         return max(self._objects_bytes // 8, left_bytes)
 
@@ -140,10 +140,10 @@ def row_bytes(changes: Sequence[Change]) -> int:
 
 
 def _to_bytes(size: str) -> int:
-    found = _SIZE.fullmatch(size.strip())
-    if found is None:
+    size_match = _SIZE.fullmatch(size.strip())
+    if size_match is None:
         raise ConfigError(f"{size!r} is not a size of memory", hint='as in "512MB" or "2GB"')
-    total_bytes = int(found[1]) * _UNIT_BYTES[found[2].lower()]
+    total_bytes = int(size_match[1]) * _UNIT_BYTES[size_match[2].lower()]
     if total_bytes < MEMORY_MIN_BYTES:
         raise ConfigError(f"{size} is too little memory for tables", hint="give them 16MB or more")
     return total_bytes

@@ -85,7 +85,11 @@ class PendingWrites:
         return len(self._latest)
 
     def put(self, key: bytes, value: bytes, timestamp_ms: int, *, is_new: bool) -> None:
-        """`is_new`: the key has no value now. Deleted before the flush, it is never written."""
+        """Set a key's value.
+
+        `is_new` says that the key has no value now. If such a key is deleted before the flush, it
+        is never written.
+        """
         if is_new and key not in self._latest:
             self._new.add(key)
         self._latest[key] = value, timestamp_ms

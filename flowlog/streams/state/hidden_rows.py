@@ -9,7 +9,10 @@ from .store import Store
 
 
 class WithoutRows:
-    """It stands in for a `Store` that is only read. `rests`: what is left of these rows, or None."""
+    """A view for reading a `Store`, in which some rows are replaced or hidden.
+
+    `rests` has what is left of each such row, or None.
+    """
 
     def __init__(self, store: Store, rests: Mapping[bytes, bytes | None]) -> None:
         self._store, self._rests = store, rests

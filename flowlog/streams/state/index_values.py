@@ -82,13 +82,13 @@ def tags_in(encoded: bytes) -> Iterator[bytes]:
 
 def values_in(encoded: bytes) -> Iterator[bytes]:
     """The bytes of each value, up to `END`."""
-    at = 0
-    while (tag := encoded[at : at + 1]) not in (b"", END):
-        start = at
-        at += 1 + (0 if tag in b"sr" else _SIZES.get(tag, _WIDE_BYTES))
-        if tag in b"sr" or (tag == b"n" and encoded[at - 1 : at] != b"="):
-            at += len(encoded[at:].partition(_TEXT_END)[0]) + len(_TEXT_END)
-        yield encoded[start:at]
+    position = 0
+    while (tag := encoded[position : position + 1]) not in (b"", END):
+        start = position
+        position += 1 + (0 if tag in b"sr" else _SIZES.get(tag, _WIDE_BYTES))
+        if tag in b"sr" or (tag == b"n" and encoded[position - 1 : position] != b"="):
+            position += len(encoded[position:].partition(_TEXT_END)[0]) + len(_TEXT_END)
+        yield encoded[start:position]
 
 
 def _float(value: float) -> bytes:

@@ -41,7 +41,10 @@ class RowIndexer(Protocol):
 
     @property
     def id(self) -> bytes:
-        """Indexes with the same id have the same entries. All ids have the same length."""
+        """Identifies the index.
+
+        Indexes with the same id have the same entries. All ids have the same length.
+        """
         ...
 
     @property
@@ -55,7 +58,10 @@ class RowIndexer(Protocol):
 
 
 class IndexProgress(msgspec.Struct, array_like=True):
-    """`next_row` is the store key at which the build goes on; None if the index is complete."""
+    """How far an index is built.
+
+    `next_row` is the store key at which the build goes on; None if the index is complete.
+    """
 
     next_row: bytes | None
     failure_count: int = 0
@@ -78,19 +84,22 @@ _decode_catalog: Final = msgspec.msgpack.Decoder(IndexCatalog).decode
 
 
 def read_catalog(snapshot: StoreSnapshot) -> IndexCatalog:
-    found = next(snapshot.scan_index(CATALOG_KEY, CATALOG_KEY + b"\0"), None)
-    return IndexCatalog() if found is None else _decode_catalog(found[1])
+    row = next(snapshot.scan_index(CATALOG_KEY, CATALOG_KEY + b"\0"), None)
+    return IndexCatalog() if row is None else _decode_catalog(row[1])
 
 
 def failed_rows(snapshot: StoreSnapshot, index_id: bytes, limit: int) -> dict[bytes, str]:
     """By store key, the errors of the first rows that have no entry."""
     head = index_id + FAILURE
-    found = islice(snapshot.scan_index(head, prefix_end(head)), limit)
-    return {key[len(head) :]: error.decode() for key, error in found}
+    failures = islice(snapshot.scan_index(head, prefix_end(head)), limit)
+    return {key[len(head) :]: error.decode() for key, error in failures}
 
 
 def attach_indexes(store: Store, indexers: Mapping[str, RowIndexer]) -> None:
-    """Call this before an opened store is written. It deletes the entries of all other indexes."""
+    """Give a store these indexes, and delete the entries of all others.
+
+    Call it before an opened store is written.
+    """
     clear_spilled(store)
     [stored] = store.read_index([CATALOG_KEY])
     store.indexes = None
@@ -102,36 +111,44 @@ def attach_indexes(store: Store, indexers: Mapping[str, RowIndexer]) -> None:
 
 
 class StoreIndexes:
-    """An `IndexKeeper`. Only the thread that writes the store uses it."""
+    """The `IndexKeeper` of one store. Only the thread that writes the store uses it."""
 
     def __init__(
         self, store: Store, indexers: Mapping[str, RowIndexer], before: IndexCatalog
     ) -> None:
         self._store = store
-        self._ids = {name: one.id for name, one in indexers.items()}
-        self._indexers = list({one.id: one for one in indexers.values()}.values())
+        self._ids = {name: indexer.id for name, indexer in indexers.items()}
+        self._indexers = list({indexer.id: indexer for indexer in indexers.values()}.values())
         self._retry_s = 0.0
         valid = before.progress if before.position == store.position() else {}
-        kept = {x.id: valid[x.id] for x in self._indexers if x.is_reusable and x.id in valid}
-        self._progress = {one.id: IndexProgress(one.begin) for one in self._indexers} | kept
+        kept = {
+            indexer.id: valid[indexer.id]
+            for indexer in self._indexers
+            if indexer.is_reusable and indexer.id in valid
+        }
+        self._progress = {
+            indexer.id: IndexProgress(indexer.begin) for indexer in self._indexers
+        } | kept
         store.write_index([self._catalog(store.position())], before.progress.keys() - kept.keys())
         self.build(0.0)
 
     @property
     def is_building(self) -> bool:
-        return any(one.next_row is not None for one in self._progress.values())
+        return any(progress.next_row is not None for progress in self._progress.values())
 
     def is_due(self, now_s: float) -> bool:
-        has_failures = any(one.failure_count for one in self._progress.values())
+        has_failures = any(progress.failure_count for progress in self._progress.values())
         return self.is_building or (has_failures and now_s >= self._retry_s)
 
     def changes_for(self, changes: Collection[Change], position: StorePosition) -> Iterable[Change]:
         rows = dict(changes)
-        found = [self._entry_changes(indexer, rows) for indexer in self._indexers if rows]
-        return chain(*found, [self._catalog(position)])
+        changes_by_index = [
+            self._entry_changes(indexer, rows) for indexer in self._indexers if rows
+        ]
+        return chain(*changes_by_index, [self._catalog(position)])
 
     def note_cleared(self) -> None:
-        self._progress = {one.id: IndexProgress(None) for one in self._indexers}
+        self._progress = {indexer.id: IndexProgress(None) for indexer in self._indexers}
 
     def build(self, now_s: float) -> None:
         may_retry = now_s >= self._retry_s
@@ -147,7 +164,7 @@ class StoreIndexes:
                     self._retry_s = now_s + RETRY_INTERVAL_S
 
     def _retry(self, indexer: RowIndexer, limit: int) -> bool:
-        """Return whether fewer rows fail now, as when a schema registry is back."""
+        """Index failed rows again; return whether fewer fail, as when a schema registry is back."""
         progress = self._progress[indexer.id]
         before = progress.failure_count
         with closing(self._store.snapshot()) as snapshot:
@@ -166,7 +183,10 @@ class StoreIndexes:
     def _entry_changes(
         self, indexer: RowIndexer, rows: Mapping[bytes, bytes | None]
     ) -> Iterator[Change]:
-        """The entries are sorted, which RocksDB writes much faster."""
+        """What these rows change in an index.
+
+        The entries are sorted, which RocksDB writes much faster.
+        """
         head, progress = indexer.id, self._progress[indexer.id]
         if indexer.end is not None:
             rows = {key: row for key, row in rows.items() if indexer.begin <= key < indexer.end}

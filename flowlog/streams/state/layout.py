@@ -38,7 +38,10 @@ class Expiry(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """Rows are forgotten no sooner than `kept_ms` after a time in their key. Outputs keep them."""
+    """An expiry by age.
+
+    Rows are forgotten no sooner than `kept_ms` after a time in their key. Outputs keep them.
+    """
 
     kept_ms: int
     time_of: Callable[[bytes], int]
@@ -51,7 +54,7 @@ class Packing(Protocol):
     """Reads the value of a row that holds the data of several keys."""
 
     def owners(self, value: bytes) -> Collection[bytes]:
-        """These keys."""
+        """The keys whose data the value holds."""
         ...
 
     def only(self, value: bytes, is_kept: Callable[[bytes], bool]) -> bytes | None:

@@ -62,7 +62,12 @@ class MemoryStore:
                 yield key, value
 
     def write_index(self, changes: Collection[Change], cleared: Collection[bytes] = ()) -> None:
-        gone = [(key, None) for one in cleared for key in self._index_values if key.startswith(one)]
+        gone = [
+            (key, None)
+            for prefix in cleared
+            for key in self._index_values
+            if key.startswith(prefix)
+        ]
         with self._lock:
             self._change_index([*gone, *changes])
 
@@ -97,10 +102,10 @@ class MemoryStore:
         """Do nothing: this store needs no bulk-load mode."""
 
     def flush(self, *, waits: bool = True) -> None:
-        """Nothing outlives the process."""
+        """Do nothing: this store does not outlive the process."""
 
     def close(self) -> None:
-        """The values stay, as a directory would."""
+        """Do nothing: the values stay, as a directory would."""
 
 
 def _apply(changes: Collection[Change], values: dict[bytes, bytes]) -> None:

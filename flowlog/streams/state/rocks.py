@@ -33,7 +33,7 @@ class _Closed:
 
 
 class RocksStore:
-    """See `Store`."""
+    """A `Store` on disk, in a RocksDB that other stores may share."""
 
     def __init__(
         self,
@@ -87,18 +87,18 @@ class RocksStore:
         return self._scan(self._data + begin, last, len(self._data))
 
     def _scan(self, begin: bytes, end: bytes, head_length: int) -> Iterator[tuple[bytes, bytes]]:
-        found = None
+        iterator = None
         try:
-            found = iterator_below(self._reader.db, end)
-            found.seek(begin)
-            while found.valid():
-                yield found.key()[head_length:], found.value()
-                found.next()
-            found.status()  # a damaged block ends it early
+            iterator = iterator_below(self._reader.db, end)
+            iterator.seek(begin)
+            while iterator.valid():
+                yield iterator.key()[head_length:], iterator.value()
+                iterator.next()
+            iterator.status()  # a damaged block ends it early
         except Exception as error:
             raise self._failure(error, "read") from error
         finally:
-            found = None  # a traceback could keep the iterator alive, and with it RocksDB open
+            iterator = None  # a traceback could keep the iterator alive, and with it RocksDB open
 
     def write(self, changes: Collection[Change], position: StorePosition) -> None:
         batch = self._write_batch(raw_mode=True)
@@ -149,9 +149,9 @@ class RocksStore:
         if next(self._scan(self._data, self._space.end, 0), None):
             self.clear()
         rows = other._scan(other._data, other._space.end, len(other._space.head))
-        while some := list(islice(rows, COPIED_ROWS)):
+        while chunk := list(islice(rows, COPIED_ROWS)):
             batch = self._write_batch(raw_mode=True)
-            _add_changes(batch, self._space.head, some)
+            _add_changes(batch, self._space.head, chunk)
             batch.delete(self._space.position)
             self._open_database().write(batch)
         self.write((), other.position())

@@ -55,7 +55,10 @@ _CLOSING: Final = "Already mutably borrowed"
 
 
 class Database:
-    """RocksDB's own lock keeps other processes out. It closes when its last store has left."""
+    """An open RocksDB, which closes when its last store has left.
+
+    RocksDB's own lock keeps other processes out.
+    """
 
     def __init__(
         self,
@@ -98,16 +101,16 @@ class Database:
         owner.write_text(json.dumps({"pid": os.getpid(), "host": socket.gethostname()}))
 
     def enter(self, space: KeySpace, store: object) -> None:
-        """A store is opened. Raises StateError if it is open already."""
+        """Register a store that is being opened. Raises StateError if it is open already."""
         with self.lock:
             if self._stores.setdefault(space, store) is not store:
                 raise StateError(f"a store in {self.path} is open already")
 
     def leave(self, space: KeySpace) -> None:
-        """A store is closed."""
+        """Release a closed store, and close the database if that was the last."""
         with self.lock:
             del self._stores[space]
-            for snapshot in [one for one in self._snapshots if one.space is space]:
+            for snapshot in [snapshot for snapshot in self._snapshots if snapshot.space is space]:
                 snapshot.close()
             if not self._stores:
                 self.close()
@@ -133,7 +136,10 @@ class Database:
         return snapshot
 
     def allow_indexes(self) -> None:
-        """Indexes read their store at every write, so it is never loaded in bulk from now on."""
+        """Reopen the database for stores with indexes.
+
+        Indexes read their store at every write, so it is never loaded in bulk from now on.
+        """
         with self.lock:
             if not self._has_indexes:
                 self._has_indexes = True
@@ -141,7 +147,7 @@ class Database:
                 self._reopen()
 
     def begin_load(self, space: KeySpace) -> None:
-        """All its stores are slow to read until each load has ended."""
+        """Switch to bulk loading. All stores here are slow to read until each load has ended."""
         with self.lock:
             if not self._has_indexes:
                 self._loading.add(space)
@@ -200,7 +206,9 @@ class Database:
         )
 
     def _purge_deleted(self) -> None:
-        """Each change of a ranked row leaves a deleted entry, which readers have to skip.
+        """Flush now and then, so that RocksDB can drop deleted entries.
+
+        Each change of a ranked row leaves a deleted entry, which readers have to skip.
 
         Only a compaction removes such entries, and only from files; see `DELETED_RUN`.
         """
@@ -210,13 +218,15 @@ class Database:
                 self.db.flush(wait=False)
 
     def _close_files(self) -> None:
-        """An open snapshot would keep RocksDB's lock."""
+        """Close RocksDB and its snapshots. An open snapshot would keep RocksDB's lock."""
         for snapshot in self._snapshots:
             snapshot.close()
         self.db.close()
 
     def _reopen(self) -> None:
-        """The kind of memtable and the triggers of compactions are chosen when RocksDB is opened.
+        """Close the database, and open it with the options that it needs now.
+
+        The kind of memtable and the triggers of compactions are chosen when RocksDB is opened.
 
         Raises:
             StateError: it is damaged, or another process took it meanwhile.
@@ -249,11 +259,14 @@ class Database:
 
 
 def _check_format(path: Path) -> None:
-    """Before RocksDB opens the store: it might take a newer one for damaged, which is deleted."""
+    """Refuse a store of a newer format, before RocksDB opens it.
+
+    RocksDB might take it for damaged, and it would then be deleted.
+    """
     with suppress(FileNotFoundError, NotADirectoryError):
-        found = (path / _FORMAT_FILE).read_text(errors="replace").strip()
-        if found.isdecimal():  # A crash may leave the file empty or garbled.
-            check_format(found, f"store {path}")
+        format_text = (path / _FORMAT_FILE).read_text(errors="replace").strip()
+        if format_text.isdecimal():  # A crash may leave the file empty or garbled.
+            check_format(format_text, f"store {path}")
 
 
 def _make_private(path: Path) -> None:

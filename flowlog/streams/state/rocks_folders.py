@@ -32,7 +32,7 @@ _TaskKey = tuple[Sequence[str], int]
 
 
 class StoreFolders:
-    """Opens stores. Any thread may call it."""
+    """Opens the stores in an app's folder. Any thread may call it."""
 
     def __init__(self, folder: Path, memory: StateMemory, tasks: Iterable[Collection[str]]) -> None:
         """`tasks`: the names of the stores of each sub-topology. Any other store is alone."""
@@ -42,7 +42,7 @@ class StoreFolders:
         self._locks = defaultdict[_TaskKey, threading.Lock](threading.Lock)
 
     def open_store(self, name: str, partition: int) -> RocksStore:
-        """Raises as `Database`."""
+        """Open or create one partition of a store. Raises as `Database`."""
         task = self._neighbors.get(name, (name,)), partition
         with self._locks[task]:
             while True:
@@ -56,7 +56,7 @@ class StoreFolders:
     def has_task(self, name: str, partition: int) -> bool:
         """Whether the store's task has a database, so that `open_store` creates none."""
         names = self._neighbors.get(name, (name,))
-        return any(_has_database(self._path(one, partition)) for one in names)
+        return any(_has_database(self._path(neighbor, partition)) for neighbor in names)
 
     def _store_in(self, database: Database, name: str, partition: int) -> RocksStore:
         path = self._path(name, partition)
@@ -69,7 +69,7 @@ class StoreFolders:
     def _open_database(self, names: Sequence[str], partition: int) -> Database:
         stored = [name for name in names if _has_database(self._path(name, partition))]
         host, *others = stored or names[:1]
-        small = [one for one in others if _size(self._path(one, partition)) <= COPIED_BYTES_MAX]
+        small = [name for name in others if _size(self._path(name, partition)) <= COPIED_BYTES_MAX]
         path = self._path(host, partition)
         database = Database(path, self._memory, store_count=len(names))
         if not small:
@@ -95,7 +95,10 @@ def _has_database(path: Path) -> bool:
 
 
 def _size(path: Path) -> int:
-    """Of its rows. Another process may have it open, and delete files meanwhile."""
+    """The bytes in a database's table files.
+
+    Another process may have it open, and delete files meanwhile.
+    """
     total_bytes = 0
     for table in (path / DATABASE_FOLDER).glob("*.sst"):
         with suppress(FileNotFoundError):

@@ -50,12 +50,14 @@ HOST_SPACE: Final = KeySpace.after(b"")
 
 
 def guest_space(name: str) -> KeySpace:
-    """For a store in the database of another."""
+    """The key space of a store that lives in the database of another."""
     return KeySpace.after(b"z" + blake2b(name.encode(), digest_size=8).digest())
 
 
 def iterator_below(db: Any, end: bytes) -> Any:
-    """Without the bound, RocksDB would pass every deleted key from `end` to the next live one.
+    """An iterator over the keys below `end`.
+
+    Without the bound, RocksDB would pass every deleted key from `end` to the next live one.
 
     RocksDB may not copy `end`, so the caller keeps it for as long as the iterator.
     """
@@ -72,7 +74,10 @@ def _read_options() -> Any:
 
 
 class RocksSnapshot:
-    """See `StoreSnapshot`. The iterator keeps RocksDB open, so any thread may close the snapshot."""
+    """The `StoreSnapshot` of a store in RocksDB.
+
+    The iterator keeps RocksDB open, so any thread may close the snapshot.
+    """
 
     def __init__(
         self,
@@ -117,8 +122,8 @@ class RocksSnapshot:
 
     def raw_get(self, key: bytes) -> bytes | None:
         """Like `get`, with RocksDB's own key."""
-        found = self._chunk(key, key + b"\0", 1)
-        return found[0][1] if found else None
+        rows = self._chunk(key, key + b"\0", 1)
+        return rows[0][1] if rows else None
 
     def raw_scan(
         self, begin: bytes, end: bytes, is_descending: bool = False
@@ -137,35 +142,35 @@ class RocksSnapshot:
             count = min(4 * count, CHUNK_ENTRIES)
 
     def _bounded(self, end: bytes) -> Any:
-        """None if a new iterator would see later writes."""
+        """A new iterator that stops at `end`; None if it would see later writes."""
         if self._db.latest_sequence_number() != self._sequence:
             return None
-        found = iterator_below(self._db, end)
-        return found if self._db.latest_sequence_number() == self._sequence else None
+        iterator = iterator_below(self._db, end)
+        return iterator if self._db.latest_sequence_number() == self._sequence else None
 
     def _chunk(
         self, begin: bytes, end: bytes, count: int, is_descending: bool = False
     ) -> list[tuple[bytes, bytes]]:
         with self._lock:
-            if (found := self._iterator) is None:
+            if (iterator := self._iterator) is None:
                 raise StoreClosedError("the snapshot or its store is closed")
             chunk = []
             try:
                 if is_descending:
-                    found.seek_for_prev(end)
-                    if found.valid() and found.key() == end:
-                        found.prev()
+                    iterator.seek_for_prev(end)
+                    if iterator.valid() and iterator.key() == end:
+                        iterator.prev()
                 else:
-                    found = self._bounded(end) or found
-                    found.seek(begin)
-                while found.valid() and begin <= (key := found.key()) < end:
-                    chunk.append((key, found.value()))
+                    iterator = self._bounded(end) or iterator
+                    iterator.seek(begin)
+                while iterator.valid() and begin <= (key := iterator.key()) < end:
+                    chunk.append((key, iterator.value()))
                     if len(chunk) == count:
                         break
-                    found.prev() if is_descending else found.next()
-                found.status()  # A damaged block ends the iterator early.
+                    iterator.prev() if is_descending else iterator.next()
+                iterator.status()  # A damaged block ends the iterator early.
             except Exception as error:  # rocksdict raises plain Exceptions
                 raise self._failure(error, "read") from error
             finally:
-                found = None  # A traceback must not keep the iterator alive.
+                iterator = None  # A traceback must not keep the iterator alive.
             return chunk

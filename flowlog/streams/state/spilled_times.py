@@ -33,12 +33,15 @@ def clear_spilled(store: Store, prefix: bytes = SPILLED) -> None:
 def write_spilled(store: Store, changes: Iterable[Change]) -> None:
     """Write a few at a time, so that it takes little memory."""
     rest = iter(changes)
-    while some := list(islice(rest, _WRITTEN_ROWS)):
-        store.write_index(some)
+    while chunk := list(islice(rest, _WRITTEN_ROWS)):
+        store.write_index(chunk)
 
 
 class SpilledTimes:
-    """It begins empty. Those of one store have different names."""
+    """A set of times and keys on the disk, in order.
+
+    It begins empty. The sets of one store must have different names.
+    """
 
     def __init__(self, store: Store, name: bytes) -> None:
         self.first: Timed | None = None
@@ -61,11 +64,11 @@ class SpilledTimes:
             self.write()
             begin, end = self._pack(self.first), self._pack(self.last) + b"\0"
             with closing(self._store.snapshot()) as snapshot:
-                found = next(snapshot.scan_index(begin, end, is_descending=True), None)
-            if found is None:
+                last_row = next(snapshot.scan_index(begin, end, is_descending=True), None)
+            if last_row is None:
                 self.first = None
             else:
-                self.last, self._has_last = self._unpack(found[0]), True
+                self.last, self._has_last = self._unpack(last_row[0]), True
         return None if self.first is None else self.last[0]
 
     def add(self, entries: Iterable[tuple[Timed, bytes]]) -> None:
@@ -74,7 +77,7 @@ class SpilledTimes:
         write_spilled(self._store, ((self._added(entry), value) for entry, value in entries))
 
     def remove(self, entry: Timed) -> None:
-        """It stays on the disk until the next `write`."""
+        """Remove an entry. It stays on the disk until the next `write`."""
         self._removed.add(entry)
         self._has_last &= entry != self.last
 
@@ -83,14 +86,16 @@ class SpilledTimes:
         assert self.first is not None, "there may be entries"
         self.write()
         rows = self._store.scan_index(self._pack(self.first), self._pack(self.last) + b"\0")
-        found = [(self._unpack(key), value) for key, value in islice(rows, limit + 1)]
-        self.first = found.pop()[0] if len(found) > limit else None
-        self._removed.update(entry for entry, _ in found)
-        return found
+        entries = [(self._unpack(key), value) for key, value in islice(rows, limit + 1)]
+        self.first = entries.pop()[0] if len(entries) > limit else None
+        self._removed.update(entry for entry, _ in entries)
+        return entries
 
     def write(self) -> None:
         if self._removed:
-            write_spilled(self._store, ((self._pack(one), None) for one in sorted(self._removed)))
+            write_spilled(
+                self._store, ((self._pack(entry), None) for entry in sorted(self._removed))
+            )
             self._removed.clear()
 
     def _added(self, entry: Timed) -> bytes:

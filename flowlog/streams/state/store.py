@@ -61,7 +61,10 @@ class StoreReader(Protocol):
 
 
 class StoreSnapshot(StoreReader, Protocol):
-    """Later writes do not change it. Once its store is closed, it may raise `StoreClosedError`."""
+    """A store as it was at one moment.
+
+    Later writes do not change it. Once its store is closed, it may raise `StoreClosedError`.
+    """
 
     def scan_index(
         self, begin: bytes, end: bytes | None, is_descending: bool = False
@@ -95,7 +98,7 @@ class IndexKeeper(Protocol):
         ...
 
     def note_cleared(self) -> None:
-        """The store has deleted all rows and entries."""
+        """Note that the store has deleted all rows and entries."""
         ...
 
 
@@ -103,11 +106,11 @@ class StoreWatcher(Protocol):
     """Keeps something of its own in a store's key space for indexes, which `clear` empties too."""
 
     def note_changes(self, changes: Collection[Change]) -> None:
-        """These are about to be written."""
+        """Note changes that are about to be written."""
         ...
 
     def before_close(self) -> None:
-        """The store can still be read and written. It must not raise."""
+        """Finish up while the store can still be read and written. It must not raise."""
         ...
 
 

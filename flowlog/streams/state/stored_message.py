@@ -8,7 +8,10 @@ import msgspec
 
 
 class StoredMessage(msgspec.Struct, array_like=True):
-    """It has the methods of a client's message. Its MessagePack form is a stored format."""
+    """A copy of a client's message, with the same methods.
+
+    Its MessagePack form is a stored format.
+    """
 
     place: tuple[str, int, int]
     key_bytes: bytes | None
@@ -17,10 +20,15 @@ class StoredMessage(msgspec.Struct, array_like=True):
     header_pairs: list[tuple[str, bytes | None]]
 
     @classmethod
-    def of(cls, one: Any, *more: Any) -> Self:
-        """`more`: the fields of a subclass."""
-        place, headers = (one.topic(), one.partition(), one.offset()), list(one.headers() or ())
-        return cls(place, one.key(), one.value(), one.timestamp(), headers, *more)
+    def of(cls, message: Any, *subclass_fields: Any) -> Self:
+        """Copy a client's message."""
+        place, headers = (
+            (message.topic(), message.partition(), message.offset()),
+            list(message.headers() or ()),
+        )
+        return cls(
+            place, message.key(), message.value(), message.timestamp(), headers, *subclass_fields
+        )
 
     def topic(self) -> str:
         return self.place[0]

@@ -20,7 +20,9 @@ def loaded_count(limit: int) -> int:
 
 
 class TimeQueue(Generic[Item]):
-    """Items are tuples that begin with a time in ms. They are `Timed`, unless a subclass converts them.
+    """A priority queue by time that spills to the disk.
+
+    Items are tuples that begin with a time in ms. They are `Timed`, unless a subclass converts them.
 
     Its owner pushes to `heap` itself, which saves a call, and pops from it after `has_due`.
     """
@@ -47,7 +49,8 @@ class TimeQueue(Generic[Item]):
         """The time of the last item; None if there is none."""
         in_memory = max((item[0] for item in self.heap), default=None)
         return max(
-            (ms for ms in (in_memory, self.spilled.last_ms()) if ms is not None), default=None
+            (time_ms for time_ms in (in_memory, self.spilled.last_ms()) if time_ms is not None),
+            default=None,
         )
 
     def trim(self, limit: int) -> None:
@@ -61,7 +64,7 @@ class TimeQueue(Generic[Item]):
         self.spilled.write()
 
     def _entry_of(self, item: Item) -> Timed:
-        """Entries sort as their items do."""
+        """An item's entry in `SpilledTimes`. Entries sort as their items do."""
         return item[0], item[1]
 
     def _spill(self, items: list[Item]) -> Iterator[tuple[Timed, bytes]]:
