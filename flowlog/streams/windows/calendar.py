@@ -40,7 +40,7 @@ def calendar(
 
 
 def time_zone(tz: str) -> ZoneInfo:
-    """Raises ConfigError if no time zone has this name."""
+    """The time zone of this name. Raises ConfigError if there is none."""
     try:
         return ZoneInfo(tz)
     except (ZoneInfoNotFoundError, ValueError, TypeError, OSError):

@@ -109,8 +109,8 @@ def pack_emitted_keys(keys: Iterable[bytes]) -> bytes:
 
 def emitted_keys_in(note: bytes) -> Iterator[bytes]:
     """The reverse of `pack_emitted_keys`."""
-    at = 0
-    while at < len(note):
-        (length,) = _LENGTH.unpack_from(note, at)
-        at += _LENGTH.size + length
-        yield note[at - length : at]
+    position = 0
+    while position < len(note):
+        (length,) = _LENGTH.unpack_from(note, position)
+        position += _LENGTH.size + length
+        yield note[position - length : position]

@@ -141,7 +141,10 @@ Bounds = Callable[[int], tuple[int, int]]
 
 @dataclass(frozen=True, slots=True)
 class CustomWindow:
-    """Windows that a function gives; `size_ms` is that of the longest, `text` see `window_text`."""
+    """Windows that a function gives.
+
+    `size_ms` is the size of the longest, and `text` is what `window_text` returns.
+    """
 
     bounds: Bounds
     text: str
@@ -156,8 +159,8 @@ class CustomWindow:
 
     def end_of(self, start_ms: int) -> int:
         """The end of the window with this start. Raises ValueError if there is none."""
-        found_ms, end_ms = self._bounds_of(start_ms)
-        if found_ms != start_ms:
+        actual_start_ms, end_ms = self._bounds_of(start_ms)
+        if actual_start_ms != start_ms:
             raise ValueError(f"no window of {self.text} starts at {start_ms}")
         return end_ms
 
@@ -177,16 +180,21 @@ class CustomWindow:
         return start_ms, end_ms
 
     def _bounds_of(self, timestamp_ms: int) -> tuple[int, int]:
-        """A window that starts before 1970 is cut off there: keys have no negative times."""
-        match found := self.bounds(timestamp_ms):
+        """Call the function, and check the bounds that it gives.
+
+        A window that starts before 1970 is cut off there: keys have no negative times.
+        """
+        match bounds := self.bounds(timestamp_ms):
             case int(start_ms), int(end_ms):
-                said = f"the window of {timestamp_ms} is [{start_ms}, {end_ms})"
+                description = f"the window of {timestamp_ms} is [{start_ms}, {end_ms})"
             case _:
-                raise ValueError(f"the window of {timestamp_ms} is {found!r}, not two ints in ms")
+                raise ValueError(f"the window of {timestamp_ms} is {bounds!r}, not two ints in ms")
         if not start_ms <= timestamp_ms < end_ms:
-            raise ValueError(f"{said}, which does not contain it; the end is exclusive")
+            raise ValueError(f"{description}, which does not contain it; the end is exclusive")
         if end_ms - start_ms > self.size_ms:
-            raise ValueError(f"{said}, which is longer than longest={to_text(self.size_ms)!r}")
+            raise ValueError(
+                f"{description}, which is longer than longest={to_text(self.size_ms)!r}"
+            )
         return max(0, start_ms), end_ms
 
 
@@ -338,8 +346,8 @@ def window_text(window: WindowKind | None) -> str:
     return f"tumbling({to_text(window.size_ms)})"
 
 
-def have_same_bounds(one: WindowKind, other: WindowKind) -> bool:
+def have_same_bounds(window: WindowKind, other: WindowKind) -> bool:
     """Whether a record is in the same windows of both, whatever their grace and retention."""
-    if isinstance(one, CustomWindow) and isinstance(other, CustomWindow):
-        return one.bounds == other.bounds
-    return window_text(one) == window_text(other)
+    if isinstance(window, CustomWindow) and isinstance(other, CustomWindow):
+        return window.bounds == other.bounds
+    return window_text(window) == window_text(other)

@@ -50,7 +50,7 @@ _FAILING_FORMATS: Final = ("json", "agg", "int", "float", "str")
 
 
 def window_layout(window: WindowKind, state_format: str = "") -> StoreLayout:
-    """For a table with such windows, and with states of this format."""
+    """The layout of a table with such windows, and with states of this format."""
     emitted, retention = _emitted_form(window), _retention(window)
     if isinstance(window, SpanWindow):
         owner = KeyAfter(SPAN_BYTES)
@@ -91,7 +91,7 @@ def window_layout(window: WindowKind, state_format: str = "") -> StoreLayout:
 
 
 def rows_layout(window: WindowKind | None) -> StoreLayout:
-    """For a table with a row for each key that it gets. `window`: if those are keys of windows."""
+    """The layout of a table with a row for each key. Pass `window` if they are keys of windows."""
     if window is None:
         return row_per_key(Expiry.NEVER)
     to_store, time_of = _emitted_form(window).to_store, _retention(window).time_of
@@ -99,7 +99,10 @@ def rows_layout(window: WindowKind | None) -> StoreLayout:
 
 
 def _emitted_form(window: WindowKind) -> KeyForm:
-    """The record's key, and then the start; for a session, the end and the start."""
+    """How a window's key looks in the outputs.
+
+    The record's key, and then the start; for a session, the end and the start.
+    """
     if isinstance(window, SessionWindow):
         return KeyForm(span_changelog_key_of_store, span_store_key_of_changelog)
     if isinstance(window, SlidingWindow):
@@ -119,7 +122,10 @@ def _sliding_store_key(window: SlidingWindow, key: bytes) -> bytes:
 
 
 def _retention(window: WindowKind) -> Retention:
-    """It counts from the first time in a row's key. One of an earlier version may be off the grid."""
+    """The retention of a window's rows, which counts from the first time in a row's key.
+
+    A row of an earlier version may be off the grid.
+    """
     every_ms = window.every_ms if isinstance(window, GridWindow) else 1
 
     def time_of(row_key: bytes) -> int:

@@ -49,7 +49,7 @@ def split_pane_key(row_key: bytes) -> tuple[int, int, bytes]:
 
 
 def read_cursor(store: StoreReader) -> bytes | None:
-    """None if the store has no panes."""
+    """The store key before which all windows are merged; None if the store has no panes."""
     stored = store.get(CURSOR_KEY)
     return stored and stored[TIMESTAMP_BYTES + len(UNREADABLE) :]
 
@@ -78,7 +78,7 @@ class Panes:
 
     @cached_property
     def widths_ms(self) -> list[int]:
-        """By level."""
+        """The width of the panes of each level."""
         widths = [part_ms := gcd(self.window.size_ms, self.window.every_ms), part_ms * _FAN_OUT]
         while 2 * _FAN_OUT * widths[-1] <= self.window.size_ms:
             widths.append(_FAN_OUT * widths[-1])
@@ -114,7 +114,7 @@ class Panes:
         """The first keys in a range, of a pane or of a window's own rows."""
         after = prefix[:-START_BYTES] + pack_start(int.from_bytes(prefix[-START_BYTES:]) + 1)
         rows = islice(store.scan(prefix + begin, after if end is None else prefix + end), limit)
-        return [self.entry_of(prefix, at[len(prefix) :], stored) for at, stored in rows]
+        return [self.entry_of(prefix, row_key[len(prefix) :], stored) for row_key, stored in rows]
 
     def merge_page(self, parts: list[list[Entry]], limit: int) -> tuple[list[Entry], bytes | None]:
         """Merge the first `limit` keys of each part, as far as they are complete.
@@ -125,29 +125,29 @@ class Panes:
         merged: dict[bytes, Entry] = {}
         init, merge = self.init, self.merge
         for part in parts:
-            for one in part:
-                if last is not None and one.key > last:
+            for part_entry in part:
+                if last is not None and part_entry.key > last:
                     break
-                if one.value is UNSET:
+                if part_entry.value is UNSET:
                     continue
-                if (entry := merged.get(one.key)) is None:
-                    entry = merged[one.key] = Entry(one.key, init())
-                entry.value = merge(entry.value, one.value)
-                if one.timestamp_ms > entry.timestamp_ms:
-                    entry.timestamp_ms = one.timestamp_ms
+                if (entry := merged.get(part_entry.key)) is None:
+                    entry = merged[part_entry.key] = Entry(part_entry.key, init())
+                entry.value = merge(entry.value, part_entry.value)
+                if part_entry.timestamp_ms > entry.timestamp_ms:
+                    entry.timestamp_ms = part_entry.timestamp_ms
         return [merged[key] for key in sorted(merged)], None if last is None else last + b"\0"
 
     def give_up_some(self, store: StoreReader, limit: int) -> Flushed:
         """One step from a store with panes to one without: merge windows, then delete the panes."""
         flushed, cursor = Flushed(), read_cursor(store) or b""
-        for at, stored in islice(MergedWindows(store, self).scan(cursor, NEW_ROWS), limit):
+        for row_key, stored in islice(MergedWindows(store, self).scan(cursor, NEW_ROWS), limit):
             timestamp_ms, state = unpack_value(stored)
-            add_row(flushed, at, state, timestamp_ms)
+            add_row(flushed, row_key, state, timestamp_ms)
         if flushed.changes:
             add_row(flushed, CURSOR_KEY, flushed.changes[-1][0] + b"\0", 0)
         else:
-            for at, _ in islice(store.scan(NEW_ROWS, CURSOR_KEY + b"\0"), limit):
-                add_row(flushed, at, None, 0)
+            for row_key, _ in islice(store.scan(NEW_ROWS, CURSOR_KEY + b"\0"), limit):
+                add_row(flushed, row_key, None, 0)
         return flushed
 
 
@@ -197,8 +197,8 @@ class MergedWindows:
             first_ms = None if pane_ms is None else max(from_ms, window.first_start_of(pane_ms))
             if first_ms != from_ms:
                 until = NEW_ROWS if first_ms is None else pack_start(first_ms)
-                if own := next(self._store.scan(pack_start(from_ms), until), None):
-                    starts = [start_of(own[0])]
+                if window_row := next(self._store.scan(pack_start(from_ms), until), None):
+                    starts = [start_of(window_row[0])]
             if not starts:
                 if first_ms is None or pane_ms is None:
                     return
@@ -215,10 +215,10 @@ class MergedWindows:
             is_first = begin == self._from_key
             known = self._first_pages if is_first else {}
             pages = {
-                one: known[one]
-                if one in known
-                else self._panes.read(self._store, one, begin, self._to_key, limit)
-                for one in prefixes
+                prefix: known[prefix]
+                if prefix in known
+                else self._panes.read(self._store, prefix, begin, self._to_key, limit)
+                for prefix in prefixes
             }
             if is_first:
                 self._first_pages = pages

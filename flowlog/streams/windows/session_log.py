@@ -54,14 +54,15 @@ class SessionLog:
         open_from = pack_start(max(1, time_ms - self._wait_ms))  # A time of 0 would not be logged.
         starts_before = self._starts_before = self._starts_before or self._find_starts_before()
         names = {
-            number: _name_of(at)
-            for number, (at, _) in enumerate(flushed.changes)
-            if at < NEW_ROWS and (at >= open_from or at[START_BYTES:] < starts_before)
+            number: _name_of(row_key)
+            for number, (row_key, _) in enumerate(flushed.changes)
+            if row_key < NEW_ROWS
+            and (row_key >= open_from or row_key[START_BYTES:] < starts_before)
         }
         before = self._ends_of(list(names.values()))
-        changes = (flushed.changes[n] for n, name in names.items() if name not in before)
+        changes = (flushed.changes[number] for number, name in names.items() if name not in before)
         new = self._not_stored(
-            [at for at, row in changes if row and is_allowed and at >= open_from]
+            [row_key for row_key, row in changes if row and is_allowed and row_key >= open_from]
         )
         if not (before or new):
             return
@@ -69,8 +70,8 @@ class SessionLog:
         records: list[ChangelogRow | None] = list(flushed.changelog)
         deleted: dict[bytes, tuple[int, bytes]] = {}
         for number, name in names.items():
-            at, stored = flushed.changes[number]
-            end, known = at[:START_BYTES], ends.get(name)
+            row_key, stored = flushed.changes[number]
+            end, known = row_key[:START_BYTES], ends.get(name)
             if known not in (end, None):
                 continue  # Another session with the same start has the name.
             if known and (stored is None or not is_allowed):
@@ -78,7 +79,7 @@ class SessionLog:
                 records[number] = span_changelog_key_of_store(name), None, int.from_bytes(end)
                 if stored is not None:
                     records.append(flushed.changelog[number])
-            elif stored is not None and is_allowed and (known or at in new or name in deleted):
+            elif stored is not None and is_allowed and (known or row_key in new or name in deleted):
                 if name in deleted:  # The session has grown.
                     place, known = deleted.pop(name)
                     records[place] = None
@@ -88,11 +89,11 @@ class SessionLog:
                 if (start := name[START_BYTES:SPAN_BYTES]) >= self._starts_before:
                     self._starts_before = pack_start(int.from_bytes(start) + 1)
         flushed.changelog[:] = filter(None, records)
-        flushed.changes += (one for one in ends.items() if one[1] != before.get(one[0]))
+        flushed.changes += (change for change in ends.items() if change[1] != before.get(change[0]))
 
     def _ends_of(self, names: list[bytes]) -> dict[bytes, bytes]:
-        found = self._store.get_many(names) if names and self.has_rows else ()
-        return {name: end for name, end in zip(names, found, strict=False) if end}
+        ends = self._store.get_many(names) if names and self.has_rows else ()
+        return {name: end for name, end in zip(names, ends, strict=False) if end}
 
     def _find_starts_before(self) -> bytes:
         def is_past_all(start_ms: int) -> bool:
@@ -101,39 +102,43 @@ class SessionLog:
         return pack_start(bisect_left(range(2**62), True, key=is_past_all) if self.has_rows else 0)
 
     def _not_stored(self, keys: list[bytes]) -> set[bytes]:
-        found = self._store.get_many(keys) if keys else []
-        return {at for at, stored in zip(keys, found, strict=True) if stored is None}
+        stored_values = self._store.get_many(keys) if keys else []
+        return {
+            row_key for row_key, stored in zip(keys, stored_values, strict=True) if stored is None
+        }
 
     def _rewrite_some(self, flushed: Flushed, limit: int) -> None:
         """Add named sessions to the changes, so that they lose their names."""
-        changed = {at for at, _ in flushed.changes}
+        changed = {row_key for row_key, _ in flushed.changes}
         names = list(islice(self._store.scan(NEW_ROWS, HIDDEN_BEGIN), limit + 1))
-        for at in (end + name[START_BYTES:] for name, end in names[:limit]):
-            if at not in changed and (stored := self._store.get(at)) is not None:
+        for row_key in (end + name[START_BYTES:] for name, end in names[:limit]):
+            if row_key not in changed and (stored := self._store.get(row_key)) is not None:
                 end_ms, state = unpack_value(stored)
-                flushed.changes.append((at, stored))
-                flushed.changelog.append((span_changelog_key_of_store(at), state, end_ms))
+                flushed.changes.append((row_key, stored))
+                flushed.changelog.append((span_changelog_key_of_store(row_key), state, end_ms))
         self.has_rows = bool(names)
 
     def records_of(self, rows: Sequence[tuple[bytes, bytes]]) -> list[ChangelogRow]:
-        ends = self._ends_of([_name_of(at) for at, _ in rows if at < NEW_ROWS])
+        ends = self._ends_of([_name_of(row_key) for row_key, _ in rows if row_key < NEW_ROWS])
         records: list[ChangelogRow] = []
-        for at, stored in rows:
+        for row_key, stored in rows:
             time_ms, state = unpack_value(stored)
-            if at < NEW_ROWS and ends.get(name := _name_of(at)) == at[:START_BYTES]:
-                value, end_ms = UNREADABLE + _NO_END + state, int.from_bytes(at[:START_BYTES])
+            if row_key < NEW_ROWS and ends.get(name := _name_of(row_key)) == row_key[:START_BYTES]:
+                value, end_ms = UNREADABLE + _NO_END + state, int.from_bytes(row_key[:START_BYTES])
                 records.append((span_changelog_key_of_store(name), value, end_ms))
-            elif not at.startswith(NEW_ROWS):
-                records.append((span_changelog_key_of_store(at), state, time_ms))
+            elif not row_key.startswith(NEW_ROWS):
+                records.append((span_changelog_key_of_store(row_key), state, time_ms))
         return records
 
     def read(self, rows: dict[bytes, bytes | None]) -> None:
         named = {name: stored for name, stored in rows.items() if name.startswith(NEW_ROWS)}
-        deleted = [at for at, stored in rows.items() if stored is None and at < NEW_ROWS]
+        deleted = [
+            row_key for row_key, stored in rows.items() if stored is None and row_key < NEW_ROWS
+        ]
         ends = self._ends_of([*named, *map(_name_of, deleted)])
-        for at in deleted:  # A repartition may have copied it behind a later session's record.
-            if ends.get(name := _name_of(at)) == at[:START_BYTES] and name not in named:
-                del rows[at]
+        for row_key in deleted:  # A repartition may have copied it behind a later session's record.
+            if ends.get(name := _name_of(row_key)) == row_key[:START_BYTES] and name not in named:
+                del rows[row_key]
         for name, stored in named.items():
             if name in ends:
                 rows.setdefault(ends[name] + name[START_BYTES:], None)
@@ -143,8 +148,8 @@ class SessionLog:
                 self.has_rows = True
 
 
-def _name_of(at: bytes) -> bytes:
-    return NEW_ROWS + at[START_BYTES:]
+def _name_of(row_key: bytes) -> bytes:
+    return NEW_ROWS + row_key[START_BYTES:]
 
 
 class SessionRecords:
@@ -157,7 +162,7 @@ class SessionRecords:
         self._ends: defaultdict[int, OrderedDict[bytes, int]] = defaultdict(OrderedDict)
 
     def of(self, partition: int, record: ChangelogRow) -> list[ChangelogRow]:
-        """Any other record is returned as it is."""
+        """Translate a record of a named session. Any other record is returned as it is."""
         name, value, end_ms = record
         if name is None or name[-SPAN_BYTES:-START_BYTES] != NEW_ROWS:
             return [record]

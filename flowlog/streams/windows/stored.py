@@ -55,48 +55,54 @@ def find_windows(
     time_ms = store.position().closing_ms
     if isinstance(window, SpanWindow):
         begin = max(begin, pack_start(max(0, since_ms)))
-        for at, stored in store.scan(begin, WINDOWS_END):
-            start_ms, end_ms, key = split_span_store_key(at)
+        for row_key, stored in store.scan(begin, WINDOWS_END):
+            start_ms, end_ms, key = split_span_store_key(row_key)
             is_wanted = from_key <= key and (to_key is None or key < to_key) and start_ms < until_ms
-            yield at, _read(window, key, start_ms, end_ms, stored, time_ms) if is_wanted else None
+            yield (
+                row_key,
+                _read(window, key, start_ms, end_ms, stored, time_ms) if is_wanted else None,
+            )
         return
     begin = max(begin, pack_start(max(0, since_ms - window.size_ms + 1)))
     end = min(pack_start(min(max(0, until_ms), TIME_MAX_MS)), WINDOWS_END)
-    while (found := next(iter(store.scan(begin, end)), None)) is not None:
-        start_ms, key = split_store_key(found[0])
+    while (first_row := next(iter(store.scan(begin, end)), None)) is not None:
+        start_ms, key = split_store_key(first_row[0])
         if key < from_key:
-            yield found[0], None
+            yield first_row[0], None
             begin = store_key(from_key, start_ms)
             continue
         if to_key is not None and key >= to_key:
-            yield found[0], None
+            yield first_row[0], None
             begin = store_key(from_key, start_ms + 1)
             continue
         if to_key is not None:
             part_end = min(end, store_key(to_key, start_ms))
         else:  # without bounds the rest is one piece
             part_end = min(end, pack_start(start_ms + 1)) if from_key else end
-        for at, stored in store.scan(found[0], part_end):
-            start_ms, key = split_store_key(at)
+        for row_key, stored in store.scan(first_row[0], part_end):
+            start_ms, key = split_store_key(row_key)
             end_ms = window.end_of(start_ms)
             is_wanted = since_ms < end_ms
-            yield at, _read(window, key, start_ms, end_ms, stored, time_ms) if is_wanted else None
+            yield (
+                row_key,
+                _read(window, key, start_ms, end_ms, stored, time_ms) if is_wanted else None,
+            )
         begin = max(part_end, store_key(from_key, start_ms + 1))
 
 
-def window_at(window: WindowKind, at: bytes, stored: bytes, time_ms: int) -> StoredWindow:
+def window_at(window: WindowKind, row_key: bytes, stored: bytes, time_ms: int) -> StoredWindow:
     """The window with this store key and value, at a stream time."""
     if isinstance(window, SpanWindow):
-        start_ms, end_ms, key = split_span_store_key(at)
+        start_ms, end_ms, key = split_span_store_key(row_key)
     else:
-        start_ms, key = split_store_key(at)
+        start_ms, key = split_store_key(row_key)
         end_ms = window.end_of(start_ms)
     return _read(window, key, start_ms, end_ms, stored, time_ms)
 
 
-def is_closed(window: WindowKind, at: bytes, time_ms: int) -> bool:
+def is_closed(window: WindowKind, row_key: bytes, time_ms: int) -> bool:
     """Whether the window with this store key takes no more records at a stream time."""
-    first_ms, _ = split_store_key(at)
+    first_ms, _ = split_store_key(row_key)
     end_ms = first_ms if isinstance(window, SpanWindow) else window.end_of(first_ms)
     return _is_past(window, end_ms, time_ms)
 
@@ -110,8 +116,8 @@ def _is_past(window: WindowKind, end_ms: int, time_ms: int) -> bool:
 def stored_starts(store: StoreReader) -> Iterator[int]:
     """The starts of the windows in a store, in order, without reading all their keys."""
     begin = pack_start(0)
-    while (found := next(iter(store.scan(begin, WINDOWS_END)), None)) is not None:
-        start_ms, _ = split_store_key(found[0])
+    while (first_row := next(iter(store.scan(begin, WINDOWS_END)), None)) is not None:
+        start_ms, _ = split_store_key(first_row[0])
         yield start_ms
         begin = pack_start(start_ms + 1)
 
