@@ -116,7 +116,10 @@ class Column:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SummaryColumn(Column):
-    """For views: bytes that are computed from all distinct values, which are bytes too. Its kind is "summary"."""
+    """A column of a view that is computed from all distinct values.
+
+    Its kind is "summary". The values and the result are bytes.
+    """
 
     summarize: Summarize
     split_at: Callable[[int], int] | None = None
@@ -401,14 +404,14 @@ class _Generator:
         state = msgspec.defstruct(
             "Aggregated",
             [(name, part.type, part.default) for name, part, _ in self._parts.values()],
-            rename={name: known for known, (name, _, _) in self._parts.items()},
+            rename={name: label for label, (name, _, _) in self._parts.items()},
             gc=False,  # Nothing in a state refers back to it.
         )
         try:
             decode = unpacker(state)
         except TypeError as error:
             raise ConfigError(f"fl.agg(): {error}") from None
-        described = ",".join(f"{name}={known}" for known, (name, _, _) in self._parts.items())
+        described = ",".join(f"{name}={label}" for label, (name, _, _) in self._parts.items())
         encode = packer(has_datetimes=may_hold_datetimes(state))
         return ReadyAggregation(
             state_serde=Serde(f"agg:{described}", state, encode, decode, "agg", needs_check=True),
@@ -418,7 +421,12 @@ class _Generator:
             checked_update=partial(functions["checked"], state),
             merge=functions["merge"],
             result=functions["result"],
-            formula=repr((literal, [(one.level, one.size, one.scale) for one in columns.values()])),
+            formula=repr(
+                (
+                    literal,
+                    [(column.level, column.size, column.scale) for column in columns.values()],
+                )
+            ),
             merges_exactly=all(part.is_exact for _, part, _ in self._parts.values()),
             needs_time=self._needs_time,
             keeps_latest=any(column.kind == "latest" for column in columns.values()),
@@ -438,19 +446,23 @@ class _Generator:
 
     @property
     def _needs_time(self) -> bool:
-        return any(one.kind in ("earliest", "latest") for one in self._aggregation.columns.values())
+        return any(
+            column.kind in ("earliest", "latest") for column in self._aggregation.columns.values()
+        )
 
     def _in_groups(self, update: Callable[..., Any]) -> GroupFold | None:
         if self._needs_time:
             return None
         inputs, can_combine = [], all(part.is_exact for _, part, _ in self._parts.values())
-        for of, (x, kind) in self._reads.items():
+        for of, (variable, kind) in self._reads.items():
             if (function := column_function(of, self._value_type)) is None:
                 return None
-            parts = [part for _, part, read in self._parts.values() if read == x]
+            parts = [part for _, part, read in self._parts.values() if read == variable]
             needs_records = any(part.needs_records for part in parts)
-            inputs.append(one := GroupInput(function, _atoms(kind), proof_for(kind), needs_records))
-            can_combine &= one.is_comparable or not any(part.compares for part in parts)
+            inputs.append(
+                group_input := GroupInput(function, _atoms(kind), proof_for(kind), needs_records)
+            )
+            can_combine &= group_input.is_comparable or not any(part.compares for part in parts)
         return GroupFold(update, inputs, can_combine)
 
     def _needs_a_value(self) -> tuple[str, ...]:
@@ -479,12 +491,17 @@ class _Generator:
         return serde_for(into) if into else self._dict_serde()
 
     def _dict_serde(self) -> Serde[Any]:
-        """Reads results by their columns' types: in JSON, a Decimal or a datetime is text."""
+        """The serde of results that are dicts.
+
+        It reads them by their columns' types, because in JSON a Decimal or a datetime is text.
+        """
         fields = {name: self._type_of(column) for name, column in self._aggregation.columns.items()}
         typed = typing.TypedDict("typed", fields, total=False)  # type: ignore[misc]  # made at run time
-        fields = {name: self._row_type_of(one) for name, one in self._aggregation.columns.items()}
-        for name, one in self._aggregation.columns.items():
-            if one.of in self._generic_fields and one.kind not in _PLAIN_RESULTS:
+        fields = {
+            name: self._row_type_of(column) for name, column in self._aggregation.columns.items()
+        }
+        for name, column in self._aggregation.columns.items():
+            if column.of in self._generic_fields and column.kind not in _PLAIN_RESULTS:
                 fields[name] = typing.Annotated[fields[name], R]  # See `is_generic`.
         row = typing.TypedDict("row", fields)  # type: ignore[misc]  # made at run time
         return replace(serde_for(dict[str, Any]), decode=json_decoder(typed), row_type=row)
@@ -526,87 +543,94 @@ class _Generator:
             return "s." + self._part(_KEY_FIELD, "", _KEY_PART)
         if column.of is None:
             return "s." + self._part("records", "", COUNT)
-        x, kind = self._read(name, column.of)
-        known = column.of if isinstance(column.of, str) else f"({name})"
+        variable, kind = self._read(name, column.of)
+        label = column.of if isinstance(column.of, str) else f"({name})"
         if column.kind in _NUMBERS and kind in _TEXT:
-            raise ConfigError(f"{name}: {known} is text and has no {column.kind}")
+            raise ConfigError(f"{name}: {label} is text and has no {column.kind}")
         if column.kind in _NUMBERS and kind in _TIMES:
             raise ConfigError(
-                f"{name}: {known} is a {kind.__name__} and has no {column.kind}",
+                f"{name}: {label} is a {kind.__name__} and has no {column.kind}",
                 hint="pass a function that gives a number, such as its total_seconds() or timestamp()",
             )
         if column.kind != "count" and models_in(kind):
             raise ConfigError(
-                f"{name}: {known} is a pydantic model, which fl.agg cannot store",
+                f"{name}: {label} is a pydantic model, which fl.agg cannot store",
                 hint="aggregate its fields, or write a function for app.table",
             )
         if self._subtracts and column.kind in _SORTED:
-            return self._sorted_column(column, column.of, known, kind)
+            return self._sorted_column(column, column.of, label, kind)
         if isinstance(column, SummaryColumn):
-            tally = self._part(f"tally {known}", x, TALLY)
+            tally = self._part(f"tally {label}", variable, TALLY)
             self._constants[f"of_{tally}"] = column.summarize
             return f"of_{tally}(sorted(s.{tally}.items()))"
         match column.kind:
             case "count":
-                return "s." + self._part(f"count {known}", x, COUNT)
+                return "s." + self._part(f"count {label}", variable, COUNT)
             case "sum":
-                return "s." + self._total("sum", known, x, kind)
+                return "s." + self._total("sum", label, variable, kind)
             case "mean":
-                mean = self._total("mean", known, x, kind)
+                mean = self._total("mean", label, variable, kind)
                 if describe(kind).column_kind == "decimal":
                     self._constants["decimal_mean"] = decimal_mean
                     return f"decimal_mean(*s.{mean}, {column.scale}) if s.{mean}[0] else None"
                 if column.scale is not None:
                     raise ConfigError(
-                        f"{name}: scale= is for decimals, and {known} is {type_name(kind)}"
+                        f"{name}: scale= is for decimals, and {label} is {type_name(kind)}"
                     )
                 return f"s.{mean}[1] / s.{mean}[0] if s.{mean}[0] else None"
             case "quantile":
-                bins = self._part(f"bins {known}", x, ROW_BINS if self._subtracts else BINS)
+                bins = self._part(f"bins {label}", variable, ROW_BINS if self._subtracts else BINS)
                 self._constants.update(ceil=ceil, log=log, **quantile_functions())
-                self._constants.setdefault(f"refuse_{bins}", partial(_refuse_number, name, known))
+                self._constants.setdefault(f"refuse_{bins}", partial(_refuse_number, name, label))
                 return f"quantile_of(s.{bins}, {column.level!r})"
             case "distinct":
-                return f"len(s.{self._part(f'distinct {known}', x, distinct_part(kind))})"
+                return f"len(s.{self._part(f'distinct {label}', variable, distinct_part(kind))})"
             case "count_distinct":
-                return self._count_distinct(name, known, x, kind)
+                return self._count_distinct(name, label, variable, kind)
             case "top":
-                return self._top(name, column.size, known, x, kind)
+                return self._top(name, column.size, label, variable, kind)
             case "earliest" | "latest":
                 self._constants["is_before"] = is_before
-                timed = self._part(f"{column.kind} {known}", x, timed_part(column.kind, kind))
+                timed = self._part(
+                    f"{column.kind} {label}", variable, timed_part(column.kind, kind)
+                )
                 return f"s.{timed} and s.{timed}[1]"
             case "collect":
-                return f"list(s.{self._part(f'list {known}', x, collect_part(kind))})"
-        return "s." + self._part(f"{column.kind} {known}", x, one_value_part(column.kind, kind))
+                return f"list(s.{self._part(f'list {label}', variable, collect_part(kind))})"
+        return "s." + self._part(
+            f"{column.kind} {label}", variable, one_value_part(column.kind, kind)
+        )
 
-    def _sorted_column(self, column: Column, of: Of, known: str, kind: Any) -> str:
-        """Its state field has no code: the table sets it from a sorted list. Distinct counts are exact."""
+    def _sorted_column(self, column: Column, of: Of, label: str, kind: Any) -> str:
+        """Like `_column`, for a column that needs all values in order.
+
+        Its state field has no code: the table sets it from a sorted list. Distinct counts are exact.
+        """
         getter: Callable[[str], Any] = itemgetter if is_dict(self._value_type) else attrgetter
         read, kind = of if callable(of) else getter(of), stored_type(kind)
         if column.kind == "top":
-            rows, name = serde_for(self._value_type), f"top {column.size} {known}"
+            rows, name = serde_for(self._value_type), f"top {column.size} {label}"
             field = self._part(name, "", Part(ranking_part(kind).type, []))
             self._sorted[name] = top_column(name, field, read, kind, column.size, rows)
             self._constants[f"of_{field}"] = sketches.Top(column.size, rows)
             return f"of_{field}.result(s.{field})"
         if isinstance(column, SummaryColumn):
-            field = self._part(name := f"summary {known}", "", Part(bytes | None, None))
+            field = self._part(name := f"summary {label}", "", Part(bytes | None, None))
             self._sorted[name] = summary_column(
                 name, field, read, column.summarize, column.split_at
             )
         elif column.kind in ("min", "max"):
-            name = f"{column.kind} {known}"
+            name = f"{column.kind} {label}"
             field = self._part(name, "", Part(kind if kind is Any else kind | None, None))
             self._sorted[name] = extreme_column(
                 name, field, read, kind, is_max=column.kind == "max"
             )
         else:
-            field = self._part(name := f"distinct {known}", "", Part(int, 0))
+            field = self._part(name := f"distinct {label}", "", Part(int, 0))
             self._sorted[name] = distinct_column(name, field, read)
         return f"s.{field}"
 
-    def _total(self, which: str, known: str, x: str, kind: Any) -> str:
+    def _total(self, which: str, label: str, variable: str, kind: Any) -> str:
         """The state field of a sum or a mean.
 
         Where rows are subtracted, more fields keep what addition forgets; see `row_sums`.
@@ -615,25 +639,25 @@ class _Generator:
         if self._subtracts:
             self._constants["add_row"], rest = add_row, ""
             if kind is Any or float in types_in(kind):
-                rest = self._part(f"{_ROUNDED_OFF}{which} {known}", x, REMAINDERS)
-            counts = self._part(f"{_NOT_FINITE}{which} {known}", x, not_finite_part(kind))
+                rest = self._part(f"{_ROUNDED_OFF}{which} {label}", variable, REMAINDERS)
+            counts = self._part(f"{_NOT_FINITE}{which} {label}", variable, not_finite_part(kind))
             added, subtracted = (row_total_lines(which, rest, counts, sign) for sign in (1, -1))
             part = replace(part, compute=added, undo_compute=subtracted)
-        return self._part(f"{which} {known}", x, part)
+        return self._part(f"{which} {label}", variable, part)
 
-    def _count_distinct(self, name: str, known: str, x: str, kind: Any) -> str:
+    def _count_distinct(self, name: str, label: str, variable: str, kind: Any) -> str:
         if not _may_be(kind, sketches.COUNTABLE):
             raise ConfigError(
-                f"{name}: fl.count_distinct cannot count {known}, a {type_name(kind)}",
+                f"{name}: fl.count_distinct cannot count {label}, a {type_name(kind)}",
                 hint=sketches.COUNTABLE_HINT,
             )
         self._constants.update(sketches=sketches, estimate=sketches.count_estimator())
-        return f"estimate(s.{self._part(f'registers {known}', x, REGISTERS)})"
+        return f"estimate(s.{self._part(f'registers {label}', variable, REGISTERS)})"
 
-    def _top(self, name: str, size: int, known: str, x: str, kind: Any) -> str:
+    def _top(self, name: str, size: int, label: str, variable: str, kind: Any) -> str:
         if not _may_be(kind, _SCORES):
             raise ConfigError(
-                f"{name}: fl.top cannot rank by {known}, a {type_name(kind)}",
+                f"{name}: fl.top cannot rank by {label}, a {type_name(kind)}",
                 hint="by= takes numbers, text, times and tuples of them",
             )
         if self._aggregation.into is None and models_in(self._value_type):
@@ -641,26 +665,26 @@ class _Generator:
                 f"{name}: fl.top gives pydantic models, which a dict of results cannot hold",
                 hint="name a pydantic model for the results: fl.agg(Best, top=fl.top(...))",
             )
-        part = self._part(f"top {size} {known}", x, ranking_part(kind))
+        part = self._part(f"top {size} {label}", variable, ranking_part(kind))
         self._constants[f"of_{part}"] = sketches.Top(size, serde_for(self._value_type))
         return f"of_{part}.result(s.{part})"
 
-    def _part(self, known: str, x: str, part: Part) -> str:
-        """The name of the state field for `known`, which is added if it is new."""
-        name = re.sub(r"\W+", "_", known, flags=re.ASCII).strip("_")  # Errors show it.
+    def _part(self, label: str, variable: str, part: Part) -> str:
+        """The name of the state field with this label, which is added if it is new."""
+        name = re.sub(r"\W+", "_", label, flags=re.ASCII).strip("_")  # Errors show it.
         while any(name == other for other, _, _ in self._parts.values()):
             name += "_"
-        return self._parts.setdefault(known, (name, part, x))[0]
+        return self._parts.setdefault(label, (name, part, variable))[0]
 
     def _read(self, column: str, of: Of) -> tuple[str, Any]:
         """The variable that holds a field, and its type. It may be None, whatever that type says."""
         if of in self._reads:
             return self._reads[of]
-        x = f"x{len(self._reads)}"
+        variable = f"x{len(self._reads)}"
         by_key = is_dict(self._value_type)
         if not isinstance(of, str):
-            reader, code = of, f"read_{x}(v)"
-            self._constants[f"read_{x}"] = of
+            reader, code = of, f"read_{variable}(v)"
+            self._constants[f"read_{variable}"] = of
         elif by_key:
             reader, code = itemgetter(of), f"v[{of!r}]"
         elif of.isidentifier() and not keyword.iskeyword(of):
@@ -675,10 +699,12 @@ class _Generator:
             kind = field_annotations(self._value_type).get(of, kind)
         if kind is UNSET:
             if isinstance(of, str) and not by_key:
-                known = ", ".join(sorted(field_annotations(self._value_type)))
+                field_names = ", ".join(sorted(field_annotations(self._value_type)))
                 raise ConfigError(
                     f"{column}: {type_name(self._value_type)} has no field {of!r}",
-                    hint=f"name one of {known}, or pass a function" if known else "pass a function",
+                    hint=f"name one of {field_names}, or pass a function"
+                    if field_names
+                    else "pass a function",
                 )
             if not isinstance(of, str):
                 raise ConfigError(
@@ -693,8 +719,8 @@ class _Generator:
                 kind = picked
         if kind is Any or without_none(kind) != kind:
             self._optional.add(of)
-        self._read_lines.append(f"{x} = {code}")
-        self._reads[of] = x, without_none(kind)
+        self._read_lines.append(f"{variable} = {code}")
+        self._reads[of] = variable, without_none(kind)
         return self._reads[of]
 
     # Code
@@ -721,29 +747,41 @@ class _Generator:
         return functions
 
     def _check_line(self) -> str:
-        """Tries a state of this record alone, unless the values that it keeps have their types."""
-        kept = {x for _, part, x in self._parts.values() if part not in (COUNT, BINS, REGISTERS)}
+        """The line of code that checks whether a record's values can be stored.
+
+        It tries a state of this record alone, unless the values that it keeps have their declared
+        types.
+        """
+        kept = {
+            variable
+            for _, part, variable in self._parts.values()
+            if part not in (COUNT, BINS, REGISTERS)
+        }
         tests = ["True"]
-        for x, kind in self._reads.values():
-            if x in kept:
+        for variable, kind in self._reads.values():
+            if variable in kept:
                 atoms = _atoms(kind)
-                self._constants[f"fits_{x}"] = atoms or proof_for(kind)
-                fits = f"type({x}) in fits_{x}" if atoms else f"fits_{x}({x})"
-                tests.append(f"({fits} or {x} is None)")
+                self._constants[f"fits_{variable}"] = atoms or proof_for(kind)
+                fits = (
+                    f"type({variable}) in fits_{variable}"
+                    if atoms
+                    else f"fits_{variable}({variable})"
+                )
+                tests.append(f"({fits} or {variable} is None)")
         return f"if not ({' and '.join(tests)}): check(update(init(), v))"
 
     def _update_lines(self, *steps: str, check: str = "") -> Iterator[str]:
-        """First everything that may raise, then everything that changes the state."""
+        """The body of an update: first all that may raise, then all that changes the state."""
         yield from self._read_lines
         yield check
         for step in steps:
-            for name, part, x in self._parts.values():
+            for name, part, variable in self._parts.values():
                 code = getattr(part, step)
                 if not code:
                     continue
-                code = code.format(p=name, x=x)
-                if x:
-                    yield f"if {x} is not None:"
+                code = code.format(p=name, x=variable)
+                if variable:
+                    yield f"if {variable} is not None:"
                     yield from ("    " + line for line in code.splitlines())
                 else:
                     yield from code.splitlines()
@@ -751,16 +789,20 @@ class _Generator:
     def _group_lines(self) -> Iterator[str]:
         """Like `_update_lines`, for a group with the columns of `GroupFold.columns`."""
         parts, names = self._parts.values(), ["_", "_", "_", "size"]
-        for x, _ in self._reads.values():
-            needs_records = any(part.needs_records and read == x for _, part, read in parts)
-            names += [f"{x}s", f"{x}_records"] if needs_records else [f"{x}s"]
+        for variable, _ in self._reads.values():
+            needs_records = any(part.needs_records and read == variable for _, part, read in parts)
+            names += [f"{variable}s", f"{variable}_records"] if needs_records else [f"{variable}s"]
         yield f"{', '.join(names)} = group"
-        steps = [(name, part.group_compute, x) for name, part, x in parts]
-        steps += [(name, part.group_store or part.store, x) for name, part, x in parts]
-        for name, code, x in steps:
+        steps = [(name, part.group_compute, variable) for name, part, variable in parts]
+        steps += [
+            (name, part.group_store or part.store, variable) for name, part, variable in parts
+        ]
+        for name, code, variable in steps:
             if code:
-                yield f"if {x}s:" if x else "if size:"
-                lines = code.format(p=name, x=x, n=f"len({x}s)" if x else "size").splitlines()
+                yield f"if {variable}s:" if variable else "if size:"
+                lines = code.format(
+                    p=name, x=variable, n=f"len({variable}s)" if variable else "size"
+                ).splitlines()
                 yield from ("    " + line for line in lines)
 
     def _merge_lines(self) -> Iterator[str]:
@@ -783,7 +825,7 @@ def _may_be(kind: Any, classes: tuple[type, ...]) -> bool:
     """False if a declared type rules out these classes."""
     origin = typing.get_origin(kind) or kind
     if origin in (typing.Union, UnionType):
-        return all(_may_be(one, classes) for one in typing.get_args(kind))
+        return all(_may_be(member, classes) for member in typing.get_args(kind))
     return origin in (Any, object) or not isinstance(origin, type) or issubclass(origin, classes)
 
 

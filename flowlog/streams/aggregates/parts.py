@@ -1,6 +1,6 @@
 """The fields of an aggregation's state, each with the lines of code that update and merge it.
 
-`aggregates` chooses the parts that its columns need, and joins their lines into functions.
+`aggregation` chooses the parts that its columns need, and joins their lines into functions.
 """
 
 from __future__ import annotations
@@ -89,12 +89,15 @@ REMAINDERS: Final = Part(list[float], [], store="s.{p} = {p}", undo_store="s.{p}
 
 
 def stored_type(kind: Any) -> Any:
-    """A type that was inferred from one call may be too narrow, as for `x if x > 9 else 0`."""
+    """The type under which values are stored: an int may also be a float.
+
+    A type that was inferred from one call may be too narrow, as for `x if x > 9 else 0`.
+    """
     return int | float if kind is int else kind
 
 
 def _sum_lines(start: str, *, is_whole: bool) -> str:
-    """Sets {p} to the sum of a group."""
+    """The code that sets {p} to the sum of a group."""
     in_order = "{p} = add_in_order({x}s, " + start + ")"
     if not is_whole:
         return in_order
@@ -135,7 +138,10 @@ def mean_part(kind: Any) -> Part:
 
 
 def row_total_lines(which: str, rest: str, counts: str, sign: int) -> str:
-    """Adds a row's value to a sum or a mean, or subtracts it. `rest` is "" unless floats are summed."""
+    """The code that adds a row's value to a sum or a mean, or subtracts it.
+
+    `rest` is "" unless floats are summed.
+    """
     total = "s.{p}" if which == "sum" else "s.{p}[1]"
     stored = f"{total}, {f's.{rest}' if rest else '[]'}, s.{counts}"
     line = f"{{p}}, {rest or '_'}, {counts} = add_row({stored}, {{x}}, {sign})"
@@ -143,7 +149,7 @@ def row_total_lines(which: str, rest: str, counts: str, sign: int) -> str:
 
 
 def not_finite_part(kind: Any) -> Part:
-    """See `row_sums.NotFinite`."""
+    """The state that counts a sum's NaNs and infinities; see `row_sums.NotFinite`."""
     total = sum_part(kind).type
     return replace(REMAINDERS, type=tuple[int, int, int, total] | None, default=None)  # type: ignore[valid-type]  # made at run time
 
@@ -162,7 +168,7 @@ def decimal_mean(count: int, total: Decimal | int, scale: int | None) -> Decimal
 
 
 def one_value_part(which: str, kind: Any) -> Part:
-    """min, max, first, last."""
+    """The state of min, max, first or last: a single value."""
     better = {"min": "{0} < {1}", "max": "{0} > {1}", "first": "False", "last": "True"}[which]
     new = better.format("{x}", "s.{p}")
     later = better.format("b.{p}", "a.{p}")
@@ -182,7 +188,10 @@ def one_value_part(which: str, kind: Any) -> Part:
 
 
 def timed_part(which: str, kind: Any) -> Part:
-    """earliest, latest: a time and a value. In the lines, `t` is the record's time."""
+    """The state of earliest or latest: a time and a value.
+
+    In the lines, `t` is the record's time.
+    """
     better = "is_before({0}, {1})" if which == "earliest" else "is_before({1}, {0})"
     new, later = better.format("{p}", "s.{p}"), better.format("b.{p}", "a.{p}")
     return Part(
@@ -194,14 +203,14 @@ def timed_part(which: str, kind: Any) -> Part:
     )
 
 
-def is_before(one: tuple[int, Any], other: tuple[int, Any]) -> bool:
+def is_before(timed: tuple[int, Any], other: tuple[int, Any]) -> bool:
     """Compares by time and then by value. Values without an order, such as NaN, go by their text."""
-    if one[0] != other[0]:
-        return one[0] < other[0]
+    if timed[0] != other[0]:
+        return timed[0] < other[0]
     with suppress(TypeError, ArithmeticError):
-        if one[1] < other[1] or other[1] < one[1]:
-            return bool(one[1] < other[1])
-    return repr(one[1]) < repr(other[1])
+        if timed[1] < other[1] or other[1] < timed[1]:
+            return bool(timed[1] < other[1])
+    return repr(timed[1]) < repr(other[1])
 
 
 def distinct_part(kind: Any) -> Part:

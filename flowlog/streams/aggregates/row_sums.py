@@ -41,10 +41,10 @@ def add_row(
     if _is_finite(value):
         finite, rest = _add_exactly(finite, rest, value if sign > 0 else -value)
     else:
-        at = 0 if value != value else 1 if value > 0 else 2
-        if counts[at] + sign < 0:
+        count_index = 0 if value != value else 1 if value > 0 else 2
+        if counts[count_index] + sign < 0:
             finite = type(value)("nan")
-        counts[at] = max(0, counts[at] + sign)
+        counts[count_index] = max(0, counts[count_index] + sign)
         if sign < 0 and not any(counts) and finite != finite:
             log.error(_UNCOUNTED, value, extra=RARELY)
             note_loss("sums")

@@ -28,15 +28,18 @@ Entries = StateMap[int, bytes]
 
 @dataclass(frozen=True, slots=True)
 class FirstOfEachId:
-    """`seen` has the time of the record that was kept for each id."""
+    """The step of `distinct`, which drops repeated ids.
+
+    `seen` has the time of the record that was kept for each id.
+    """
 
     id_of: Callable[[Any], Any]
     within_ms: int | None
 
     def step(self, value: Any, ctx: Ctx, seen: StateMap[bytes, int]) -> Any:
-        if (own := self.id_of(value)) is None:
+        if (record_id := self.id_of(value)) is None:
             return value
-        kept_ms = seen.get(encoded := _encode_id(own))
+        kept_ms = seen.get(encoded := _encode_id(record_id))
         if kept_ms is not None and (
             self.within_ms is None or ctx.timestamp - kept_ms <= self.within_ms
         ):
@@ -47,7 +50,10 @@ class FirstOfEachId:
 
 @dataclass(frozen=True, slots=True)
 class Lag:
-    """The state counts the key's records, and `values` is a ring of the last ones."""
+    """The step of `lag`, which pairs each value with the one `distance` records before it.
+
+    The state counts the key's records, and `values` is a ring of the last ones.
+    """
 
     distance: int
     serde: Serde[Any]
@@ -81,7 +87,7 @@ class _Frame:
         return _FRAME.pack(self.first, self._middle, self.end) + self._serde.encode(self._back)
 
     def add(self, value: Any, timestamp_ms: int) -> None:
-        """If it raises, it has changed nothing."""
+        """Append a record. If it raises, it has changed nothing."""
         ready = self._ready
         entry = self._serde.encode(ready.update(ready.init(), value, timestamp_ms))
         ready.update(self._back, value, timestamp_ms)
@@ -121,7 +127,7 @@ def _time_in(entry: bytes) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Aggregated:
-    """`serde`: of the aggregation's states."""
+    """The base of the steps that aggregate a frame. `serde` is that of the aggregation's states."""
 
     ready: ReadyAggregation
     serde: Serde[Any]

@@ -62,7 +62,7 @@ def _spelling(value: Any) -> bytes:
         case timedelta():
             return b"d%x" % (value // timedelta.resolution)
         case tuple():
-            return b"(" + b"".join(b"%x:%b" % (len(one), one) for one in map(_spelling, value))
+            return b"(" + b"".join(b"%x:%b" % (len(part), part) for part in map(_spelling, value))
         case None:
             return b""
     raise TypeError(f"fl.count_distinct cannot count a {type(value).__name__}: {COUNTABLE_HINT}")

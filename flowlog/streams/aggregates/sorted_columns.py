@@ -67,7 +67,7 @@ def top_column(
         return order, encode((score, rows.encode(row)))
 
     def value_of(first: list[Counted]) -> list[Any]:
-        copies = chain.from_iterable(repeat(decode(one.row), one.count) for one in first)
+        copies = chain.from_iterable(repeat(decode(entry.row), entry.count) for entry in first)
         return list(islice(copies, size))[::-1]
 
     return SortedColumn(name, field, entry_of, value_of, size)
@@ -82,13 +82,16 @@ def summary_column(
         return None if (value := read(row)) is None else (value, value)
 
     def value_of(entries: list[Counted]) -> bytes | None:
-        return summarize([(one.row, one.count) for one in entries])
+        return summarize([(entry.row, entry.count) for entry in entries])
 
     return SortedColumn(name, field, entry_of, value_of, _ALL_ENTRIES, split_at)
 
 
 def _codec(kind: Any) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
-    """A value that lacks its declared type fails with its own row, and not once it is first."""
+    """The functions that encode and decode a column's values.
+
+    A value that lacks its declared type fails with its own row, and not once it is first.
+    """
     pack, unpack = packer(has_datetimes=may_hold_datetimes(kind)), unpacker(kind)
 
     def encode(value: Any) -> bytes:
