@@ -53,14 +53,17 @@ class ArrayCodec:
     load: Convert | None = None
 
     def array(self, values: Sequence[Any]) -> Any:
-        """Raises one of `MISFITS`."""
-        held = set(map(type, values)) - {NoneType}
-        if any(hasattr(one, "__array_interface__") for one in held):
-            values = [plain_number(v) if hasattr(v, "__array_interface__") else v for v in values]
-            held = set(map(type, values)) - {NoneType}
-        for one in held:
-            if not issubclass(one, self.classes) or (one is datetime and date in self.classes):
-                raise TypeError(f"a {one.__name__} does not fit a column of {self.type}")
+        """Convert values to an Arrow array. Raises one of `MISFITS`."""
+        value_classes = set(map(type, values)) - {NoneType}
+        if any(hasattr(cls, "__array_interface__") for cls in value_classes):
+            values = [
+                plain_number(value) if hasattr(value, "__array_interface__") else value
+                for value in values
+            ]
+            value_classes = set(map(type, values)) - {NoneType}
+        for cls in value_classes:
+            if not issubclass(cls, self.classes) or (cls is datetime and date in self.classes):
+                raise TypeError(f"a {cls.__name__} does not fit a column of {self.type}")
         return self._array(each(self.store, values))
 
     def _array(self, values: Sequence[Any]) -> Any:
@@ -73,6 +76,8 @@ class ArrayCodec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _ListCodec(ArrayCodec):
+    """Converts lists, tuples and sets to Arrow's lists."""
+
     item: ArrayCodec
 
     def _array(self, values: Sequence[Any]) -> Any:
@@ -81,19 +86,21 @@ class _ListCodec(ArrayCodec):
         return lists.from_arrays(_offsets(values), items, mask=_nulls(values))
 
     def plain(self, values: Sequence[Any]) -> Sequence[Any]:
-        return [self.item.plain(one) if isinstance(one, list) else one for one in values]
+        return [self.item.plain(value) if isinstance(value, list) else value for value in values]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _MapCodec(ArrayCodec):
-    """For Arrow's map, or a list of structs with a key and a value."""
+    """Converts dicts to Arrow's maps, or to lists of structs with a key and a value."""
 
     key: ArrayCodec
     item: ArrayCodec
 
     def _array(self, values: Sequence[Any]) -> Any:
-        keys = self.key.array([key for one in values if one for key in one])
-        items = self.item.array([item for one in values if one for item in one.values()])
+        keys = self.key.array([key for mapping in values if mapping for key in mapping])
+        items = self.item.array(
+            [item for mapping in values if mapping for item in mapping.values()]
+        )
         if pa.types.is_map(self.type):
             return pa.MapArray.from_arrays(_offsets(values), keys, items, mask=_nulls(values))
         entries = pa.StructArray.from_arrays([keys, items], ["key", "value"])
@@ -103,13 +110,16 @@ class _MapCodec(ArrayCodec):
         return each(self._plain, values)
 
     def _plain(self, entries: Any) -> dict[Any, Any]:
-        pairs = [(one["key"], one["value"]) if isinstance(one, dict) else one for one in entries]
+        pairs = [
+            (entry["key"], entry["value"]) if isinstance(entry, dict) else entry
+            for entry in entries
+        ]
         return {self.key.plain([key])[0]: self.item.plain([item])[0] for key, item in pairs}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecordCodec(ArrayCodec):
-    """For a record. `parts` has a codec for each of its fields."""
+    """Converts records to Arrow's structs. `parts` has a codec for each field."""
 
     record: DataType
     parts: Sequence[ArrayCodec]
@@ -124,10 +134,14 @@ class RecordCodec(ArrayCodec):
             if are_dicts:
                 read = methodcaller("get", field.stored_name)
             try:
-                held = each(read, values) if NoneType in classes else list(map(read, values))
+                field_values = (
+                    each(read, values) if NoneType in classes else list(map(read, values))
+                )
                 if field.may_be_unset:
-                    held = [None if one is msgspec.UNSET else one for one in held]
-                arrays.append(part.array(held))
+                    field_values = [
+                        None if value is msgspec.UNSET else value for value in field_values
+                    ]
+                arrays.append(part.array(field_values))
             except MISFITS as error:
                 raise ValueError(f"{field.name} does not fit its column: {error}") from error
         return arrays
@@ -139,7 +153,8 @@ class RecordCodec(ArrayCodec):
     def plain(self, values: Sequence[Any]) -> Sequence[Any]:
         is_struct = hasattr(self.record.cls, "__struct_config__")
         labels = {
-            one.name: one.stored_name if is_struct else one.name for one in self.record.fields
+            field.name: field.stored_name if is_struct else field.name
+            for field in self.record.fields
         }
         return each(partial(self._plain, labels), values)
 
@@ -160,8 +175,8 @@ class RecordCodec(ArrayCodec):
         return list(plain.values()) if record.form == "array" else plain
 
 
-def array_codec(described: DataType, held: Any, *, to_utc: Convert = in_utc) -> ArrayCodec:
-    """For values of a type, in a column of the Arrow type `held`.
+def array_codec(described: DataType, column_type: Any, *, to_utc: Convert = in_utc) -> ArrayCodec:
+    """The codec for values of a type, in a column of the given Arrow type.
 
     Args:
         to_utc: see `clock_times`.
@@ -169,46 +184,51 @@ def array_codec(described: DataType, held: Any, *, to_utc: Convert = in_utc) -> 
     Raises:
         ConfigError: the column is JSON text, and the type cannot be written as JSON.
     """
-    if pa.types.is_struct(held):
-        parts = [array_codec(one.type, held.field(one.name).type) for one in described.fields]
-        return RecordCodec(held, record=described, parts=parts)
-    if described.kind == "map" and not is_text(held):
-        key, item = map(array_codec, described.items, [one.type for one in held.field(0).type])
-        return _MapCodec(held, (dict,), key=key, item=item)
-    if pa.types.is_nested(held):
-        item = array_codec(described.items[0], held.value_type)
-        return _ListCodec(held, (list, tuple, set, frozenset), item=item)
+    if pa.types.is_struct(column_type):
+        parts = [
+            array_codec(field.type, column_type.field(field.name).type)
+            for field in described.fields
+        ]
+        return RecordCodec(column_type, record=described, parts=parts)
+    if described.kind == "map" and not is_text(column_type):
+        key, item = map(
+            array_codec, described.items, [field.type for field in column_type.field(0).type]
+        )
+        return _MapCodec(column_type, (dict,), key=key, item=item)
+    if pa.types.is_nested(column_type):
+        item = array_codec(described.items[0], column_type.value_type)
+        return _ListCodec(column_type, (list, tuple, set, frozenset), item=item)
     if described.column_kind == "json":
-        return _json_codec(described, held)
-    return _scalar_codec(described, held, to_utc)
+        return _json_codec(described, column_type)
+    return _scalar_codec(described, column_type, to_utc)
 
 
-def _json_codec(described: DataType, held: Any) -> ArrayCodec:
+def _json_codec(described: DataType, column_type: Any) -> ArrayCodec:
     serde = json_serde(described.annotation or Any)
     return ArrayCodec(
-        held,
+        column_type,
         store=lambda value: serde.encode(value).decode(),
         load=lambda text: serde.decode(text.encode()) if isinstance(text, str) else text,
     )
 
 
-def _scalar_codec(described: DataType, held: Any, to_utc: Convert) -> ArrayCodec:
+def _scalar_codec(described: DataType, column_type: Any, to_utc: Convert) -> ArrayCodec:
     kind = described.column_kind
     classes = SCALAR_CLASSES[kind], *_MORE_CLASSES.get(kind, ())
-    codec = partial(ArrayCodec, held, classes)
-    if enums := [one.cls for one in described.walk() if isinstance(one.cls, EnumType)]:
-        return ArrayCodec(held, (*enums, *classes), enum_value)
-    if pa.types.is_decimal(held):
-        return codec(_scaler(held.precision, held.scale), _without_padding)
+    codec = partial(ArrayCodec, column_type, classes)
+    if enums := [part.cls for part in described.walk() if isinstance(part.cls, EnumType)]:
+        return ArrayCodec(column_type, (*enums, *classes), enum_value)
+    if pa.types.is_decimal(column_type):
+        return codec(_scaler(column_type.precision, column_type.scale), _without_padding)
     match kind:
         case "datetime":
-            return codec(to_utc if held.tz else in_utc, _aware_in_utc)
+            return codec(to_utc if column_type.tz else in_utc, _aware_in_utc)
         case "time":
             return codec(_without_zone)
-        case "duration" if pa.types.is_integer(held):
+        case "duration" if pa.types.is_integer(column_type):
             return codec(lambda value: value // _MICROSECOND)
         case "uuid":
-            return codec(str if is_text(held) else attrgetter("bytes"))
+            return codec(str if is_text(column_type) else attrgetter("bytes"))
     return codec()
 
 
@@ -220,19 +240,26 @@ def is_text(kind: Any) -> bool:
 
 def each(convert: Convert | None, values: Sequence[Any]) -> Sequence[Any]:
     """Convert the values that are not None."""
-    return values if convert is None else [None if one is None else convert(one) for one in values]
+    return (
+        values
+        if convert is None
+        else [None if value is None else convert(value) for value in values]
+    )
 
 
 def _offsets(values: Sequence[Any]) -> list[int]:
-    return list(accumulate((len(one or ()) for one in values), initial=0))
+    return list(accumulate((len(value or ()) for value in values), initial=0))
 
 
 def _nulls(values: Sequence[Any]) -> Any:
-    return pa.array([one is None for one in values], pa.bool_())
+    return pa.array([value is None for value in values], pa.bool_())
 
 
 def _scaler(precision: int, scale: int) -> Convert:
-    """Arrow's own rescaling overflows for long numbers."""
+    """Make a function that gives a decimal this scale, or refuses it.
+
+    Arrow's own rescaling overflows for long numbers.
+    """
     exact = Context(prec=precision, traps=[Inexact, InvalidOperation])
     unit = Decimal(1).scaleb(-scale)
 

@@ -26,7 +26,7 @@ RECORD_COLUMNS: Final = ("_key", "_timestamp", "_partition", "_offset", "_header
 _MS: Final = pa.timestamp("ms", "UTC")
 _STORED_TYPES: Final = {
     pa.bool_(): pa.int64(),
-    **{one: one for one in (pa.int64(), pa.float64(), TEXT)},
+    **{kind: kind for kind in (pa.int64(), pa.float64(), TEXT)},
 }
 """By the type of a frame's column, that of the buffers which a `FieldReader` gives for it."""
 
@@ -69,7 +69,10 @@ class _Declared:
 
 
 class ValueColumns:
-    """A class gives a column for each field. Any other type is the column `value`."""
+    """Converts between the values of one type and their columns.
+
+    A class gives a column for each field. Any other type is the column `value`.
+    """
 
     def __init__(self, serde: Serde[Any]) -> None:
         """Raises ConfigError if the type cannot be columns."""
@@ -84,7 +87,10 @@ class ValueColumns:
             )
 
     def arrays(self, values: Sequence[Any]) -> dict[str, Any]:
-        """A value of None is null in every column. Raises as `ArrayCodec.array`."""
+        """The columns of these values, by name.
+
+        A value of None is null in every column. Raises as `ArrayCodec.array`.
+        """
         codec, values = self._declared.codec, self._declared.unpacked(values)
         arrays = codec.arrays(values) if isinstance(codec, RecordCodec) else [codec.array(values)]
         return dict(zip(self.names, arrays, strict=True))
@@ -142,18 +148,18 @@ def rows_of(table: Any) -> list[Any]:
 
 
 class KeyColumn:
-    """`_key`, in the type of the keys."""
+    """Converts between keys and the column `_key`, which has their type."""
 
     def __init__(self, serde: Serde[Any]) -> None:
         self._serde = serde
         self._declared = _Declared(serde.type)
 
     def array(self, keys: Sequence[Any]) -> Any:
-        """From decoded keys."""
+        """The column for decoded keys."""
         return self._declared.codec.array(self._declared.unpacked(keys))
 
     def decoded(self, keys: Any) -> Any:
-        """From a `BINARY` array."""
+        """The column for a `BINARY` array of encoded keys."""
         if self._serde == BYTES:
             return keys
         if self._serde == STR:
@@ -162,7 +168,7 @@ class KeyColumn:
             except pa.ArrowInvalid:
                 raise ValueError("the key is not text; declare its type with key=") from None
         decode = self._serde.decode
-        return self.array([None if one is None else decode(one) for one in keys.to_pylist()])
+        return self.array([None if key is None else decode(key) for key in keys.to_pylist()])
 
     def keys(self, column: Any) -> list[Any]:
         """The keys in a column, checked against their type."""
@@ -175,7 +181,7 @@ class KeyColumn:
         if self._serde == BYTES and column.type == BINARY:
             return column
         encode = self._serde.encode
-        return pa.array([None if one is None else encode(one) for one in self.keys(column)], BINARY)
+        return pa.array([None if key is None else encode(key) for key in self.keys(column)], BINARY)
 
 
 def times_of(milliseconds: Any) -> Any:
@@ -203,15 +209,15 @@ def milliseconds_of(column: Any, default_ms: int) -> Any:
 
 
 def headers_array(headers: Sequence[Headers | None]) -> Any:
-    """`_headers`."""
-    return pa.array([list(one or ()) for one in headers], HEADERS)
+    """The column `_headers`, from the headers of each record."""
+    return pa.array([list(pairs or ()) for pairs in headers], HEADERS)
 
 
 def headers_of(column: Any) -> list[Headers]:
     """The reverse of `headers_array`. Raises ValueError."""
     try:
         rows = pa.array(column.to_pylist(), HEADERS).to_pylist()
-        headers = [[(one["key"], one["value"]) for one in row or ()] for row in rows]
+        headers = [[(header["key"], header["value"]) for header in row or ()] for row in rows]
         if all(name is not None for row in headers for name, _ in row):
             return list(headers)
     except (TypeError, ValueError):

@@ -25,14 +25,17 @@ _FITS: Final = [
 
 
 class FlatClass:
-    """See `flat_class`."""
+    """Builds the objects of a class with only plain fields from columns; see `flat_class`."""
 
     def __init__(self, kind: type, fields: Mapping[str, tuple[Any, bool]]) -> None:
         """`fields`: the test of each one's column, and whether it may be None."""
         self._kind, self._fields = kind, fields
 
     def values(self, table: Any) -> list[Any] | None:
-        """None if the types of the columns do not prove that the rows are valid."""
+        """An object for each row.
+
+        None if the types of the columns do not prove that the rows are valid.
+        """
         if set(table.column_names) != self._fields.keys():
             return None
         for name, (fits, is_nullable) in self._fields.items():
@@ -42,7 +45,7 @@ class FlatClass:
 
 
 def flat_class(kind: Any) -> FlatClass | None:
-    """None unless it is such a Struct or dataclass, and takes its fields by position."""
+    """The builder for a Struct or dataclass that takes only plain fields, by position; else None."""
     if not isinstance(kind, type) or models_in(kind):
         return None
     if not issubclass(kind, msgspec.Struct) and not dataclasses.is_dataclass(kind):
@@ -51,10 +54,14 @@ def flat_class(kind: Any) -> FlatClass | None:
     fields = {}
     for field in described.fields:
         members = field.type.types if isinstance(field.type, inspect.UnionType) else [field.type]
-        present = [one for one in members if one != inspect.NoneType()]
-        if (fits := next((fits for one, fits in _FITS if present == [one]), None)) is None:
+        present = [member for member in members if member != inspect.NoneType()]
+        if (
+            fits := next((fits for plain_type, fits in _FITS if present == [plain_type]), None)
+        ) is None:
             return None
         fields[field.name] = fits, len(present) < len(members)
-    parameters = [(one.name, one.kind) for one in signature(kind).parameters.values()]
+    parameters = [
+        (parameter.name, parameter.kind) for parameter in signature(kind).parameters.values()
+    ]
     is_positional = parameters == [(name, Parameter.POSITIONAL_OR_KEYWORD) for name in fields]
     return FlatClass(kind, fields) if fields and is_positional else None

@@ -36,7 +36,10 @@ _LACKS: Final = "%s returns a frame without %s, so %s; select that column too, o
 
 
 class InputFrames:
-    """Its methods raise whatever a key or a value that does not fit its column raises."""
+    """Makes the frames that a step gets.
+
+    Its methods raise if a key or a value does not fit its column.
+    """
 
     def __init__(
         self, library: str, key: Serde[Any], value: Serde[Any], extras: Sequence[str]
@@ -47,7 +50,7 @@ class InputFrames:
         self._extras = extras
 
     def of_rows(self, rows: Sequence[Any]) -> Any:
-        """From `Record`s."""
+        """Make a frame of `Record`s."""
         keys, values, times_ms, messages, _, headers = zip(*rows, strict=True)
         arrays, times = self.values.arrays(values), self.times_ms(times_ms)
         return self.of_arrays(arrays, keys, times, messages, values, headers)
@@ -61,14 +64,17 @@ class InputFrames:
         values: Sequence[Any],
         headers: Sequence[Any] | None = None,
     ) -> Any:
-        """`arrays`: those of the values. Without `headers`, the messages have them."""
+        """Make a frame of the values' `arrays`, and add the columns of the records.
+
+        Without `headers`, those of the messages are used.
+        """
         arrays["_key"] = self._keys.decoded(pa.array(keys, BINARY))
         arrays["_timestamp"] = times_of(times_ms)
         for name in self._extras:
             if name == "_headers":
                 arrays[name] = headers_array(headers or _of_messages(messages, "headers"))
             elif name == "_deleted":
-                arrays[name] = pa.array([one is None for one in values], pa.bool_())
+                arrays[name] = pa.array([value is None for value in values], pa.bool_())
             else:
                 kind = pa.int32() if name == "_partition" else pa.int64()
                 arrays[name] = pa.array(_of_messages(messages, name[1:]), kind)
@@ -78,17 +84,22 @@ class InputFrames:
         return polars.DataFrame([polars.Series(name, array) for name, array in arrays.items()])
 
     def times_ms(self, times: Sequence[int]) -> Any:
-        """As `of_arrays` takes them."""
+        """The times as the array that `of_arrays` takes."""
         return pa.array(times, pa.int64())
 
 
 def _of_messages(messages: Sequence[Any], method: str) -> list[Any]:
-    """A table's update or a timer's result has no message."""
-    return [getattr(one, method)() if hasattr(one, method) else None for one in messages]
+    """Call a method of each message. A table's update or a timer's result has no message."""
+    return [
+        getattr(message, method)() if hasattr(message, method) else None for message in messages
+    ]
 
 
 class ResultFrames:
-    """Its methods raise whatever the types raise for a row that they refuse."""
+    """Turns the frames that a step returns into records.
+
+    Its methods raise whatever the types raise for a row that they refuse.
+    """
 
     def __init__(self, step: str, key: Serde[Any], value: Serde[Any]) -> None:
         self._step = step
@@ -111,12 +122,15 @@ class ResultFrames:
         names = result.column_names
         if len(set(names)) < len(names):
             raise ValueError(f"{self._step} returned two columns of one name: {', '.join(names)}")
-        for name in [one for one in self._warnings if one not in names]:
+        for name in [name for name in self._warnings if name not in names]:
             log.warning(_LACKS, self._step, name, self._warnings.pop(name))
         return result
 
     def records(self, table: Any, latest_ms: int) -> list[Rec[Any, Any]]:
-        """`latest_ms`: the time of the rows that have none."""
+        """A record for each row.
+
+        `latest_ms`: the time of the rows that have none.
+        """
         names, nothing = table.column_names, [None] * table.num_rows
         keys = self._keys.keys(table["_key"]) if "_key" in names else nothing
         headers = headers_of(table["_headers"]) if "_headers" in names else nothing
@@ -134,7 +148,7 @@ class ResultFrames:
         return list(zip(keys, values, times_ms, headers, nothing, strict=True))
 
     def _values_of(self, table: Any, finish: Callable[[list[Any]], list[Any]]) -> list[Any]:
-        """None for a delete. The others pass through `finish`."""
+        """The value of each row, passed through `finish`; None for a delete."""
         deleted = _deleted(table)
         fields = _fields_of(table if deleted is None else table.filter(pc.invert(deleted)))
         values = finish(rows_of(fields) if self._values is None else self._values.values(fields))
@@ -146,9 +160,11 @@ class ResultFrames:
 
 def _from_polars(frame: Any) -> Any:
     columns = frame.get_columns()
-    if held := [one.name for one in columns if one.dtype.is_object()]:
-        raise TypeError(f"{held[0]} is a column of Python objects; give it a type of Polars")
-    return pa.table({one.name: one.to_arrow() for one in columns})
+    if object_columns := [column.name for column in columns if column.dtype.is_object()]:
+        raise TypeError(
+            f"{object_columns[0]} is a column of Python objects; give it a type of Polars"
+        )
+    return pa.table({column.name: column.to_arrow() for column in columns})
 
 
 def _fields_of(table: Any) -> Any:
