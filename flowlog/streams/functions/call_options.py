@@ -22,7 +22,7 @@ BACKOFF_MAX_MS: Final = 30_000
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """See `retry`."""
+    """When and how often a failed call is repeated; see `retry`."""
 
     attempts: int
     backoff_ms: int
@@ -78,7 +78,7 @@ def _is_retry_on(on: Any) -> bool:
     if not isinstance(on, type | tuple):
         return callable(on) and not inspect.iscoroutinefunction(on)
     classes = on if isinstance(on, tuple) else (on,)
-    return all(isinstance(one, type) and issubclass(one, Exception) for one in classes)
+    return all(isinstance(cls, type) and issubclass(cls, Exception) for cls in classes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +113,7 @@ def checked_options(
     within: Duration | None,
     independent: bool = False,
 ) -> CallOptions:
-    """Raises ConfigError for an option that cannot be used."""
+    """Check and convert a step's options. Raises ConfigError for an option that cannot be used."""
     if concurrency is not None and not concurrency >= 1:
         raise ConfigError("concurrency must be at least 1")
     if isinstance(concurrency, float):  # Released programs may pass one.

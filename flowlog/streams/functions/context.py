@@ -31,7 +31,7 @@ Returns the function that removes it again."""
 
 
 class StepTimers(Protocol):
-    """See `operators.steps.timers.Timers`."""
+    """What a `Ctx` needs to set timers; see `operators.steps.timers.Timers`."""
 
     def now_ms(self, name: str, timestamp_ms: int) -> int: ...
 
@@ -39,7 +39,7 @@ class StepTimers(Protocol):
 
 
 class TakesCommands(Protocol):
-    """See `Aggregate`."""
+    """What `ctx.execute` needs of an `Aggregate`."""
 
     def _command_record(
         self, id: str | None, expected_version: int | None
@@ -47,7 +47,7 @@ class TakesCommands(Protocol):
 
 
 class Ids(Protocol):
-    """See `runtime.tasks.record_ids.RecordIds`."""
+    """The source of `ctx.id`; see `runtime.tasks.record_ids.RecordIds`."""
 
     def next_number(self, message: Any) -> int: ...
 
@@ -241,7 +241,7 @@ def only_reads_record(function: Callable[..., Any], position: int) -> bool:
 
 
 class NumberedCtx(Ctx):
-    """For a step that may get several records from one source record, and may ask for their ids."""
+    """A `Ctx` that numbers the records that come from one source record, so their ids differ."""
 
     __slots__ = ()
 

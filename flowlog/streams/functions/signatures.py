@@ -112,7 +112,7 @@ class Function:
     def takes_none(self, position: int) -> bool:
         """Whether the parameter at this position is annotated as `T | None`."""
         wanted = self.parameter_types[position : position + 1]
-        return any(without_none(one) != one for one in wanted)
+        return any(without_none(annotation) != annotation for annotation in wanted)
 
     @property
     def state_type(self) -> Any:
@@ -125,13 +125,13 @@ class Function:
     @property
     def map_types(self) -> dict[str, tuple[Any, ...]]:
         """K and V of its parameters `fl.StateMap[K, V]`, by name."""
-        maps = (one for one in self.parameters or () if one.origin is StateMap)
-        return {one.name: typing.get_args(one.type) for one in maps}
+        maps = (parameter for parameter in self.parameters or () if parameter.origin is StateMap)
+        return {parameter.name: typing.get_args(parameter.type) for parameter in maps}
 
     @property
     def resources(self) -> list[Parameter]:
         """Its parameters `fl.Resource[T]`."""
-        return [one for one in self.parameters or () if one.is_resource]
+        return [parameter for parameter in self.parameters or () if parameter.is_resource]
 
     @property
     def has_state(self) -> bool:
@@ -202,7 +202,10 @@ def annotations_of(
 
 
 def _without_undefined(function: Callable[..., Any]) -> Callable[..., Any]:
-    """From Python 3.14 one undefined name would hide the other annotations too."""
+    """The function, or a stand-in that has only its defined annotations.
+
+    From Python 3.14 one undefined name would hide the other annotations too.
+    """
     if (defined := defined_annotations(function)) is None:
         return function
     stand_in = functools.wraps(function, assigned=())(lambda: None)
@@ -216,9 +219,9 @@ def defined_annotations(function: Callable[..., Any]) -> dict[str, Any] | None:
         getattr(function, "__annotations__", None)
     except NameError:
         signature = signature_of(function)
-        found = {name: one.annotation for name, one in signature.parameters.items()}
-        found["return"] = signature.return_annotation
-        return {name: one for name, one in found.items() if _is_defined(one)}
+        by_name = {name: parameter.annotation for name, parameter in signature.parameters.items()}
+        by_name["return"] = signature.return_annotation
+        return {name: annotation for name, annotation in by_name.items() if _is_defined(annotation)}
     return None
 
 
@@ -248,7 +251,7 @@ def parameters_of(
 ) -> tuple[Parameter, ...] | None:
     """The parameters with these annotations; None where Python cannot tell."""
     try:
-        found = signature_of(function).parameters.values()
+        parameters = signature_of(function).parameters.values()
     except ValueError:
         return None
     return tuple(
@@ -258,12 +261,15 @@ def parameters_of(
             parameter.kind,
             is_required=parameter.default is parameter.empty,
         )
-        for parameter in found
+        for parameter in parameters
     )
 
 
 def _injected_type(annotation: Any) -> Any:
-    """`fl.Ctx | None` is a context too, for functions that are also called without one."""
+    """A parameter's type, without `None` if the parameter is injected.
+
+    `fl.Ctx | None` is a context too, for functions that are also called without one.
+    """
     alone = without_none(annotation)
     return alone if _origin(alone) in _INJECTED else annotation
 
