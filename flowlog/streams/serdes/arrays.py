@@ -83,11 +83,11 @@ def _from_object(numpy: Any, plain: dict[str, Any]) -> Any:
 
 
 def _from_lists(numpy: Any, plain: Any, declared: Any) -> Any:
-    found = numpy.array(plain)
-    if found.dtype.kind not in _PLAIN_KINDS:
+    inferred = numpy.array(plain)
+    if inferred.dtype.kind not in _PLAIN_KINDS:
         raise TypeError(f"Expected an array of numbers, got {plain!r:.60}")
-    if declared is None or declared == found.dtype:
-        return found
+    if declared is None or declared == inferred.dtype:
+        return inferred
     array = numpy.array(plain, declared)
     if declared.kind in "biu" and array.tolist() != plain:
         raise TypeError(f"Expected an array of {declared}, got {plain!r:.60}")
@@ -106,14 +106,14 @@ def with_arrays_as_lists(encoded: bytes | None) -> bytes | None:
     return _STORED.sub(partial(_spelled_out, keeps_type=False), encoded)
 
 
-def _spelled_out(found: re.Match[bytes], *, keeps_type: bool) -> bytes:
-    head, dtype_name, shape_text, data = found.groups()
+def _spelled_out(array_match: re.Match[bytes], *, keeps_type: bool) -> bytes:
+    head, dtype_name, shape_text, data = array_match.groups()
     try:
         shape = json.loads(shape_text)
         layout = f"<{prod(shape)}{_STRUCT_CODES[dtype_name]}"
         items: list[Any] = list(struct.unpack(layout, a2b_base64(data)))
     except (KeyError, ValueError, struct.error):  # It is no array of numbers.
-        return found[0]
+        return array_match[0]
     if items:
         for length in reversed(shape):
             items = [items[start : start + length] for start in range(0, len(items), length)]

@@ -36,7 +36,9 @@ def _copier_of(kind: type) -> Callable[[Any], Any]:
     if kind is dict:
         return _copy_dict
     if kind in (list, tuple, set):
-        return lambda items: kind([v if type(v) in _ATOMS else copy_value(v) for v in items])
+        return lambda items: kind(
+            [element if type(element) in _ATOMS else copy_value(element) for element in items]
+        )
     if kind is deque:
         return lambda items: deque(map(copy_value, items), items.maxlen)
     if kind is Rec:

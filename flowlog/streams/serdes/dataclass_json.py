@@ -87,9 +87,11 @@ def is_in_class(kind: type, name: str) -> bool:
 def fast_decoder(
     value_type: Any, fallback: Decode, stand_in: Any = None, *, only_fields: bool = False
 ) -> Decode:
-    """A function like `fallback`. It may give objects of the class `stand_in`; see `StandIn`.
+    """Make a faster decoder with the results of `fallback`.
 
-    With `only_fields`, it gives none for JSON whose members differ from those that encoding would write.
+    It may give objects of the class `stand_in`; see `StandIn`.
+
+    With `only_fields`, JSON goes to `fallback` unless it has the members that encoding would write.
     """
     if not (codec and _is_plain_class(value_type)):
         return fallback
@@ -97,14 +99,17 @@ def fast_decoder(
     whole = whole._replace(convert=msgspec.json.Decoder(msgspec.Raw).decode)
     if stand_in is not None:
         used = stand_in.__struct_fields__
-        fields = (one if one.name in used else _unused(one) for one in whole.fields)
+        fields = (field if field.name in used else _unused(field) for field in whole.fields)
         whole = whole._replace(traits=Trait.IS_STAND_IN, dataclass=stand_in, fields=tuple(fields))
     whole = _with_only_fields(whole) if only_fields else whole
     return typing.cast(Decode, codec.DataclassJson(whole, fallback).decode)
 
 
 def fast_encoder(value_type: Any, fallback: Encode, *, only_exact: bool = False) -> Encode:
-    """A function like `fallback`. With `only_exact`, that gets each value that `exact` cannot prove."""
+    """Make a faster encoder with the results of `fallback`.
+
+    With `only_exact`, values that may not be read back unchanged go to `fallback`.
+    """
     if not (codec and _is_plain_class(value_type)):
         return fallback
     encode = msgspec.json.Encoder().encode
@@ -132,14 +137,16 @@ def _unused(part: _Part) -> _Part:
 
 def _describe(kind: Any, converter_of: Callable[[Any], Any], *, only_fields: bool = False) -> _Part:
     members = _members(kind)
-    traits: int = sum(trait for one, trait in _TRAITS.items() if one in members)
+    traits: int = sum(trait for cls, trait in _TRAITS.items() if cls in members)
     dataclass: Any = next(filter(dataclasses.is_dataclass, members), None)
     if dataclass is None:
         return _Part("", traits, converter_of(kind))
     hints = typing.get_type_hints(dataclass, include_extras=True)
     fields = tuple(
-        _as_field(_describe(hints[one.name], converter_of, only_fields=only_fields), dataclass, one)
-        for one in dataclasses.fields(dataclass)
+        _as_field(
+            _describe(hints[field.name], converter_of, only_fields=only_fields), dataclass, field
+        )
+        for field in dataclasses.fields(dataclass)
     )
     if only_fields and dataclass.__dictoffset__:
         traits |= Trait.HAS_ONLY_FIELDS
@@ -154,7 +161,10 @@ def _as_field(part: _Part, dataclass: type, field: dataclasses.Field[Any]) -> _P
 
 
 def _default_maker(field: dataclasses.Field[Any]) -> Any:
-    """Any other factory may count its calls, so only the fallback calls it."""
+    """The function that gives a field's default, if that is a constant or an empty container.
+
+    Any other factory may count its calls, so only the fallback calls it.
+    """
     if (default := field.default) is not dataclasses.MISSING:
         return lambda: default
     return field.default_factory if field.default_factory in _CONTAINERS else None
@@ -165,7 +175,7 @@ def _members(kind: Any) -> tuple[Any, ...]:
 
 
 def _is_plain_class(kind: Any, *around: Any) -> bool:
-    """`around` holds the enclosing classes."""
+    """Whether the native codec can handle a class. `around` holds the enclosing classes."""
     if type(kind) is not type or not dataclasses.is_dataclass(kind) or kind in around:
         return False
     if any(hook in vars(base) for base in kind.__mro__[:-1] for hook in _HOOKS):
@@ -174,7 +184,7 @@ def _is_plain_class(kind: Any, *around: Any) -> bool:
         hints = typing.get_type_hints(kind, include_extras=True)
     except NameError:
         return False
-    names = [one.name for one in dataclasses.fields(kind)]
+    names = [field.name for field in dataclasses.fields(kind)]
     fits = len(around) < DEPTH_MAX and 0 < len(names) <= FIELDS_MAX
     return fits and all(
         _is_plain_attribute(kind, name) and _is_plain_field(hints[name], kind, *around)
@@ -183,14 +193,14 @@ def _is_plain_class(kind: Any, *around: Any) -> bool:
 
 
 def _is_plain_attribute(kind: type, name: str) -> bool:
-    found = type(inspect.getattr_static(kind, name, None))
-    is_computed = hasattr(found, "__get__") or hasattr(found, "__set__")
-    is_stored = found is types.MemberDescriptorType or not is_computed
+    attribute_class = type(inspect.getattr_static(kind, name, None))
+    is_computed = hasattr(attribute_class, "__get__") or hasattr(attribute_class, "__set__")
+    is_stored = attribute_class is types.MemberDescriptorType or not is_computed
     return is_stored and name.isascii() and not name.startswith("_")
 
 
 def _is_plain_field(kind: Any, *around: Any) -> bool:
-    others = [one for one in _members(kind) if one is not types.NoneType]
+    others = [member for member in _members(kind) if member is not types.NoneType]
     return _has_no_objects(kind) or (len(others) == 1 and _is_plain_class(others[0], *around))
 
 
@@ -201,5 +211,7 @@ def _has_no_objects(kind: Any) -> bool:
     if isinstance(kind, typing.NewType):
         return _has_no_objects(kind.__supertype__)
     if origin in (*_UNIONS, *_CONTAINERS):
-        return bool(arguments) and all(one is ... or _has_no_objects(one) for one in arguments)
+        return bool(arguments) and all(
+            argument is ... or _has_no_objects(argument) for argument in arguments
+        )
     return origin is typing.Literal or kind in (datetime, time) or atoms_of(kind) is not None

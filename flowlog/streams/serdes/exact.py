@@ -106,7 +106,7 @@ class _ProofWriter:
             return f"{self._is_of(value, origin)} and {self._contents(kind, value)}"
         if origin is tuple and arguments and Ellipsis not in arguments:
             tests = [f"type({value}) is tuple and len({value}) == {len(arguments)}"]
-            tests += [self._test(part, f"{value}[{at}]") for at, part in enumerate(arguments)]
+            tests += [self._test(part, f"{value}[{index}]") for index, part in enumerate(arguments)]
             return " and ".join(tests)
         if (fields := _field_types(kind)) is not None:
             return self._object(kind, fields, value)
@@ -147,7 +147,10 @@ class _ProofWriter:
         return f"{self._is_of(value, datetime)} and ({test})"
 
     def _union(self, members: tuple[Any, ...], value: str) -> str:
-        """msgspec refuses a union whose members it could confuse, except if one of them is `Any`."""
+        """The test for a union.
+
+        msgspec refuses a union whose members it could confuse, except if one of them is `Any`.
+        """
         others = [member for member in members if member is not types.NoneType]
         if len(others) > 1 and not (self._in_json and all(map(_is_distinct, others))):
             members = (types.NoneType,) if types.NoneType in members else ()
@@ -276,7 +279,8 @@ def atoms_of(kind: Any) -> frozenset[type] | None:
     is_union = typing.get_origin(kind) in (typing.Union, types.UnionType)
     kinds = typing.get_args(kind) if is_union else (kind,)
     is_atomic = all(
-        isinstance(one, type) and (one in _ATOMS or type(one) is EnumType) for one in kinds
+        isinstance(member, type) and (member in _ATOMS or type(member) is EnumType)
+        for member in kinds
     )
     return frozenset(kinds) if is_atomic else None
 

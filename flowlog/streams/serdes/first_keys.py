@@ -31,7 +31,7 @@ class TwoSpellings(Serde[Any]):
     """One of the two. Compiled code holds `encode` and `decode`, which look here."""
 
     def choose(self, *, is_first: bool) -> None:
-        """Call it while no task runs."""
+        """Switch to the spelling of format 1, or to the current one. Call it while no task runs."""
         self._chosen[0] = self.first if is_first else self.current
         for name in "name", "format", "needs_check":
             object.__setattr__(self, name, getattr(self._chosen[0], name))
@@ -102,4 +102,7 @@ def _dump_model(key: Any) -> bytes:
 
 
 def _has_alias(model: Any) -> bool:
-    return any(one.serialization_alias for one in getattr(model, "model_fields", {}).values())
+    return any(
+        model_field.serialization_alias
+        for model_field in getattr(model, "model_fields", {}).values()
+    )

@@ -47,7 +47,7 @@ Encode = Callable[[Any], bytes]
 
 
 def with_field_check(key_type: Any, encode: Encode) -> Encode:
-    """`encode` itself, unless equal keys of this type can have different bytes."""
+    """Add a check to `encode` if equal keys of this type can have different bytes."""
     if _may_vary(key_type):
         encode = _FieldCheck(key_type, encode).encode
     if any(map(_has_free_form, describe(key_type).walk())):
@@ -64,7 +64,10 @@ class _Spellings:
         self._first: dict[Hashable, bytes] = {}
 
     def add(self, identity: Hashable, data: bytes) -> None:
-        """Equal keys have the same `identity`."""
+        """Remember a key's bytes, and report if it had others before.
+
+        Equal keys have the same `identity`.
+        """
         if len(self._first) >= KEYS_MAX:
             self._first.clear()
         if self._first.setdefault(identity, data) != data:
@@ -79,7 +82,10 @@ class _Spellings:
 
 
 class _FormCheck:
-    """No order of a dict is the usual one, so it reports only a key that it meets in two forms."""
+    """Watches keys that hold a dict, or a Struct with `omit_defaults`.
+
+    No order of a dict is the usual one, so it reports only a key that it meets in two forms.
+    """
 
     def __init__(self, key_type: Any, encode: Encode) -> None:
         self._encode, self._spellings = encode, _Spellings(type_name(key_type), _FORM_REMEDY)
@@ -147,9 +153,12 @@ class _FieldCheck:
 
 
 def _may_vary(key_type: Any) -> bool:
-    """pydantic writes all fields, in their order."""
-    classes = [one.cls for one in describe(key_type).walk() if one.kind == "record"]
-    return any(_fields_of(one) for one in classes) and not models_in(key_type)
+    """Whether equal keys of this type may be written with different fields.
+
+    pydantic writes all fields, in their order.
+    """
+    classes = [part.cls for part in describe(key_type).walk() if part.kind == "record"]
+    return any(_fields_of(cls) for cls in classes) and not models_in(key_type)
 
 
 @cache
@@ -158,14 +167,16 @@ def _fields_of(kind: Any) -> dict[str, bool]:
     if not getattr(kind, "__dictoffset__", 0):
         return {}
     if hasattr(kind, "__attrs_attrs__"):
-        return {one.name: True for one in kind.__attrs_attrs__ if not _is_slot(kind, one.name)}
+        return {
+            field.name: True for field in kind.__attrs_attrs__ if not _is_slot(kind, field.name)
+        }
     fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
-    in_class = {one.name for one in fields if is_in_class(kind, one.name)}
+    in_class = {field.name for field in fields if is_in_class(kind, field.name)}
     may_set_all = hasattr(kind, "__post_init__")
     return {
-        one.name: one.init or may_set_all or one.name not in in_class
-        for one in fields
-        if in_class and not _is_slot(kind, one.name)
+        field.name: field.init or may_set_all or field.name not in in_class
+        for field in fields
+        if in_class and not _is_slot(kind, field.name)
     }
 
 
@@ -176,7 +187,7 @@ def _is_slot(kind: type, name: str) -> bool:
 @cache
 def _names_of(kind: Any) -> tuple[str, ...]:
     declared = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else kind.__attrs_attrs__
-    return tuple(one.name for one in declared)
+    return tuple(field.name for field in declared)
 
 
 @cache
@@ -192,12 +203,12 @@ def _as_constructed(key: Any) -> Any:
     names = _usual_names(kind)
     if names and tuple(vars(key)) == names and _SCALARS.issuperset(map(type, vars(key).values())):
         return key
-    if all(list(vars(one)) == _attribute_names(one) for one in _objects_in(key)):
+    if all(list(vars(instance)) == _attribute_names(instance) for instance in _objects_in(key)):
         return key
     key = copy_value(key)
-    for one in _objects_in(key):
-        attributes = {name: getattr(one, name) for name in _attribute_names(one)}
-        object.__setattr__(one, "__dict__", attributes)
+    for instance in _objects_in(key):
+        attributes = {name: getattr(instance, name) for name in _attribute_names(instance)}
+        object.__setattr__(instance, "__dict__", attributes)
     return key
 
 

@@ -141,7 +141,7 @@ def _is_derived(value: Any, name: Any) -> bool:
 
 
 def _class_of(value: Any) -> str:
-    """By name, because a notebook may have defined the class again."""
+    """The name of a value's class. Names are compared, as a notebook may define a class again."""
     return type(value).__name__
 
 

@@ -8,7 +8,7 @@ from .serde import Serde
 
 
 def message_serde(kind: Any) -> Serde[Any]:
-    """Without a schema id."""
+    """The serde of a Protobuf class. Its bytes have no schema id."""
     from flowlog.registry.types.protobuf import message_json
 
     name = kind.DESCRIPTOR.full_name

@@ -24,6 +24,8 @@ _TO_PATTERN: Final = bytes.maketrans(b"123456789.E", b"0000000000e")
 
 
 class _Spelled(float):
+    """A float whose `str` is its text in the JSON, with all digits."""
+
     text: str
     is_decimal = False
     """Whether pydantic has made a `Decimal` of it."""
@@ -60,7 +62,7 @@ def _may_be_rounded(data: bytes) -> bool:
 
 
 def _exact_value(validate_python: Any, data: bytes, *, shortens_floats: bool) -> Any:
-    """None if no decimal was rounded."""
+    """Validate the JSON with all digits of its numbers; None if no decimal was rounded."""
     rounded: list[_Spelled] = []
 
     def number(text: str) -> float:
@@ -76,7 +78,7 @@ def _exact_value(validate_python: Any, data: bytes, *, shortens_floats: bool) ->
         plain = json.loads(data, parse_float=number)
         return validate_python(plain, strict=False) if rounded else None
     except (ValueError, ArithmeticError) as error:
-        if texts := [f"{one.text:.60}" for one in rounded if one.is_decimal]:
+        if texts := [f"{spelling.text:.60}" for spelling in rounded if spelling.is_decimal]:
             numbers = " or ".join(texts[:3])
             raise ValueError(f"the model accepts {numbers} only if it is rounded") from error
         return None
@@ -88,10 +90,12 @@ def _with_decimals_of(exact: Any, value: Any) -> Any:
     if isinstance(value, Decimal | set | frozenset):
         return value if exact == value else exact
     is_model = hasattr(value, "__pydantic_private__")
-    own, other = (vars(one) if is_model else parts_of(one) or {} for one in (value, exact))
+    parts, exact_parts = (
+        vars(whole) if is_model else parts_of(whole) or {} for whole in (value, exact)
+    )
     changed = {
         name: new
-        for name, part in own.items()
-        if (new := _with_decimals_of(other.get(name), part)) is not part
+        for name, part in parts.items()
+        if (new := _with_decimals_of(exact_parts.get(name), part)) is not part
     }
     return with_parts(value, changed) if changed else value

@@ -78,7 +78,7 @@ def json_decoder(
                 raise
         plain = json.loads(data)
         if has_decimals:
-            finite = _NOT_FINITE_TEXT.sub(lambda found: found[1] or b"1", data)
+            finite = _NOT_FINITE_TEXT.sub(lambda token: token[1] or b"1", data)
             exact = msgspec.to_builtins(strict(finite), str_keys=True, enc_hook=enc_hook)
             plain = _with_decimals(plain, exact)
         return msgspec.convert(plain, value_type, str_keys=True, dec_hook=dec_hook)
@@ -88,9 +88,12 @@ def json_decoder(
 
 
 def _with_decimals(plain: Any, exact: Any) -> Any:
-    """`json` has read each number as a float. `exact` has the text of those that are decimals."""
+    """Put the exact decimals back into plain data.
+
+    `json` has read each number as a float. `exact` has the text of those that are decimals.
+    """
     if isinstance(plain, dict) and isinstance(exact, dict):
-        return {name: _with_decimals(one, exact.get(name)) for name, one in plain.items()}
+        return {name: _with_decimals(part, exact.get(name)) for name, part in plain.items()}
     if isinstance(plain, list) and isinstance(exact, list | tuple) and len(plain) == len(exact):
         return list(map(_with_decimals, plain, exact))
     return exact if isinstance(plain, float) and isfinite(plain) and type(exact) is str else plain

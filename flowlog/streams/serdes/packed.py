@@ -29,7 +29,7 @@ _to_builtins: Final = partial(
 
 
 def packer(*, has_datetimes: bool) -> Callable[[Any], bytes]:
-    """Encodes states; they are taken apart only if their type or a value calls for that."""
+    """Make the encoder of states. It takes one apart only if its type or a value calls for that."""
 
     def pack_extended(state: Any) -> bytes:
         return _pack(_extended(_to_builtins(state)))
@@ -44,7 +44,7 @@ def packer(*, has_datetimes: bool) -> Callable[[Any], bytes]:
 
 
 def unpacker(state_type: Any) -> Callable[[bytes], Any]:
-    """Raises TypeError if msgspec cannot decode the type."""
+    """Make the decoder of states. Raises TypeError if msgspec cannot decode the type."""
     decode = Decoder(state_type, ext_hook=_from_extension).decode
     decode_untyped = Decoder(ext_hook=_from_extension).decode
 

@@ -41,7 +41,7 @@ class PartType:
 
     @classmethod
     def from_json(cls, document: Any) -> PartType:
-        """Raises as `type_from_json`."""
+        """The reverse of `to_json`. Raises as `type_from_json`."""
         match document:
             case {"format": str(form), "options": dict(options)}:
                 return cls(form, type_from_json(document), options)

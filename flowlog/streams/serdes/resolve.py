@@ -34,8 +34,8 @@ def serde_for(value_type: Any) -> Serde[Any]:
     if isinstance(value_type, Serde):
         return value_type
     value_type = without_none(value_type)
-    if (own := noted_serde(value_type)) is not None:
-        return own
+    if (noted := noted_serde(value_type)) is not None:
+        return noted
     if value_type in _BASIC:
         return _BASIC[value_type]
     if typing.get_origin(value_type) is Windowed:
@@ -45,7 +45,7 @@ def serde_for(value_type: Any) -> Serde[Any]:
 
 
 def key_serde_for(key_type: Any) -> Serde[Any]:
-    """Like `serde_for`, but see `text_keys`.
+    """The serde of a key type. It differs from `serde_for` as `text_keys` describes.
 
     Raises:
         ConfigError: also for a set, whose order differs between processes.
@@ -55,7 +55,9 @@ def key_serde_for(key_type: Any) -> Serde[Any]:
             f"key={key_type!r}: key= takes the type of the keys here, and no field",
             hint=f"write key=str. To group by that field, use by={key_type!r}",
         )
-    if any((typing.get_origin(one) or one) in (set, frozenset, Set) for one in types_in(key_type)):
+    if any(
+        (typing.get_origin(part) or part) in (set, frozenset, Set) for part in types_in(key_type)
+    ):
         raise ConfigError(
             f"{type_name(key_type)} cannot be a key: equal sets would give different bytes",
             hint="use tuple(sorted(...))",

@@ -135,7 +135,9 @@ def in_zone(time: datetime, zone: str) -> datetime:
     if moved.time() == time.time() and moved.day == time.day:
         return moved
     as_written = (time.replace(tzinfo=moved.tzinfo, fold=fold) for fold in (0, 1))
-    return next((one for one in as_written if one.utcoffset() == time.utcoffset()), moved)
+    return next(
+        (candidate for candidate in as_written if candidate.utcoffset() == time.utcoffset()), moved
+    )
 
 
 def reshape(value: Any, shape: Shape) -> Any:

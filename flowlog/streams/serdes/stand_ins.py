@@ -22,7 +22,10 @@ _SCALARS: Final = NoneType, bool, int, float, str
 
 
 class StandIn(msgspec.Struct, gc=False):
-    """A subclass adds the fields that are read. `_encoded` is the whole value's JSON."""
+    """Takes the place of a dataclass of which only some fields are decoded.
+
+    A subclass adds the fields that are read. `_encoded` is the whole value's JSON.
+    """
 
     _encoded: bytes
     _serde: ClassVar[Serde[Any]]
@@ -63,8 +66,12 @@ def are_immutable(serde: Serde[Any], used: Set[str] | None) -> bool:
         return serde.is_immutable
     hints = get_type_hints(serde.type)
     kinds = [hints.get(name) for name in used]  # A property has none, and may do anything.
-    members = (x for one in kinds for x in (get_args(one) if isinstance(one, UnionType) else [one]))
-    return all(one in _SCALARS for one in members)
+    members = (
+        member
+        for kind in kinds
+        for member in (get_args(kind) if isinstance(kind, UnionType) else [kind])
+    )
+    return all(member in _SCALARS for member in members)
 
 
 def whole_value(value: Any) -> Any:
@@ -73,8 +80,8 @@ def whole_value(value: Any) -> Any:
         return value
     whole = value._serde.decode(value._encoded)
     for name in value.__struct_fields__[1:]:  # A function may have changed a list in one.
-        if (own := getattr(value, name)) is not getattr(whole, name):  # See `is_in_class`.
-            object.__setattr__(whole, name, own)
+        if (field_value := getattr(value, name)) is not getattr(whole, name):  # See `is_in_class`.
+            object.__setattr__(whole, name, field_value)
     return whole
 
 

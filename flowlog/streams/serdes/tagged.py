@@ -27,7 +27,7 @@ _FIRST_TAG: Final = re.compile(rb'\s*\{\s*"type"\s*:\s*"([^"\\]+)"\s*,?')
 
 
 class Tagged:
-    """The classes of one topic."""
+    """Encodes and decodes the classes of one topic, each under its tag."""
 
     def __init__(self, what: str, owner: str) -> None:
         """For errors, `what` is "event" or "command", and `owner` is its aggregate."""
@@ -41,7 +41,9 @@ class Tagged:
         return kind in self._by_class
 
     def add(self, kind: Any, upcast: Callable[[Any], Any] | None = None) -> None:
-        """With `upcast`, values of this class are only read, and turned into what it returns.
+        """Register a class.
+
+        With `upcast`, values of this class are only read, and turned into what it returns.
 
         Raises:
             ConfigError: it cannot be tagged, or its tag is taken.
@@ -63,7 +65,10 @@ class Tagged:
             self._upcasts[kind] = upcast
 
     def serde(self) -> Serde[Any]:
-        """Its type is the union of the classes so far; its functions know later ones too."""
+        """The topic's serde.
+
+        Its type is the union of the classes so far; its functions know later ones too.
+        """
         union = reduce(or_, self._by_class) if self._by_class else Any
         return Serde(
             f"{self._what}s of {self._owner}",
@@ -77,21 +82,28 @@ class Tagged:
     def data_type(self) -> DataType:
         """The union of all classes that it reads, each with its tag."""
         return union_of(
-            replace(one.data_type(), tag=(TAG, tag.decode())) for tag, one in self._by_tag.items()
+            replace(serde.data_type(), tag=(TAG, tag.decode()))
+            for tag, serde in self._by_tag.items()
         )
 
     def encode(self, value: Any) -> bytes:
-        """Raises TypeError for another class, and NotStorableError for a value that would change."""
-        if (found := self._by_class.get(type(value))) is None:
+        """A value as JSON with its tag.
+
+        Raises TypeError for another class, and NotStorableError for a value that would change.
+        """
+        if (head_and_serde := self._by_class.get(type(value))) is None:
             raise TypeError(self._unknown(type(value).__name__))
-        head, serde = found
+        head, serde = head_and_serde
         body = serde.encode(value)
         if body.startswith(head):  # A Struct with a tag.
             return body
         return head + (b"}" if body == b"{}" else b"," + body[1:])
 
     def decode(self, data: bytes) -> Any:
-        """Raises ValueError if the data has no known tag, and whatever its class's serde raises."""
+        """Read a value of the class that its tag names, and upcast it.
+
+        Raises ValueError if the data has no known tag, and whatever its class's serde raises.
+        """
         tag, body = _split(data)
         if (serde := self._by_tag.get(tag)) is None:
             raise ValueError(self._unknown(tag.decode(errors="replace")))

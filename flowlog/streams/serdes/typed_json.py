@@ -96,17 +96,20 @@ def strict_form(decode: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
 def may_hold_datetimes(value_type: Any) -> bool:
     """Whether a type declares a datetime anywhere; pydantic has classes of its own for them."""
     return any(
-        one is datetime.datetime or getattr(one, "__name__", "").endswith("Datetime")
-        for one in types_in(value_type)
+        part is datetime.datetime or getattr(part, "__name__", "").endswith("Datetime")
+        for part in types_in(value_type)
     )
 
 
 def _is_immutable(value_type: Any, *around: Any) -> bool:
-    """A frozen Struct is immutable if its fields are; `around` holds the enclosing types."""
+    """Whether no value of a type can be changed.
+
+    A frozen Struct is immutable if its fields are; `around` holds the enclosing types.
+    """
     import msgspec
 
     if typing.get_origin(value_type) in (typing.Union, types.UnionType):
-        return all(_is_immutable(one, *around) for one in typing.get_args(value_type))
+        return all(_is_immutable(member, *around) for member in typing.get_args(value_type))
     if not isinstance(value_type, type) or typing.get_origin(value_type) is not None:
         return False
     if issubclass(value_type, msgspec.Struct):
@@ -122,7 +125,7 @@ def _is_immutable(value_type: Any, *around: Any) -> bool:
 
 def models_in(value_type: Any) -> list[Any]:
     """The pydantic models and dataclasses within a type."""
-    return [one for one in types_in(value_type) if hasattr(one, "__pydantic_validator__")]
+    return [part for part in types_in(value_type) if hasattr(part, "__pydantic_validator__")]
 
 
 def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
@@ -241,12 +244,14 @@ def field_names(value_type: Any, *around: Any) -> set[str]:
     if value_type in around:
         return set()
     around = (value_type, *around)
-    names = {name for one in typing.get_args(value_type) for name in field_names(one, *around)}
+    names = {
+        name for argument in typing.get_args(value_type) for name in field_names(argument, *around)
+    }
     for name, field_type in field_types(value_type).items():
         names |= {name, *(f"{name}.{inner}" for inner in field_names(field_type, *around))}
     is_array = getattr(getattr(value_type, "__struct_config__", None), "array_like", False)
     if is_array or hasattr(value_type, "_fields"):  # JSON has only the places of their fields.
-        names |= {f"{name}[{at}]" for at, name in enumerate(field_types(value_type))}
+        names |= {f"{name}[{index}]" for index, name in enumerate(field_types(value_type))}
     return names
 
 
@@ -267,7 +272,9 @@ def field_types(value_type: Any) -> dict[str, Any]:
         hints = typing.get_type_hints(value_type)
     except NameError:  # A class that a pydantic model resolves in its own way.
         return {}
-    return {n: hint for n, hint in hints.items() if typing.get_origin(hint) is not typing.ClassVar}
+    return {
+        name: hint for name, hint in hints.items() if typing.get_origin(hint) is not typing.ClassVar
+    }
 
 
 def is_dict(value_type: Any) -> bool:

@@ -11,23 +11,25 @@ from flowlog.schema.model import DataField, DataType
 def with_nulls(described: DataType) -> DataType:
     """The type in which each field that may be absent is optional, with the default None."""
 
-    def field(one: DataField) -> DataField:
-        own = with_nulls(one.type)
-        if _null_is_absence(one):
-            return replace(one, type=own.optional(), default="null")
-        return replace(one, type=own)
+    def field(declared: DataField) -> DataField:
+        field_type = with_nulls(declared.type)
+        if _null_is_absence(declared):
+            return replace(declared, type=field_type.optional(), default="null")
+        return replace(declared, type=field_type)
 
     items, fields = map(with_nulls, described.items), map(field, described.fields)
     return replace(described, items=tuple(items), fields=tuple(fields))
 
 
 class AbsentFields:
-    """Takes those nulls out of the plain values of one type."""
+    """Removes the nulls that stand for absent fields from the plain values of one type."""
 
     def __init__(self, described: DataType) -> None:
         self._type = described
-        self._records = {one.name: one for one in described.walk() if one.kind == "record"}
-        self.are_possible = any(_null_is_absence(f) for t in described.walk() for f in t.fields)
+        self._records = {part.name: part for part in described.walk() if part.kind == "record"}
+        self.are_possible = any(
+            _null_is_absence(field) for part in described.walk() for field in part.fields
+        )
 
     def without_nulls(self, plain: Any, described: DataType | None = None) -> Any:
         described = described or self._type
@@ -38,19 +40,23 @@ class AbsentFields:
         if described.form == "root":
             return self.without_nulls(plain, described.fields[0].type)
         if described.kind == "union":
-            return self.without_nulls(plain, max(described.items, key=lambda t: _fit(t, plain)))
+            return self.without_nulls(
+                plain, max(described.items, key=lambda member: _fit(member, plain))
+            )
         if isinstance(plain, list):
             items = described.items if described.kind == "tuple" else ()
             if len(items) != len(plain):
                 items = (described.items[:1] or (described,)) * len(plain)
             return list(map(self.without_nulls, plain, items))
         if described.kind == "map":
-            return {key: self.without_nulls(one, described.items[1]) for key, one in plain.items()}
-        fields = {one.stored_name: one for one in described.fields}
+            return {
+                key: self.without_nulls(value, described.items[1]) for key, value in plain.items()
+            }
+        fields = {field.stored_name: field for field in described.fields}
         return {
-            name: self.without_nulls(one, fields[name].type) if name in fields else one
-            for name, one in plain.items()
-            if not (one is None and name in fields and _null_is_absence(fields[name]))
+            name: self.without_nulls(value, fields[name].type) if name in fields else value
+            for name, value in plain.items()
+            if not (value is None and name in fields and _null_is_absence(fields[name]))
         }
 
 
@@ -59,8 +65,8 @@ def _null_is_absence(field: DataField) -> bool:
 
 
 def _fit(member: DataType, plain: Any) -> tuple[bool, int]:
-    """The member of a union that holds the value has the greatest."""
+    """Score how well a member of a union fits a value. The right member scores highest."""
     if isinstance(plain, list):
         return member.kind in ("list", "set", "tuple"), 0
-    names = {one.stored_name for one in member.fields}
+    names = {field.stored_name for field in member.fields}
     return member.kind in ("record", "map", "reference"), -len(names ^ plain.keys())

@@ -32,16 +32,16 @@ _TIMES: Final = "date", "time", "local-timestamp"
 
 
 class Avro:
-    """One type in Avro."""
+    """Writes and reads the values of one type as Avro."""
 
     def __init__(
         self, kind: Any, text: str | None, scale: Scale | None, registration: Registration
     ) -> None:
         """Without `text`, the schema is derived. Raises ConfigError if it is not valid."""
-        for one in types_in(kind) if text else ():
-            if getattr(getattr(one, "__struct_config__", None), "omit_defaults", False):
+        for part in types_in(kind) if text else ():
+            if getattr(getattr(part, "__struct_config__", None), "omit_defaults", False):
                 raise ConfigError(
-                    f"{type_name(one)} has omit_defaults, so the defaults of schema= would replace its own",
+                    f"{type_name(part)} has omit_defaults, so the defaults of schema= would replace its own",
                     hint="leave it out: Avro writes every field",
                 )
         self._kind = kind
@@ -56,7 +56,7 @@ class Avro:
 
     def __getstate__(self) -> dict[str, Any]:
         cached = "_own", "_write", "_absent", "_with_nulls"
-        return {name: one for name, one in vars(self).items() if name not in cached}
+        return {name: value for name, value in vars(self).items() if name not in cached}
 
     def _derived(self, described: DataType) -> str:
         schema = avro_schema(described, type_name(self._kind), self._scale)
@@ -68,7 +68,10 @@ class Avro:
 
     @cached_property
     def _with_nulls(self) -> Avro:
-        """For values that lack a field. The others keep their schema, and so their bytes."""
+        """The format for values that lack a field.
+
+        Other values keep their schema, and so their bytes.
+        """
         text = self._derived(with_nulls(describe(self._kind)))
         return Avro(self._kind, text, None, self._registration)
 
@@ -81,11 +84,14 @@ class Avro:
 
     @cached_property
     def _write(self) -> Callable[[Any], bytes]:
-        """Each value is read back, unless its types show that nothing can be lost."""
+        """The function that encodes a value.
+
+        Each value is read back, unless its types show that nothing can be lost.
+        """
         own, dump = self._own, dumper(self._kind)
         if not self._is_derived:  # Its defaults may not be those of the class.
             dump = with_defaults(self._kind, dump)
-        may_round = any({int, float} <= (atoms_of(one) or set()) for one in types_in(self._kind))
+        may_round = any({int, float} <= (atoms_of(part) or set()) for part in types_in(self._kind))
         if not self._is_derived or "logicalType" in self._text or may_round:
             return lambda value: own.write_exactly(dump(value))
         is_exact = proof_for(self._kind)
@@ -115,7 +121,10 @@ class Avro:
     def _reader(
         self, is_key: bool, registry: AnyRegistry, schema_id: int
     ) -> Callable[[bytes], Any]:
-        """A class needs no Avro resolution: it matches fields by name, whatever the record's is."""
+        """Make the decoder for the records of one writer's schema.
+
+        A class needs no Avro resolution: it matches fields by name, whatever the record's is.
+        """
         writer, load = writer_schema(registry, schema_id, "AVRO"), loader(self._kind)
         for place, written, read in self._own.pairs(writer):
             if "logicalType" not in read:  # The class has the plain type, as `int` for a time.
@@ -134,7 +143,7 @@ class Avro:
         if self._absent.are_possible:
             load = partial(_load_without_nulls, self._absent, load)
         # Only a plain dict has room for the name of its branch.
-        marks = any(one.kind == "json" for one in describe(self._kind).walk())
+        marks = any(part.kind == "json" for part in describe(self._kind).walk())
         return lambda data: load(writer.read(data, HEAD_BYTES, reader, marks_branches=marks))
 
 
@@ -149,7 +158,9 @@ def _lacks_unit(written: dict[str, Any], read: dict[str, Any]) -> bool:
 def _tags_of(described: DataType) -> Tags:
     return {
         record.name: {
-            one.stored_name: (*one.type.symbols, None) for one in record.fields if one.type.symbols
+            field.stored_name: (*field.type.symbols, None)
+            for field in record.fields
+            if field.type.symbols
         }
         | ({record.tag[0]: record.tag[1:]} if record.tag else {})
         for record in described.walk()

@@ -57,11 +57,16 @@ def topic_format(
     schema_type: Callable[[], DataType] | None = None,
     options: dict[str, Any] | None = None,
 ) -> TopicFormat[Any]:
-    """Raises ConfigError if `inside` is not given and the type has no plain serde."""
+    """Declare a format for a type.
+
+    Raises ConfigError if `inside` is not given and the type has no plain serde.
+    """
     inside = inside or serde_for(kind)
-    own = {one.name: getattr(inside, one.name) for one in fields(Serde)}
-    own |= {"schema_type": schema_type, "options": options}
-    return TopicFormat(**own, title=title, inside=inside, codec=codec)
+    attributes = {
+        serde_field.name: getattr(inside, serde_field.name) for serde_field in fields(Serde)
+    }
+    attributes |= {"schema_type": schema_type, "options": options}
+    return TopicFormat(**attributes, title=title, inside=inside, codec=codec)
 
 
 def value_serde_in(topic: str, given: Any, link: RegistryLink) -> Serde[Any]:
@@ -107,7 +112,10 @@ def _converted(
     rewrites: bool = False,
     in_table: Serde[Any] | None = None,
 ) -> Converted[Any]:
-    """Its name has the topic, so bytes never pass unchanged into a topic with another subject."""
+    """The serde of a format in one place.
+
+    Its name has the topic, so bytes never pass unchanged into a topic with another subject.
+    """
 
     def to_plain(data: bytes) -> bytes | None:
         value = codec.decode(data)

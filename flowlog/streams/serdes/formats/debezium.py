@@ -37,7 +37,7 @@ _key_json: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 
 def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
-    """For values. A delete is read as None."""
+    """The codec of change events. A delete is read as None."""
     plain, load, read = json_serde(kind), loader(kind), _reader(place, "after")
     kinds = read_fields(describe(kind))
     takes_all = not kinds or getattr(kind, "model_config", {}).get("extra") == "allow"
@@ -66,7 +66,7 @@ def row_codec(kind: Any, columns: Columns, place: Place) -> Codec:
 
 
 def key_codec(names: Sequence[str], kind: Any, columns: Columns, place: Place) -> Codec:
-    """For keys: the value of one column, or a tuple of several."""
+    """The codec of keys, which are the value of one column, or a tuple of several."""
     is_tuple, load, read = len(names) > 1, loader(kind), _reader(place, None)
     kinds = describe(kind).items if is_tuple else [describe(kind)]
 
@@ -78,8 +78,8 @@ def key_codec(names: Sequence[str], kind: Any, columns: Columns, place: Place) -
         if key is None or key.keys() != set(names):  # Without one, rows would replace each other.
             raise ValueError(f"the key has the columns {list(key or ())}, not {list(names)}")
         values = [
-            columns.convert(name, key[name], one, schemas.get(name, {}))
-            for name, one in zip(names, kinds, strict=True)
+            columns.convert(name, key[name], column_type, schemas.get(name, {}))
+            for name, column_type in zip(names, kinds, strict=True)
         ]
         return load(values if is_tuple else values[0])
 
@@ -110,14 +110,14 @@ class PayloadReader:
         return exact_json(parts["payload"]), self._columns(bytes(parts["schema"]))
 
     def _columns(self, text: bytes) -> Schemas:
-        if (found := self._schemas.get(text)) is None:
+        if (schemas := self._schemas.get(text)) is None:
             if len(self._schemas) >= SCHEMAS_MAX:
                 self._schemas.clear()
-            found = _connect_fields(msgspec.json.decode(text))
+            schemas = _connect_fields(msgspec.json.decode(text))
             if self._row is not None:
-                found = _connect_fields(found.get(self._row))
-            self._schemas[text] = found
-        return found
+                schemas = _connect_fields(schemas.get(self._row))
+            self._schemas[text] = schemas
+        return schemas
 
 
 def _connect_fields(schema: Any) -> Schemas:
@@ -129,9 +129,11 @@ def avro_reader(row: str | None, parsed: Any) -> AvroReader:
 
     def column(schema: Any) -> dict[str, Any]:
         branches = schema if isinstance(schema, list) else [schema]
-        own = parsed.definition(next((one for one in branches if one != "null"), "null"))
-        items = {"items": column(own["items"])} if "items" in own else {}
-        return {**own, "name": own.get("connect.name", ""), **items}
+        definition = parsed.definition(
+            next((branch for branch in branches if branch != "null"), "null")
+        )
+        items = {"items": column(definition["items"])} if "items" in definition else {}
+        return {**definition, "name": definition.get("connect.name", ""), **items}
 
     def fields(schema: Any) -> Schemas:
         return {field["name"]: column(field["type"]) for field in schema.get("fields", ())}

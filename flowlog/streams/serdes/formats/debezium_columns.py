@@ -46,14 +46,20 @@ _ENDS_OF_TIME: Final = tuple(
 
 @dataclass(frozen=True)
 class Columns:
-    """What the user has said about records without a schema; see `fl.debezium`."""
+    """Converts the values of columns.
+
+    Its fields are the options of `fl.debezium` for records without a schema.
+    """
 
     scale: Scale | None = None
     time_unit: Unit | Mapping[str, Unit] | None = None
     decimal_mode: Literal["precise", "string"] = "precise"
 
     def convert(self, name: str, value: Any, declared: DataType, column: Column) -> Any:
-        """Raises ValueError unless the result is sure to be exact."""
+        """Convert a column's value to its declared type.
+
+        Raises ValueError unless the result is sure to be exact.
+        """
         try:
             if value not in _PLACEHOLDERS:
                 value = self._convert(name, value, declared, column)
@@ -69,8 +75,13 @@ class Columns:
     def _convert(self, name: str, value: Any, declared: DataType, column: Column) -> Any:
         meaning = column.get("name", "").rpartition(".")[2]
         if isinstance(value, list):
-            item = declared.items[0] if declared.kind in ("list", "set", "tuple") else ANY_JSON
-            return [self.convert(name, one, item, column.get("items", {})) for one in value]
+            element_type = (
+                declared.items[0] if declared.kind in ("list", "set", "tuple") else ANY_JSON
+            )
+            return [
+                self.convert(name, element, element_type, column.get("items", {}))
+                for element in value
+            ]
         if value is None:
             return None
         kind: Any = SCALAR_CLASSES.get(declared.kind) or declared.cls or Any
@@ -94,7 +105,9 @@ class Columns:
                     value.encode()
                 )  # A JSON column comes as text.
         if isinstance(value, dict) and is_dict(kind) and column.get("type") != "record":
-            return {n: float(one) if type(one) is Decimal else one for n, one in value.items()}
+            return {
+                key: float(part) if type(part) is Decimal else part for key, part in value.items()
+            }
         return value
 
     def _decimal(self, name: str, value: Any, column: Column) -> Decimal:
@@ -118,8 +131,8 @@ class Columns:
 
     def _time(self, name: str, number: int, kind: Any, meaning: str) -> Any:
         is_date = meaning == "Date" or (kind is date and not meaning)
-        own = "Timestamp" if kind is datetime else "Time" if kind is time else ""
-        if meaning and (is_date != (kind is date) or not meaning.endswith(own)):
+        expected_suffix = "Timestamp" if kind is datetime else "Time" if kind is time else ""
+        if meaning and (is_date != (kind is date) or not meaning.endswith(expected_suffix)):
             raise ValueError(f"it is a {meaning}, not a {kind.__name__}")
         if is_date:
             return _EPOCH.date() + timedelta(days=number)
@@ -134,7 +147,10 @@ class Columns:
         )
 
     def _unit(self, name: str, number: int, kind: Any, meaning: str) -> str:
-        """Without a schema or an option: the unit that puts a timestamp into 1900-1968 or 1971-2199."""
+        """The unit of a number that stands for a time.
+
+        Without a schema or an option: the unit that puts a timestamp into 1900-1968 or 1971-2199.
+        """
         if meaning or not number:
             return {"Micr": "us", "Nano": "ns"}.get(meaning[:4], "ms")
         given = self.time_unit
@@ -165,7 +181,7 @@ def _warn_of_guess(column: str, unit: str) -> None:
 
 @cache
 def _json_reader(kind: Any) -> Callable[[bytes], Any]:
-    """Without the type, a number would pass through a float."""
+    """The decoder of a JSON column. Without the type, a number would pass through a float."""
     return json_serde(kind).decode if Decimal in types_in(kind) else msgspec.json.decode
 
 

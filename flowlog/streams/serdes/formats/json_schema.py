@@ -39,7 +39,10 @@ def type_of_schema(text: str) -> DataType:
 def codec(
     kind: Any, text: str, is_derived: bool, registration: Registration, place: Place
 ) -> Codec:
-    """A value is validated when it is written, unless its types show that it is valid."""
+    """The codec of a type with this JSON Schema.
+
+    A value is validated when it is written, unless its types show that it is valid.
+    """
     plain, head = json_serde(kind), registration.head(place, lambda _: Schema(text, "JSON"))
     own = Cached(place.link, lambda *_: (Parsed(Resolved(text, "JSON")), proof_for(kind)))
 

@@ -20,7 +20,10 @@ T = TypeVar("T")
 
 
 class MemoryRegistry:
-    """For `app.test()`. It takes every schema, and a schema's version is its id."""
+    """The schema registry of `app.test()`.
+
+    It takes every schema, and a schema's version is its id.
+    """
 
     def __init__(self) -> None:
         self._schemas: list[Schema] = []
@@ -28,7 +31,9 @@ class MemoryRegistry:
     def schema(self, schema_id: int) -> Resolved:
         if not 0 < schema_id <= len(self._schemas):
             raise ValueError(f"the registry has no schema with the id {schema_id}")
-        return resolve(self._schemas[schema_id - 1], lambda one: self._schemas[one.version - 1])
+        return resolve(
+            self._schemas[schema_id - 1], lambda reference: self._schemas[reference.version - 1]
+        )
 
     def register(self, subject: str, schema: Schema, *, may_add: bool = True) -> int:
         if schema not in self._schemas:
@@ -43,7 +48,10 @@ AnyRegistry: TypeAlias = "Registry | MemoryRegistry"
 
 
 class RegistryLink:
-    """`current` is None until the registry is first needed: the environment is read then."""
+    """An app's way to its schema registry.
+
+    `current` is None until the registry is first needed: the environment is read then.
+    """
 
     def __init__(self, given: str | Registry | None) -> None:
         """Raises ConfigError for anything but a URL or a registry."""
@@ -62,7 +70,10 @@ class RegistryLink:
         return vars(self if self._access is None else RegistryLink(self._given))
 
     def use_cluster_login(self, access: HttpSettings) -> None:
-        """For a registry that is named by a URL. The first login stays: a worker may be using it."""
+        """Log in to a registry that is named by a URL as to the cluster.
+
+        The first login stays, because a worker may be using it.
+        """
         is_url = isinstance(self._given, str | None) and not isinstance(
             self.current, MemoryRegistry
         )
@@ -70,7 +81,7 @@ class RegistryLink:
             self._access, self.current = access, None
 
     def get(self) -> AnyRegistry:
-        """Raises RegistryError if none is named."""
+        """The registry to use. Raises RegistryError if none is named."""
         from flowlog.registry.client import VARIABLE, named_registry
 
         url = self._given if isinstance(self._given, str) else None
@@ -88,7 +99,7 @@ class RegistryLink:
 
     @contextmanager
     def in_memory(self, memory: MemoryRegistry | None = None) -> Iterator[None]:
-        """Leave the real registry alone."""
+        """Use a registry in memory in place of the real one, within the block."""
         before, self.current = self.current, memory or MemoryRegistry()
         try:
             yield

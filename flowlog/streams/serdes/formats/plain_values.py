@@ -43,8 +43,8 @@ def with_defaults(kind: Any, write: Callable[[Any], T]) -> Callable[[Any], T]:
 
     msgspec leaves a default in the class when it reads, and then omits the field when it writes.
     """
-    classes = [one.cls for one in describe(kind).walk() if dataclasses.is_dataclass(one.cls)]
-    fields = [field for one in classes for field in dataclasses.fields(one)]
+    classes = [part.cls for part in describe(kind).walk() if dataclasses.is_dataclass(part.cls)]
+    fields = [field for cls in classes for field in dataclasses.fields(cls)]
     if all(field.default is dataclasses.MISSING for field in fields):
         return write
     return lambda value: write(_filled(value))
@@ -52,9 +52,11 @@ def with_defaults(kind: Any, write: Callable[[Any], T]) -> Callable[[Any], T]:
 
 def _filled(value: Any) -> Any:
     if hasattr(value, "__dataclass_fields__") and hasattr(value, "__dict__"):
-        own = vars(value)
-        if len(own) < len(value.__dataclass_fields__):
-            own.update({one.name: getattr(value, one.name) for one in dataclasses.fields(value)})
+        attributes = vars(value)
+        if len(attributes) < len(value.__dataclass_fields__):
+            attributes.update(
+                {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+            )
     for part in (parts_of(value) or {}).values():
         if type(part) not in _SCALARS:
             _filled(part)

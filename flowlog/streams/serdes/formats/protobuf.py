@@ -20,7 +20,7 @@ from .link import AnyRegistry, Cached, writer_schema
 
 
 def codec(kind: Any, registration: Registration, place: Place) -> Codec:
-    """For a generated class."""
+    """The codec of a class that protoc has generated."""
     plain = message_serde(kind)
     indexes = Cached(place.link, lambda *_: indexes_of(kind.DESCRIPTOR))  # Only writing may fail.
 
@@ -48,11 +48,13 @@ def codec(kind: Any, registration: Registration, place: Place) -> Codec:
 
 
 def _schema_of(file: Any, registry: AnyRegistry, *, may_add: bool) -> Schema:
-    """It registers the file's imports, each under its path."""
+    """The schema of a .proto file. It registers the file's imports, each under its path."""
     references = []
-    for one in file.dependencies:
-        if not one.name.startswith(BUILT_IN):
-            schema = _schema_of(one, registry, may_add=may_add)
-            registry.register(one.name, schema, may_add=may_add)
-            references.append(Reference(one.name, one.name, registry.version_of(one.name, schema)))
+    for imported in file.dependencies:
+        if not imported.name.startswith(BUILT_IN):
+            schema = _schema_of(imported, registry, may_add=may_add)
+            registry.register(imported.name, schema, may_add=may_add)
+            references.append(
+                Reference(imported.name, imported.name, registry.version_of(imported.name, schema))
+            )
     return Schema(b64encode(file.serialized_pb).decode(), "PROTOBUF", tuple(references))

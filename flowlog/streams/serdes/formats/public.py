@@ -104,12 +104,12 @@ def avro(
 
     serde_for(kind)
     _check_scale(scale, DECIMAL_PRECISION)
-    names = {name for one in describe(kind).walk() for name in _field_names(one)}
+    names = {name for part in describe(kind).walk() for name in _field_names(part)}
     _check_names(kind, names, scale=scale)
     if schema is not None and scale is not None:
         raise ConfigError("scale= is for a derived schema", hint="schema= has its own scales")
-    own = Avro(kind, _text(schema), scale, Registration(subject, register))
-    return topic_format("avro", kind, own.codec, schema_type=own.schema_type)
+    avro_format = Avro(kind, _text(schema), scale, Registration(subject, register))
+    return topic_format("avro", kind, avro_format.codec, schema_type=avro_format.schema_type)
 
 
 def protobuf(kind: type[T], *, subject: str | None = None, register: bool = True) -> Serde[T]:
@@ -145,8 +145,8 @@ def json_schema(
     json_serde(kind)
     text = schema_text(kind, _text(schema))
     schema_type = None if schema is None else partial(type_of_schema, text)
-    own = partial(codec, kind, text, schema is None, Registration(subject, register))
-    return topic_format("json-schema", kind, own, schema_type=schema_type)
+    make_codec = partial(codec, kind, text, schema is None, Registration(subject, register))
+    return topic_format("json-schema", kind, make_codec, schema_type=schema_type)
 
 
 def debezium(
@@ -205,7 +205,7 @@ def debezium_key(
 
 def _field_names(record: DataType) -> set[str]:
     """The names that `scale=` may have."""
-    return {one.stored_name for one in record.fields} | field_types(record.cls).keys()
+    return {field.stored_name for field in record.fields} | field_types(record.cls).keys()
 
 
 def _is_row(described: DataType) -> bool:
@@ -230,7 +230,10 @@ def _columns(scale: Scale | None, time_unit: Any, decimal_mode: Any) -> Columns:
 
 
 def _options(columns: Columns) -> dict[str, Any]:
-    return {n: dict(one) if isinstance(one, Mapping) else one for n, one in vars(columns).items()}
+    return {
+        name: dict(option) if isinstance(option, Mapping) else option
+        for name, option in vars(columns).items()
+    }
 
 
 def _text(schema: str | Mapping[str, Any] | None) -> str | None:
@@ -243,8 +246,8 @@ def _text(schema: str | Mapping[str, Any] | None) -> str | None:
 
 def _check_scale(scale: Scale | None, most: int) -> None:
     """Raises ConfigError for a scale beyond `most`."""
-    given = scale.values() if isinstance(scale, Mapping) else [] if scale is None else [scale]
-    if not all(type(one) is int and 0 <= one <= most for one in given):
+    scales = scale.values() if isinstance(scale, Mapping) else [] if scale is None else [scale]
+    if not all(type(digits) is int and 0 <= digits <= most for digits in scales):
         raise ConfigError(f"scale={scale!r}", hint='as in scale=2, or scale={"total": 2}')
 
 

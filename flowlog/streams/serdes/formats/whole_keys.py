@@ -16,9 +16,12 @@ _PLAIN_DICT: Final = describe(dict)
 def whole_keys(
     kind: Any, decode: Callable[[Any], Any], parse: Callable[[Any], Any] = lambda parts: parts
 ) -> Callable[[Any], Any]:
-    """`decode`, raising ValueError if it leaves a field out. `parse` gives its input as dicts and lists."""
+    """Wrap `decode`, so that it raises ValueError if it leaves a field out.
+
+    `parse` gives its input as dicts and lists.
+    """
     described = describe(kind)
-    records = {one.name: one for one in described.walk() if one.kind == "record"}
+    records = {part.name: part for part in described.walk() if part.kind == "record"}
     if not records:
         return decode
 
@@ -42,7 +45,7 @@ def lacking(name: object) -> ValueError:
 def read_fields(record: DataType) -> dict[str, DataType]:
     """The types of a record's fields, under each name that they are read by."""
     types = {record.tag[0]: DataType("json", symbols=record.tag[1:])} if record.tag else {}
-    types |= {name: one.type for one in record.fields for name in one.read_names}
+    types |= {name: field.type for field in record.fields for name in field.read_names}
     for info in (pydantic_fields(record.cls) or {}).values():
         for alias in getattr(info.validation_alias, "choices", [info.validation_alias]):
             if len(path := getattr(alias, "path", [])) > 1:
@@ -55,27 +58,29 @@ def _left_out(described: DataType, datum: Any, records: Mapping[str, DataType]) 
     if not isinstance(datum, dict | list):
         return []
     branches = described.items if described.kind == "union" else [described]
-    found = (_left_out_by(one, datum, records) for one in branches)
-    return min((one for one in found if one is not None), key=len, default=[])
+    by_branch = (_left_out_by(branch, datum, records) for branch in branches)
+    return min((names for names in by_branch if names is not None), key=len, default=[])
 
 
 def _left_out_by(branch: DataType, datum: Any, records: Mapping[str, DataType]) -> list[Any] | None:
-    """None if the datum is of another branch."""
+    """The fields of the datum that one branch drops; None if the datum is of another branch."""
     branch = records[branch.name] if branch.kind == "reference" else branch
     if branch.form == "root":
         return _left_out(branch.fields[0].type, datum, records)
     parts = dict(enumerate(datum)) if isinstance(datum, list) else datum
     if (types := _part_types(branch, datum)) is None:
         return None
-    found: list[Any] = []
+    dropped: list[Any] = []
     for name, part in parts.items():
-        if (own := types.get(name)) is None:
-            found.append(name)
-        elif own.symbols and not own.name and part not in (*own.symbols, None):  # a tag
+        if (part_type := types.get(name)) is None:
+            dropped.append(name)
+        elif (
+            part_type.symbols and not part_type.name and part not in (*part_type.symbols, None)
+        ):  # a tag
             return None
         else:
-            found += _left_out(own, part, records)
-    return found
+            dropped += _left_out(part_type, part, records)
+    return dropped
 
 
 def _part_types(branch: DataType, datum: Any) -> Mapping[Any, DataType] | None:
@@ -90,6 +95,6 @@ def _part_types(branch: DataType, datum: Any) -> Mapping[Any, DataType] | None:
             # Computed fields are written, but tell no keys apart.
             computed = getattr(branch.cls, "model_computed_fields", {})
             is_open = getattr(branch.cls, "model_config", {}).get("extra") == "allow"
-            others = datum if is_open else [one.alias or name for name, one in computed.items()]
+            others = datum if is_open else [field.alias or name for name, field in computed.items()]
             return dict.fromkeys(others, ANY_JSON) | read_fields(branch)
     return None
