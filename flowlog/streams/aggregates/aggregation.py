@@ -459,9 +459,8 @@ class _Generator:
                 return None
             parts = [part for _, part, read in self._parts.values() if read == variable]
             needs_records = any(part.needs_records for part in parts)
-            inputs.append(
-                group_input := GroupInput(function, _atoms(kind), proof_for(kind), needs_records)
-            )
+            group_input = GroupInput(function, _atoms(kind), proof_for(kind), needs_records)
+            inputs.append(group_input)
             can_combine &= group_input.is_comparable or not any(part.compares for part in parts)
         return GroupFold(update, inputs, can_combine)
 
@@ -637,7 +636,8 @@ class _Generator:
         """
         part = sum_part(kind) if which == "sum" else mean_part(kind)
         if self._subtracts:
-            self._constants["add_row"], rest = add_row, ""
+            self._constants["add_row"] = add_row
+            rest = ""
             if kind is Any or float in types_in(kind):
                 rest = self._part(f"{_ROUNDED_OFF}{which} {label}", variable, REMAINDERS)
             counts = self._part(f"{_NOT_FINITE}{which} {label}", variable, not_finite_part(kind))

@@ -159,7 +159,8 @@ class InputProgress:
     def note_arrival(self, next_offset: int, now_s: float) -> None:
         """Note that the messages below this offset are about to be buffered."""
         self.received_offset, self.was_silent = next_offset, False
-        self.given_silence = self.given_silence and False
+        if self.given_silence:
+            self.given_silence = False
         if next_offset > self.ends.last_offset:
             self.ends.note(next_offset, now_s)
 
@@ -180,7 +181,8 @@ class InputProgress:
 
         A table's initial load does not wait for them.
         """
-        self.is_at_end = self.is_at_end and self.is_loading
+        if not self.is_loading:
+            self.is_at_end = False
 
     def sample(
         self, high_watermark: int, now_s: float, confirmed_s: float, limit: int | None = None

@@ -515,7 +515,8 @@ class TaskProgress:
         if self.time is None:
             return False
         self._maybe_hold_joins()
-        self.time.now_ms = max(self.time.now_ms, before_ms := self._steps.stream_time_ms)
+        before_ms = self._steps.stream_time_ms
+        self.time.now_ms = max(self.time.now_ms, before_ms)
         self._move_to(self.time.end_batch(self._taken_s))
         return self._steps.stream_time_ms > before_ms
 
@@ -544,8 +545,10 @@ class TaskProgress:
         """Like `advance_to`, for the time that a step goes by."""
         if not (clocks := self.marks.clocks_of(step)):
             self.advance_to(time_ms)
-        for clock in (clock for clock in clocks if clock.now_ms < time_ms):
-            clock.now_ms, self.needs_commit = time_ms, True
+        for clock in clocks:
+            if clock.now_ms < time_ms:
+                clock.now_ms = time_ms
+                self.needs_commit = True
 
     # Commits
 

@@ -72,13 +72,16 @@ class Writers:
         self._sum_up()
 
     def _sum_up(self) -> None:
-        limit_ms, passed, has_holding, has_busy, has_filtering = EVERYTHING, 0, False, False, False
+        limit_ms = EVERYTHING
+        passed = 0
+        has_holding = has_busy = has_filtering = False
         for row in self.rows:
             if row.state == IDLE:
                 passed |= row.members
                 continue
             if row.state == FILTERING:
-                passed, has_filtering = passed | row.members, True
+                passed |= row.members
+                has_filtering = True
             elif row.state == HOLDING:
                 has_holding = True
             else:

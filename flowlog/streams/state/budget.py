@@ -125,8 +125,9 @@ class StateMemory:
             left_bytes -= uses.pop(0).cached_bytes
         self._fair_bytes = left_bytes // (len(uses) + 1)
         self._reports_until_review = len(self._uses) // 4
-        for use in uses if self._cached_bytes > room_bytes else ():
-            use.shrink()
+        if self._cached_bytes > room_bytes:
+            for use in uses:
+                use.shrink()
         if self._pinned_bytes > self._objects_bytes:
             largest = max(self._uses.values(), key=lambda use: use.pinned_bytes)
             log.warning(_OVER_BUDGET, self._pinned_bytes >> 20, largest.step, extra=RARELY)

@@ -79,7 +79,8 @@ class Panes:
     @cached_property
     def widths_ms(self) -> list[int]:
         """The width of the panes of each level."""
-        widths = [part_ms := gcd(self.window.size_ms, self.window.every_ms), part_ms * _FAN_OUT]
+        part_ms = gcd(self.window.size_ms, self.window.every_ms)
+        widths = [part_ms, part_ms * _FAN_OUT]
         while 2 * _FAN_OUT * widths[-1] <= self.window.size_ms:
             widths.append(_FAN_OUT * widths[-1])
         return widths
@@ -177,7 +178,9 @@ class MergedWindows:
         if begin < min(end, self._cursor):
             yield from self._store.scan(begin, min(end, self._cursor))
         begin, encode = max(begin, self._cursor), self._panes.encode
-        for start_ms in self._starts(start_of(begin)) if begin < end else ():
+        if begin >= end:
+            return
+        for start_ms in self._starts(start_of(begin)):
             if (start := pack_start(start_ms)) >= end:
                 return
             first_key = begin[START_BYTES:] if begin.startswith(start) else b""

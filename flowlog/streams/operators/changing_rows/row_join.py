@@ -158,10 +158,9 @@ class RowJoin(SortedRows):
                 (name := row_key[len(prefix) :], self.get(prefix, name)) for row_key in stored
             )
             counts = Counter({name: entry.count for name, entry in entries if entry})
-            for work in (
-                queued for queued in self._queue if (queued.key, queued.side) == (key, side)
-            ):
-                counts[work.identity] += work.weight
+            for work in self._queue:
+                if (work.key, work.side) == (key, side):
+                    counts[work.identity] += work.weight
             for name, count in (+counts).items():
                 self._fresh[key, side, name] = _Work(key, side, name, -count, time_ms=time_ms)
         return True

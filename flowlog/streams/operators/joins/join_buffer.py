@@ -243,7 +243,8 @@ class JoinBuffer:
 
     def _drop_batches(self, count: int) -> None:
         """Give up the oldest batches."""
-        self._dropped += (batches := self._batches[:count])
+        batches = self._batches[:count]
+        self._dropped += batches
         self._batched_count -= sum(len(batch.rows) for batch in batches)
         del self._batches[:count]
 
@@ -252,7 +253,9 @@ class JoinBuffer:
 
         This filters the rows of each key, so it is cheaper for many batches at once.
         """
-        batches, by_key, self._dropped = self._dropped, self.by_key, []
+        by_key = self.by_key
+        batches = self._dropped
+        self._dropped = []
         if not batches:
             return
         last_sequence = batches[-1].last_sequence

@@ -211,7 +211,10 @@ class StatefulStep(KeyedStates):
         """
         assert self._timers is not None, "only timers make records wait"
         assert self.due is not None, "otherwise `advance` has taken the records"
-        records, self._waiting, due, self.due = deque(self._waiting), [], self.due, None
+        records = deque(self._waiting)
+        self._waiting = []
+        due = self.due
+        self.due = None
         later_ms = max((record[4] for record in records), default=-1)
         return self._run(chain(due, self._timers.among(records, later_ms)))
 

@@ -232,7 +232,9 @@ class PaneTable(HoppingTable):
         while self._passed and rows_left:
             level, start_ms, _ = split_pane_key(begin := self._passed.pop())
             rows = islice(self._store.scan(begin, pane_prefix(level, start_ms + 1)), rows_left)
-            self._deleted += (keys := [row_key for row_key, _ in rows])
-            if not (rows_left := rows_left - len(keys)):
+            keys = [row_key for row_key, _ in rows]
+            self._deleted += keys
+            rows_left -= len(keys)
+            if not rows_left:
                 self._passed.append(keys[-1] + b"\0")
         self.is_expiring |= bool(self._deleted)
