@@ -81,6 +81,8 @@ def _sink(
 
 @dataclass(frozen=True, slots=True)
 class _FileSink:
+    """The sink that `fl.io.csv` and `fl.io.jsonl` return."""
+
     info: SinkInfo
     spelling: Spelling
     key: KeyNames
@@ -94,29 +96,30 @@ class _FileSink:
     def diagnose(self, run: SinkRun) -> Iterator[Diagnosis]:
         file = self._file()
         with translated(file.path):
-            found = file.look()
+            on_disk = file.look()
             file.check_writable(is_appended=not run.is_table)
         yield Diagnosis("ok", f"{file.path} can be written")
-        with closing(Edit(file, found)) as edit:
+        with closing(Edit(file, on_disk)) as edit:
             edit.fit(self._format(run))
-        if found.version is not None:
+        if on_disk.version is not None:
             yield Diagnosis("ok", f"{file.path} is as the sink has left it, with the right columns")
 
     def describe_target(self, run: SinkRun, own_ids: Collection[str]) -> TargetFacts:
-        """Any change by others counts as one added row."""
+        """Report who has written the file. Any change by others counts as one added row."""
         file = self._file()
         with translated(file.path):
-            found = file.look()
-        ids = set(found.version.offsets if found.version else ())
-        others = ids - set(own_ids) if found.version and found.version.row_count else set()
+            on_disk = file.look()
+        ids = set(on_disk.version.offsets if on_disk.version else ())
+        others = ids - set(own_ids) if on_disk.version and on_disk.version.row_count else set()
         app = run.id.partition("/")[0]
         return TargetFacts(
             is_local=True,
             has_own_offsets=not ids.isdisjoint(own_ids),
-            has_other_rows=found.is_touched or bool(others),
-            may_repeat_rows=not run.is_table and any(x.startswith(f"{app}/") for x in others),
-            is_shared=any(not one.startswith(f"{app}/") for one in ids),
-            added_count=int(found.is_touched),
+            has_other_rows=on_disk.is_touched or bool(others),
+            may_repeat_rows=not run.is_table
+            and any(sink_id.startswith(f"{app}/") for sink_id in others),
+            is_shared=any(not sink_id.startswith(f"{app}/") for sink_id in ids),
+            added_count=int(on_disk.is_touched),
         )
 
     @contextmanager

@@ -59,7 +59,7 @@ def _without_group(mode: int) -> int:
 
 
 def _set_owner(path: Path, *, user: int = -1, group: int = -1) -> bool:
-    """Return whether the path has them now."""
+    """Try to give the path this user and group. Return whether it has them now."""
     status = path.stat()
     if user in (-1, status.st_uid) and group in (-1, status.st_gid):
         return True

@@ -22,7 +22,7 @@ _SIGN: Final = 1 << 63
 
 
 class Spelling(msgspec.Struct, frozen=True):
-    """What a sink's user has said about the text. `form`: "csv" or "jsonl"."""
+    """The user's options for the text of a file. `form` is "csv" or "jsonl"."""
 
     form: str
     has_bom: bool = False
@@ -46,22 +46,25 @@ class Shape(msgspec.Struct, frozen=True):
 
 
 class LineFormat:
-    """The lines of one sink."""
+    """Turns the rows of one sink into lines."""
 
     def __init__(self, layout: Layout, spelling: Spelling, *, is_table: bool) -> None:
         """Raises ConnectorError if a column cannot be written as JSON."""
         keys = layout.columns[: layout.key_count] if is_table else ()
-        names = tuple(one.name for one in layout.columns)
-        self.shape = Shape(spelling, names, tuple(one.kind for one in keys))
+        names = tuple(column.name for column in layout.columns)
+        self.shape = Shape(spelling, names, tuple(column.kind for column in keys))
         self._tuple_of = layout.tuple_of
         self._converters = list(map(_converter, layout.columns))
 
     def lines(self, rows: Sequence[SinkRow]) -> list[bytes]:
-        """Of a stream. Raises BadRowError."""
+        """Encode the rows of a stream. Raises BadRowError."""
         return self._encode(rows)[1]
 
     def changes(self, rows: Sequence[SinkRow]) -> dict[bytes, bytes | None]:
-        """Of a table: by sort key, its last line, or None to delete it. Raises BadRowError."""
+        """Encode a table's changes: by sort key, the last line, or None for a delete.
+
+        Raises BadRowError.
+        """
         keys, lines = self._encode(rows)
         changes = zip(keys, rows, lines, strict=True)
         return {key: None if row.value is None else line for key, row, line in changes}
@@ -73,7 +76,9 @@ class LineFormat:
         key_count = len(self.shape.key_kinds)
         try:
             cells = [
-                [None if one is None else convert(one) for one in column] if convert else column
+                [None if value is None else convert(value) for value in column]
+                if convert
+                else column
                 for column, convert in zip(columns, self._converters, strict=True)
             ]
             return _sort_keys(columns[:key_count], cells[:key_count]), self._lines_of(cells)
@@ -83,14 +88,14 @@ class LineFormat:
     def _lines_of(self, cells: Sequence[Sequence[Any]]) -> list[bytes]:
         names, spelling = self.shape.names, self.shape.spelling
         if spelling.form == "jsonl":
-            objects = (dict(zip(names, one, strict=True)) for one in zip(*cells, strict=True))
+            objects = (dict(zip(names, row, strict=True)) for row in zip(*cells, strict=True))
             return json_lines(objects).splitlines(keepends=True)
         texts = list(map(cell_texts, cells))
         return list(map(str.encode, csv_file_lines(texts, keeps_formulas=spelling.keeps_formulas)))
 
 
 def _converter(column: Column) -> Callable[[Any], Any] | None:
-    """To what msgspec writes as the wanted JSON."""
+    """The function that prepares a column's values for msgspec; None if they need none."""
     if column.kind == "json":
         write = column.json_writer()
         return lambda value: msgspec.Raw(write(value).encode())
@@ -100,18 +105,21 @@ def _converter(column: Column) -> Callable[[Any], Any] | None:
 
 
 def _number(value: float | Decimal) -> Any:
-    """msgspec would write a decimal as a string, and NaN as null."""
+    """Make a number encode as a number. msgspec would write a decimal as a string, and NaN as null."""
     if type(value) is float and isfinite(value):
         return value
     return msgspec.Raw(str(Decimal(value)).encode())
 
 
 def _sort_keys(columns: Sequence[Sequence[Any]], cells: Sequence[Sequence[Any]]) -> list[bytes]:
-    """They are stored. Each ends with its key's JSON, which keeps apart keys that sort as equal."""
+    """The sort key of each row, which is a stored format.
+
+    Each ends with its key's JSON, which keeps apart keys that sort as equal.
+    """
     if not columns:
         return []
     spelled = json_lines(zip(*cells, strict=True)).splitlines()
-    parts = zip(*(map(_sortable, one) for one in columns), spelled, strict=True)
+    parts = zip(*(map(_sortable, column) for column in columns), spelled, strict=True)
     return list(map(b"\0".join, parts))
 
 

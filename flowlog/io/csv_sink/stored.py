@@ -65,10 +65,14 @@ class Version(msgspec.Struct, frozen=True):
 
 
 class _Format(msgspec.Struct, frozen=True):
+    """The part of the state file that every release can read."""
+
     format: int
 
 
 class _State(_Format, frozen=True):
+    """The state file: the current version, and the change that is under way."""
+
     current: Version | None = None
     coming: Version | None = None
     is_appending: bool = False
@@ -88,7 +92,11 @@ class Found(NamedTuple):
 
 
 class StoredFile:
-    """`settle`, `rewrite` and `append` need the lock, and the last two a `Found` that still holds."""
+    """A sink's file with its hidden folder.
+
+    `settle`, `rewrite` and `append` need the lock. The last two also need a `Found` that is still
+    true.
+    """
 
     def __init__(self, path: str) -> None:
         self.path = Path(os.path.realpath(path))
@@ -117,7 +125,7 @@ class StoredFile:
             raise OSError(errno.EACCES, "it is not writable")
 
     def look(self) -> Found:
-        """Change nothing."""
+        """Report what is at the path, without changing anything."""
         with self.locked() if self.folder.is_dir() else nullcontext():
             state = self._read_state()
             if self._is_overwriting(state):
@@ -145,7 +153,7 @@ class StoredFile:
         return found
 
     def read_lines(self, version: Version) -> dict[bytes, bytes]:
-        """Of a table, by sort key."""
+        """Read the lines of a table, by sort key."""
         if not version.keys_file:
             return {}
         content = (self.folder / version.keys_file).read_bytes()
@@ -191,7 +199,10 @@ class StoredFile:
         return True
 
     def _overwrite(self, version: Version) -> Found:
-        """The file is cut only afterwards, so that no reader finds it empty."""
+        """Copy the staged file over the file.
+
+        The file is cut only afterwards, so that no reader finds it empty.
+        """
         with self.path.open("r+b") as file, self._staged.open("rb") as staged:
             file.writelines(_chunks(staged))
             file.truncate()
@@ -202,7 +213,7 @@ class StoredFile:
         return state.is_overwriting and self._staged.exists() and self.path.exists()
 
     def append(self, found: Found, version: Version, added: IO[bytes]) -> Found:
-        """`version`: with the size and the CRC from before."""
+        """Append `added` to the file. `version` still has the size and the CRC from before."""
         version = self._stage(version, _chunks(added))
         copy_access(self.path, self._staged)
         self._announce(found, version, is_appending=True)
@@ -274,13 +285,16 @@ class StoredFile:
         return crc
 
     def _stage(self, version: Version, *parts: Iterable[bytes]) -> Version:
-        """Return the version with these bytes at its end."""
+        """Write these bytes to the staged file. Return the version with them at its end."""
         chunks = (chunk for part in parts for chunk in part)
         size_bytes, crc = _write(self._staged, chunks, version.crc)
         return replace(version, size_bytes=version.size_bytes + size_bytes, crc=crc, mtime_ns=0)
 
     def _announce(self, found: Found, coming: Version, *, is_appending: bool) -> None:
-        """The user's editor does not take the lock."""
+        """Store the coming version, and raise OSError if the file has changed meanwhile.
+
+        The user's editor does not take the lock.
+        """
         self._write_state(_State(_FORMAT, found.version, coming, is_appending))
         status = self._stat()
         is_blank = found.stamp is None and not (status and status.st_size)
@@ -288,7 +302,11 @@ class StoredFile:
             raise OSError(errno.EAGAIN, f"{self.path} was changed during a write")
 
     def _note(self, version: Version) -> Found:
-        """The system's own times are coarse, so a quick edit could leave the file the same time."""
+        """Store the version as the current one.
+
+        The file gets an exact time first. The system's own times are so coarse that a quick edit
+        could go unnoticed.
+        """
         with suppress(PermissionError):
             os.utime(self.path, ns=(time.time_ns(),) * 2)
         status = self.path.stat()
@@ -298,7 +316,7 @@ class StoredFile:
         return Found(version, False, _stamp_of(status))
 
     def _read_state(self) -> _State:
-        """Without a readable state, the file is somebody else's."""
+        """Read the state file. Without a readable state, the file is somebody else's."""
         with suppress(FileNotFoundError, msgspec.DecodeError):
             content = self._state.read_bytes()
             if msgspec.json.decode(content, type=_Format).format > _FORMAT:
@@ -321,7 +339,7 @@ class StoredFile:
 
 @contextmanager
 def translated(path: Path) -> Iterator[None]:
-    """Errors that no retry mends stop the worker."""
+    """Turn the errors that no retry mends into ConnectorError, which stops the worker."""
     try:
         yield
     except ObjectStoreError as error:
@@ -344,7 +362,7 @@ def _chunks(file: IO[bytes]) -> Iterator[bytes]:
 
 
 def _write(path: Path, chunks: Iterable[bytes], crc: int = 0) -> tuple[int, int]:
-    """Return the size, and the CRC that goes on from `crc`."""
+    """Write and sync a file. Return the size, and the CRC that goes on from `crc`."""
     with path.open("wb") as file:
         for chunk in chunks:
             file.write(chunk)

@@ -22,7 +22,7 @@ _MEMORY_BYTES: Final = 16 << 20
 
 
 class Edit:
-    """What the file is to become."""
+    """The changes to a file that are not saved yet."""
 
     def __init__(self, file: StoredFile, found: Found) -> None:
         self._file, self.found = file, found
@@ -34,7 +34,7 @@ class Edit:
         """The version whose rows stay."""
         self._is_refused = found.is_touched
         self._lines: dict[bytes, bytes] | None = None
-        """A table's, by sort key, once they are needed."""
+        """A table's lines, by sort key, once they are needed."""
         self._added = SpooledTemporaryFile(_MEMORY_BYTES, dir=str(file.folder))  # noqa: SIM115  # It outlives this call.
         self._needs_rewrite = False
 
@@ -47,7 +47,10 @@ class Edit:
         self._drop_added()
 
     def fit(self, form: LineFormat) -> None:
-        """Raises ConnectorError if the file is not the sinks' own, or has rows of another shape."""
+        """Give the file the shape of `form`.
+
+        Raises ConnectorError if the file is not the sinks' own, or has rows of another shape.
+        """
         path = self._file.path
         if self._is_refused and self.found.version is None:
             raise ConnectorError(
@@ -63,7 +66,7 @@ class Edit:
         self._shape, self._kept, self._needs_rewrite = form.shape, None, True
 
     def take(self, sink_id: str, batch: SinkBatch, form: LineFormat) -> None:
-        """See `SinkWriter.write`."""
+        """Add a batch to the edit. See `SinkWriter.write`."""
         self.fit(form)
         own = self.offsets.get(sink_id, {})
         if own.get(batch.partition, (None,))[0] != batch.stored_offset:
@@ -78,7 +81,7 @@ class Edit:
         self.offsets[sink_id] = own | {batch.partition: (batch.next_offset, batch.checksum)}
 
     def save(self) -> None:
-        """Under the file's lock, and while `found` holds."""
+        """Write the changes. The caller holds the file's lock, and `found` must still be true."""
         file, found, kept = self._file, self.found, self._kept
         if self._shape is None:
             return
@@ -126,7 +129,7 @@ class FileWriter:
     def __init__(
         self, editing: Callable[[], AbstractContextManager[Edit]], run: SinkRun, form: LineFormat
     ) -> None:
-        """It creates the file with its header. Raises ConnectorError as `Edit.fit` does."""
+        """Create the file with its header. Raises ConnectorError as `Edit.fit` does."""
         self._editing, self._run, self._form = editing, run, form
         self._stored()
 
@@ -152,13 +155,18 @@ class FileWriter:
     def start_over(self, offsets: Mapping[int, int]) -> None:
         with self._editing() as edit:
             stored = edit.offsets
-            own = stored.get(self._run.id, {}) | {number: (at, 0) for number, at in offsets.items()}
+            own = stored.get(self._run.id, {}) | {
+                partition: (offset, 0) for partition, offset in offsets.items()
+            }
             edit.clear()
             edit.fit(self._form)
             edit.offsets = stored | {self._run.id: own}
 
     def _stored(self) -> Mapping[int, tuple[int, int]]:
-        """A resync opens a file that does not fit, to replace it."""
+        """This sink's offset and checksum, by partition.
+
+        A resync opens a file that does not fit, to replace it.
+        """
         with self._editing() as edit:
             if not self._run.is_resync:
                 edit.fit(self._form)
@@ -236,7 +244,7 @@ class DraftedFile:
 
 @dataclass(frozen=True, slots=True)
 class FileDraft:
-    """A `Draft`. Publishing it also publishes the other drafts of its file."""
+    """One sink's `Draft`. Publishing it also publishes the other drafts of its file."""
 
     file: DraftedFile
     form: LineFormat

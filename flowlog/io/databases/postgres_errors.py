@@ -42,7 +42,10 @@ _CLASSES: Final[Mapping[str, ErrorClass]] = {
 
 
 def class_of(error: psycopg.Error) -> ErrorClass:
-    """A caller that is not writing a row treats "bad row" as "stop"."""
+    """Decide what to do about an error.
+
+    A caller that is not writing a row treats "bad row" as "stop".
+    """
     state = error.sqlstate
     if state is None:  # The driver has raised it.
         if isinstance(error, psycopg.DataError):

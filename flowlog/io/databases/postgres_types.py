@@ -21,4 +21,7 @@ LATERAL (
     FROM layer JOIN pg_type t ON t.oid = id ORDER BY depth DESC LIMIT 1
 ) base
 """
-"""To be joined to `pg_attribute`. `base.spelled` is what `schema.sql.type_of_postgres` takes."""
+"""A subquery for a column's base type.
+
+To be joined to `pg_attribute`. `base.spelled` is what `schema.sql.type_of_postgres` takes.
+"""

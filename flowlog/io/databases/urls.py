@@ -29,30 +29,33 @@ _URL: Final = re.compile(
 
 
 class DatabaseUrl:
-    """`str` and `repr` show neither the password nor the query, which may hold one."""
+    """A parsed database URL.
+
+    `str` and `repr` show neither the password nor the query, which may hold one.
+    """
 
     has_secrets = True
 
     def __init__(self, url: str) -> None:
         """Raises ConfigError for a URL in which a part of the password might pass for the host."""
-        found = _URL.fullmatch(url) if isinstance(url, str) else None
-        if found is None or (found["hosts"] and "@" in (found["path"] or "")):
+        parts = _URL.fullmatch(url) if isinstance(url, str) else None
+        if parts is None or (parts["hosts"] and "@" in (parts["path"] or "")):
             raise ConfigError(
                 "the URL of the database is not valid",
                 hint="as in postgresql://user:password@host/shop or sqlite:///shop.db;"
                 " in a password, write @ as %40, / as %2F and ? as %3F",
             )
-        self.dialect: str = "postgresql" if found["dialect"] == "postgres" else found["dialect"]
-        self.driver: str | None = found["driver"]
-        self.path: str = found["path"] or ""
-        self.query = dict(parse_qsl(found["query"] or ""))
-        self._hosts: str = found["hosts"]
+        self.dialect: str = "postgresql" if parts["dialect"] == "postgres" else parts["dialect"]
+        self.driver: str | None = parts["driver"]
+        self.path: str = parts["path"] or ""
+        self.query = dict(parse_qsl(parts["query"] or ""))
+        self._hosts: str = parts["hosts"]
         self._rest = url.partition("://")[2]
-        user = f"{found['user']}@" if found["user"] else ""
-        self._shown = f"{self.dialect}://{user}{found['hosts']}{self.path}"
-        passwords = [one for name, one in self.query.items() if "password" in name]
-        if found["password"]:
-            passwords += [found["password"], unquote(found["password"])]
+        user = f"{parts['user']}@" if parts["user"] else ""
+        self._shown = f"{self.dialect}://{user}{parts['hosts']}{self.path}"
+        passwords = [value for name, value in self.query.items() if "password" in name]
+        if parts["password"]:
+            passwords += [parts["password"], unquote(parts["password"])]
         self._passwords = sorted(passwords, key=len, reverse=True)
 
     def __repr__(self) -> str:
@@ -63,12 +66,12 @@ class DatabaseUrl:
         """Whether the database is known to be on this machine. libpq has several ways to name a host."""
         if self.dialect == "sqlite":
             return True
-        hosts = [re.sub(r":\d+$", "", one).strip("[]") for one in self._hosts.split(",")]
+        hosts = [re.sub(r":\d+$", "", address).strip("[]") for address in self._hosts.split(",")]
         hosts += [self.query.get(name, "") for name in ("host", "hostaddr", "service")]
         if not any(hosts):
             hosts = [os.environ.get(name, "") for name in ("PGHOST", "PGHOSTADDR", "PGSERVICE")]
-        named = [host for one in hosts for host in unquote(one).split(",") if host]
-        return all(one.startswith("/") or is_loopback(one) for one in named)
+        named = [host for host_list in hosts for host in unquote(host_list).split(",") if host]
+        return all(host.startswith("/") or is_loopback(host) for host in named)
 
     def with_scheme(self, scheme: str) -> str:
         """The whole URL, for a driver."""
@@ -76,7 +79,9 @@ class DatabaseUrl:
 
     def postgres_settings(self) -> dict[str, str]:
         """What to pass to libpq beside the URL."""
-        missing = {name: one for name, one in POSTGRES_DEFAULTS.items() if name not in self.query}
+        missing = {
+            name: default for name, default in POSTGRES_DEFAULTS.items() if name not in self.query
+        }
         return missing | {"client_encoding": "UTF8"}
 
     def text_of(self, error: BaseException) -> str:

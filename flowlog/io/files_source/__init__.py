@@ -133,6 +133,8 @@ def files(
 
 
 class _FileSource:
+    """The source that `fl.io.files` returns."""
+
     def __init__(
         self, pattern: FilePattern, value: Any, key: Any, options: FileOptions, code_folder: str
     ) -> None:
@@ -213,14 +215,17 @@ class _FileSource:
         return FolderReader(self._reading, run).diagnose()
 
     def data_type(self) -> DataType:
-        """See `DescribedSource`. Only Parquet declares types, and only files that agree on them count."""
-        found = set()
+        """The type of the rows; see `DescribedSource`.
+
+        Only Parquet declares types, and only files that agree on them count.
+        """
+        file_types = set()
         for path in self._reading.pattern.find({}):
             if (self._reading.format or format_of(path)) != "parquet":
                 return describe(self._value_type)
             with suppress(OSError, EOFError), open(path, "rb") as file:
-                found.add(self._rows.parquet_type(file, path))
-        return found.pop() if len(found) == 1 else describe(self._value_type)
+                file_types.add(self._rows.parquet_type(file, path))
+        return file_types.pop() if len(file_types) == 1 else describe(self._value_type)
 
 
 def _seconds(duration: str | timedelta) -> float:

@@ -64,7 +64,8 @@ class RowReader:
         *,
         follows_names: bool = False,
     ) -> None:
-        """
+        """Work out the column names that each field may have.
+
         Args:
             headers: the columns of the fields that have another name; None for no column.
             follows_names: the format "lines" is only for files whose names give no other.
@@ -75,14 +76,16 @@ class RowReader:
         self._type = describe(value_type)
         self._follows_names = follows_names
         self._fields: list[tuple[DataField, list[str]]] = []
-        """Each with the names that its column may have."""
+        """Each field, with the names that its column may have."""
         unknown = set(headers)
         for field in self._type.fields if self._type.form != "root" else ():
             names = [*field.read_names, field.name]
             given = [headers[name] for name in names if name in headers]
             unknown -= set(names)
             if None not in given:
-                self._fields.append((field, [one for one in given if one is not None] or names))
+                self._fields.append(
+                    (field, [header for header in given if header is not None] or names)
+                )
         if unknown:
             raise ConfigError(f"columns=: {type_name(value_type)} has no field {min(unknown)!r}")
         self._expected = tuple(names[0] for _, names in self._fields)
@@ -121,17 +124,20 @@ class RowReader:
 
         stored = parquet_type(file, path)
         if self._fields:
-            places = self._places([one.name for one in stored.fields], path)
-            fields = (replace(field, type=stored.fields[at].type) for at, field in places)
+            places = self._places([column.name for column in stored.fields], path)
+            fields = (replace(field, type=stored.fields[index].type) for index, field in places)
             stored = replace(stored, fields=tuple(fields))
         return refined(self._type, stored)
 
     def _json_rows(self, file: BinaryIO, path: str, form: Format) -> Iterator[RowBlock]:
-        """Unless the format says so, an array holds the rows only if a row cannot be an array."""
+        """Read JSON Lines or a JSON array.
+
+        Unless the format says so, an array holds the rows only if a row cannot be an array.
+        """
         encoding, max_bytes = self._options.encoding, self._options.max_line_bytes
         members = self._type.items if self._type.kind == "union" else [self._type]
         takes_objects = all(
-            one.kind in ("record", "map") and one.form == "object" for one in members
+            member.kind in ("record", "map") and member.form == "object" for member in members
         )
         is_named_so = takes_objects and path.lower().removesuffix(".gz").endswith(".json")
         if (form == "json" or is_named_so) and holds_array(
@@ -148,7 +154,7 @@ class RowReader:
         numbered = set(table.names) - set(table.written_names)
         is_numbered = all(places_of(name, self._expected) for name in numbered)
         names = table.names if is_numbered else table.written_names
-        columns = [declared_column(*one) for one in self._places(names, path)]
+        columns = [declared_column(*place) for place in self._places(names, path)]
         for warning in table.warnings() if table.has_row_names or not self._fields else ():
             if warning not in self._warned:
                 self._warned.add(warning)
@@ -156,8 +162,12 @@ class RowReader:
         converter = CsvConverter(table, columns if self._fields else named_columns(table, {}))
         for number, block in enumerate(table.blocks()):
             if not number and not self._fields:
-                (found := CsvKinds(table, {})).add(block)
-                typed = [table.names[at] for at, kind in found.kinds().items() if kind != "text"]
+                (csv_kinds := CsvKinds(table, {})).add(block)
+                typed = [
+                    table.names[index]
+                    for index, kind in csv_kinds.kinds().items()
+                    if kind != "text"
+                ]
                 self._warn_of_text(path, typed)
             yield converter.rows(block)
         for warning in converter.warnings():
@@ -169,9 +179,13 @@ class RowReader:
 
         if self._fields:
             return parquet_rows(file, path, partial(self._places, path=path))
-        self._warn_of_text(path, [one.name for one in fields if one.type.kind in _TEXT_IN_JSON])
+        self._warn_of_text(
+            path, [field.name for field in fields if field.type.kind in _TEXT_IN_JSON]
+        )
         return parquet_rows(
-            file, path, lambda names: [(at, DataField(n, _UNTYPED)) for at, n in enumerate(names)]
+            file,
+            path,
+            lambda names: [(index, DataField(name, _UNTYPED)) for index, name in enumerate(names)],
         )
 
     def _warn_of_text(self, path: str, names: list[str]) -> None:
@@ -187,22 +201,22 @@ class RowReader:
 
     def _as_arrays(self, block: RowBlock) -> tuple[list[bytes], RowErrors]:
         values, errors = block.to_json()
-        for at, value in enumerate(values):
-            if at not in errors:
-                values[at] = msgspec.json.encode(in_stored_form(self._type, members_of(value)))
+        for index, value in enumerate(values):
+            if index not in errors:
+                values[index] = msgspec.json.encode(in_stored_form(self._type, members_of(value)))
         return values, errors
 
     def _places(self, names: Sequence[str], path: str) -> list[tuple[int, DataField]]:
         """Each field's column. A field with a default may lack one, unless it may have been renamed."""
         places, missing = [], []
         for field, headers in self._fields:
-            found = next(filter(None, (places_of(one, names) for one in headers)), [])
-            if len(found) > 1:
-                raise ConnectorError(f"{path} has {len(found)} columns for {headers[0]!r}")
-            places += [(at, field) for at in found]
-            missing += [] if found else [(field, headers[0])]
-        used = {at for at, _ in places}
-        unused = [name for at, name in enumerate(names) if name and at not in used]
+            indexes = next(filter(None, (places_of(header, names) for header in headers)), [])
+            if len(indexes) > 1:
+                raise ConnectorError(f"{path} has {len(indexes)} columns for {headers[0]!r}")
+            places += [(index, field) for index in indexes]
+            missing += [] if indexes else [(field, headers[0])]
+        used = {index for index, _ in places}
+        unused = [name for index, name in enumerate(names) if name and index not in used]
         for field, header in missing:
             if unused or field.is_required:
                 name = field.stored_name

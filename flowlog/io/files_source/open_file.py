@@ -76,7 +76,7 @@ class OpenFile:
         """Whether its last line has no line break."""
         self._field_names = FieldNameCheck(name, reading.value_type)
         self._size_bytes = 0
-        """Of the rows in the current chunk."""
+        """The size of the rows in the current chunk."""
         self._rewind()
 
     def _rewind(self) -> None:
@@ -150,17 +150,17 @@ class OpenFile:
     def _convert(self, taken: range, records: list[Any], bad_rows: list[BadRow]) -> None:
         record_of, (values, errors) = self._reading.record_of, self._to_json()
         if self._form in ("json", "jsonl"):
-            self._field_names.sample(values[at] for at in taken if at not in errors)
-        for at in taken:
+            self._field_names.sample(values[index] for index in taken if index not in errors)
+        for index in taken:
             try:
-                if at in errors:
-                    raise errors[at]
-                records.append(record_of(values[at]))
+                if index in errors:
+                    raise errors[index]
+                records.append(record_of(values[index]))
             except FlowlogError:
                 raise
             except Exception as error:  # A class's own checks, and `key`, may raise anything.
-                place = f"{self.name}:{self._numbers[at]}"
-                bad_rows.append(BadRow(error.with_traceback(None), place, self._raws[at]))
+                place = f"{self.name}:{self._numbers[index]}"
+                bad_rows.append(BadRow(error.with_traceback(None), place, self._raws[index]))
 
 
 @contextmanager
@@ -180,7 +180,10 @@ def explained_errors(file: BinaryIO, name: str, stamp: Stamp) -> Iterator[None]:
 
 
 def _check_unchanged(file: BinaryIO, stamp: Stamp) -> None:
-    """A file that is only renamed or deleted is read to its end."""
+    """Raise FileChangedError if the file was written to.
+
+    A file that is only renamed or deleted is read to its end.
+    """
     if Stamp.of(os.fstat(file.fileno()))[:2] != stamp[:2]:
         raise FileChangedError
 
@@ -191,7 +194,10 @@ def _ends_within_a_line(file: BinaryIO, stamp: Stamp) -> bool:
 
 
 def is_open_for_writing(file: BinaryIO) -> bool:
-    """Only Linux tells, for the user's own files: it refuses a read lease then. See fcntl(2)."""
+    """Whether a program has the file open for writing.
+
+    Only Linux tells, and only for the user's own files, by refusing a read lease. See fcntl(2).
+    """
     if sys.platform != "linux":
         return False
     import fcntl

@@ -22,7 +22,7 @@ EARLIER_FILES: Final = "earlier files"
 
 
 class Stamp(NamedTuple):
-    """What changes when a file does."""
+    """The size and times of a file, which change when it does."""
 
     size: int
     modified_ns: int
@@ -42,7 +42,7 @@ class ForgottenFile(NamedTuple):
 
 
 class Position(msgspec.Struct, frozen=True):
-    """A stored format; its name is the file's absolute path.
+    """How far one file was read. It is a stored format, named by the file's absolute path.
 
     digest: SHA-256 of the rows that were read, each with an LF. gone_ms: since when the file is missing.
     damaged: the file's stamp when its damage was reported as a bad row.
@@ -63,7 +63,10 @@ class Position(msgspec.Struct, frozen=True):
 
 
 def unread_files(pattern: FilePattern, positions: Mapping[str, Any]) -> list[str]:
-    """See `ListedSource`. Files that this process may not read are left out."""
+    """The files that still have to be read; see `ListedSource`.
+
+    Files that this process may not read are left out.
+    """
     known = msgspec.convert(dict(positions), dict[str, Position])
     return [
         name

@@ -1,4 +1,11 @@
-"""Which rows of which files are new, and what becomes of a file whose rows have changed."""
+"""Which rows of which files are new, and what becomes of a file whose rows have changed.
+
+For example, after the 100 rows of a.csv were read:
+
+    a.csv gets 20 more rows         only these 20 are read
+    a.csv is renamed to b.csv       its position moves to b.csv, and nothing is read again
+    row 7 of a.csv is corrected     a table takes the new rows; a stream stops, or is recomputed
+"""
 
 from __future__ import annotations
 
@@ -60,7 +67,7 @@ Chunks = Generator[Chunk[Any, Any], None, None]
 
 
 class FolderReader:
-    """One run of the source."""
+    """Watches the files of a pattern and reads their new rows, for one run of the source."""
 
     def __init__(self, reading: Reading, run: SourceRun, *, is_quiet: bool = False) -> None:
         self._reading, self._run, self._is_quiet = reading, run, is_quiet
@@ -78,7 +85,9 @@ class FolderReader:
         """The changes that are not deferred."""
         self._rewritten: set[str] = set()
         """The files of this listing whose rows replace their earlier ones in the table."""
-        self._names_by_digest = {one.digest: name for name, one in self._positions.items()}
+        self._names_by_digest = {
+            position.digest: name for name, position in self._positions.items()
+        }
         for forgotten in self._forgotten_files():
             self._names_by_digest.setdefault(forgotten.digest, _LONG_GONE)
         self._vanished: dict[str, Stamp] = {}
@@ -116,11 +125,14 @@ class FolderReader:
 
     @classmethod
     def changes(cls, reading: Reading, run: SourceRun) -> list[SourceChange]:
-        """See `CorrectedSource`. It reads with positions of its own, and defers every change."""
-        found: list[SourceChange] = []
+        """List how the files have changed; see `CorrectedSource`.
+
+        This reads with a copy of the positions, and defers every change.
+        """
+        changes: list[SourceChange] = []
 
         def note(change: SourceChange) -> bool:
-            found.append(change)
+            changes.append(change)
             return True
 
         at_once = dataclasses.replace(reading, settle_s=0)
@@ -134,7 +146,7 @@ class FolderReader:
         renamed = [
             SourceChange(name, "renamed") for name in run.positions if name not in reader._positions
         ]
-        return [*(change._replace(is_whole=is_whole) for change in found), *gone, *renamed]
+        return [*(change._replace(is_whole=is_whole) for change in changes), *gone, *renamed]
 
     def diagnose(self) -> Iterator[Diagnosis]:
         """Open each file, and try the first rows of the next files that are to be read."""
@@ -168,7 +180,9 @@ class FolderReader:
         """Look at the files. Return the positions to store because their project has moved."""
         listed = self._reading.pattern.find(problems)
         earlier_names = set(self._found)
-        self._found = {path_text(x): (x, Stamp.of(listed[x])) for x in in_reading_order(listed)}
+        self._found = {
+            path_text(path): (path, Stamp.of(listed[path])) for path in in_reading_order(listed)
+        }
         moves = self._stored(
             positions_after_move(
                 self._positions, self._found, self._reading.code_folder, self._run.data_folder
@@ -196,7 +210,11 @@ class FolderReader:
         """The names of the files that have a position, and that the last listing lacks."""
         hidden = tuple(path_text(path) + os.sep for path in problems)
         absent = (name for name in self._positions if name not in self._found)
-        return [x for x in absent if x != EARLIER_FILES and not (x + os.sep).startswith(hidden)]
+        return [
+            name
+            for name in absent
+            if name != EARLIER_FILES and not (name + os.sep).startswith(hidden)
+        ]
 
     def _gone(self) -> list[SourceChange]:
         """The files that were read, and that are missing or empty now."""
@@ -217,7 +235,7 @@ class FolderReader:
         return known is not None and known.is_done and known.stamp == self._found[name][1]
 
     def _reason_to_leave(self, name: str) -> str | None:
-        """None unless the file is set aside."""
+        """Why the file is set aside; None if it is not."""
         stamp, reason = self._set_aside.get(name, (None, ""))
         return reason if stamp == self._found[name][1] else None
 
@@ -228,28 +246,38 @@ class FolderReader:
         return not is_left and is_unread(self._positions.get(name), stamp)
 
     def _note_order(self) -> None:
-        """A file that is missing has probably been renamed if an unread one has its time."""
+        """Work out `_earlier` and `_is_whole` for the last listing.
+
+        A file that is missing has probably been renamed if an unread one has its time.
+        """
         known, names = self._positions, list(self._found)
-        read = (at for at, name in enumerate(names) if name in known and known[name].rows)
+        read = (index for index, name in enumerate(names) if name in known and known[name].rows)
         self._earlier = set(names[: max(read, default=0)])
         times = {self._found[name][1].modified_ns for name in names if not self._is_read(name)}
-        missing = (one for name, one in known.items() if one.rows and name not in self._found)
-        self._is_whole = all(one.stamp.modified_ns in times for one in missing)
+        missing = (
+            position
+            for name, position in known.items()
+            if position.rows and name not in self._found
+        )
+        self._is_whole = all(position.stamp.modified_ns in times for position in missing)
 
     def _content_problems(self) -> Problems:
-        found = {}
+        problems = {}
         for name, (_, stamp) in self._found.items():
             known = self._positions.get(name)
             if reason := self._reason_to_leave(name):
-                found[name] = reason
+                problems[name] = reason
             elif known is not None and known.damaged == stamp:
-                found[name] = "it is damaged"
+                problems[name] = "it is damaged"
             elif known and known.rows and not stamp.size and self._follows_changes(known):
-                found[name] = "it is empty, so its earlier rows stay"
-        return found
+                problems[name] = "it is empty, so its earlier rows stay"
+        return problems
 
     def _maybe_end_backlog(self, unreadable: Problems) -> bool:
-        """End it if each of its files is read or given up on. Warn of the latter if steps wait."""
+        """End the backlog if each of its files is read or given up on.
+
+        If steps wait for the backlog, warn of the files that are left out.
+        """
         left_out = {path_text(path): reason for path, reason in unreadable.items()}
         unread = (self._backlog or set()) & self._found.keys()
         for name in unread - left_out.keys():
@@ -260,7 +288,9 @@ class FolderReader:
                 left_out[name] = "it keeps changing"
             elif self._reason_to_leave(name) is None:
                 return False
-        if not (left_out or unread or any(one.is_done for one in self._positions.values())):
+        if not (
+            left_out or unread or any(position.is_done for position in self._positions.values())
+        ):
             if self._found:  # The files have been renamed or replaced.
                 self._backlog = set(self._found)
                 return False
@@ -273,9 +303,9 @@ class FolderReader:
     def _has_read_all(self) -> bool:
         """Whether a file was read and none is left. It looks again: more may have come meanwhile."""
         done = {
-            name: one.damaged or one.stamp
-            for name, one in self._positions.items()
-            if one.is_done or one.damaged
+            name: position.damaged or position.stamp
+            for name, position in self._positions.items()
+            if position.is_done or position.damaged
         }
         return bool(done) and all(
             done.get(name := path_text(path)) == Stamp.of(status)
@@ -284,7 +314,7 @@ class FolderReader:
         )
 
     def _note_stamps(self, stamps: dict[str, Stamp]) -> None:
-        """Our own clock tells how long a file is unchanged: a file server's may be another."""
+        """Note since when each file is unchanged, by our own clock: a file server's may differ."""
         before, now_s = self._seen, time.monotonic()
         self._seen = {}
         for name in stamps.keys() | self._positions.keys():
@@ -341,7 +371,7 @@ class FolderReader:
         return {name: msgspec.to_builtins(position) for name, position in changes.items()}
 
     def _forgotten(self, position: Position) -> dict[str, Position]:
-        """The change that keeps in mind that the topic has rows which no file gives again."""
+        """The marker which records that the topic has rows that no file can give again."""
         marker = Position(
             Stamp(0, 0, 0),
             position.rows,
@@ -369,9 +399,14 @@ class FolderReader:
     # Reading
 
     def _read_due(self, missing: list[str], problems: Problems) -> Chunks:
-        """In a single run and in the backlog, a file waits for the earlier ones to settle."""
+        """Read the files that are ready.
+
+        In a single run and in the backlog, a file waits for the earlier ones to settle.
+        """
         known = {name: self._positions[name].stamp for name in self._found.keys() & self._positions}
-        changed = [x for x in known if known[x].modified_ns != self._found[x][1].modified_ns]
+        changed = [
+            name for name in known if known[name].modified_ns != self._found[name][1].modified_ns
+        ]
         moved, self._rewritten = [*missing, *changed], set()
         # A file whose earlier content may have moved to another name comes last.
         times = {stamp.modified_ns for _, stamp in self._found.values()}
@@ -428,7 +463,10 @@ class FolderReader:
         return bool(has_rows) and self._run.table is not None
 
     def _read(self, file: OpenFile, moved: list[str]) -> Chunks:
-        """`moved`: the names whose files may have been renamed."""
+        """Find where to go on in a file, and read from there.
+
+        `moved` has the names whose files may have been renamed.
+        """
         name, changes = file.name, dict[str, Position | None]()
         known = start = self._positions.get(name)
         if known is not None and known.damaged and not known.rows:
@@ -494,7 +532,7 @@ class FolderReader:
             self._warn("%s has the same rows as %s, so they are in the topic twice", name, first)
 
     def _take_correction(self, file: OpenFile, known: Position) -> Chunks:
-        """Rows that were read have changed. A stream cannot take them back."""
+        """Handle a change to rows that were already read. A stream cannot take them back."""
         follows = self._follows_changes(known)
         if follows and (sign := (yield from file.sign_of_half(known))):
             self._set_aside[file.name] = file.stamp, sign
@@ -514,7 +552,10 @@ class FolderReader:
     def _is_deferred(
         self, file: OpenFile, known: Position | None, *, is_corrected: bool = False
     ) -> bool:
-        """Ask once for each save of a file; see `SourceRun.defers`."""
+        """Whether the run defers this change.
+
+        It is asked once for each save of a file; see `SourceRun.defers`.
+        """
         name, defers = file.name, self._run.defers
         if defers is None or self._accepted.get(name) == file.stamp:
             return False
@@ -526,17 +567,21 @@ class FolderReader:
         return False
 
     def _rewrite_table(self, problems: Problems) -> Chunks:
-        """All of its files count, because several may have a key."""
+        """Bring the table in line with its files. All count, because several may have a key."""
         assert self._run.table is not None, "only the files of a table are rewritten"
-        files = {name: one for name, one in self._found.items() if name in self._positions}
-        if unready := [x for x in files if x not in self._rewritten and not self._is_read(x)]:
+        files = {name: listed for name, listed in self._found.items() if name in self._positions}
+        if unready := [
+            name for name in files if name not in self._rewritten and not self._is_read(name)
+        ]:
             if not any(self._waits(name, problems) for name in unready):
                 reason = f"the table's file {unready[0]} has to be read first"
                 problems.update((files[name][0], reason) for name in self._rewritten)
             return
         yield Chunk()  # It commits the earlier chunks.
         table = FileTable(self._reading, self._run.table, files, self._rewritten)
-        has_others = any(one.rows for name, one in self._positions.items() if name not in files)
+        has_others = any(
+            position.rows for name, position in self._positions.items() if name not in files
+        )
         row_count = 0 if has_others else sum(self._positions[name].rows for name in files)
         try:
             with (

@@ -20,8 +20,10 @@ _KEPT: Final = (
 
 
 class FileTable:
-    """`files`: the path and the stamp of each, by name and in order. `saved`: those with other rows.
+    """Compares a table with the rows of its files.
 
+    files: the path and the stamp of each file, by name and in order.
+    saved: the names of the files that were saved with other rows.
     positions, bad_rows: of the saved files, after `changes`.
     """
 

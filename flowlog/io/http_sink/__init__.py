@@ -95,8 +95,8 @@ def http(
 class _OpenRequests:
     """Knows the partitions of which the receiver may still be processing an earlier request.
 
-    It answers a repeat of such a request with 409, which then says nothing about the record. Source:
-    the IETF draft "The Idempotency-Key HTTP Header Field", section "Error Handling".
+    The receiver answers a repeat of such a request with 409, which then says nothing about the record.
+    Source: the IETF draft "The Idempotency-Key HTTP Header Field", section "Error Handling".
     """
 
     def __init__(self) -> None:
@@ -109,14 +109,17 @@ class _OpenRequests:
         self._first_conflicts_s.pop(partition, None)
 
     def may_explain_conflict(self, partition: int, patience_s: float) -> bool:
-        """Also for a partition's first request, which another worker may have sent before."""
+        """Whether a 409 may mean that an earlier request is still being processed.
+
+        That includes a partition's first request, which another worker may have sent before.
+        """
         now_s = time.monotonic()
         return now_s < self._first_conflicts_s.setdefault(partition, now_s) + patience_s
 
 
 @dataclass(frozen=True)
 class Http:
-    """See `http`. `target`: the path and the query."""
+    """The sink that `http` returns. `target` is the path and the query."""
 
     info: SinkInfo
     origin: str
@@ -128,7 +131,7 @@ class Http:
     login: HttpHeaders = field(repr=False)
     headers: HttpHeaders | Callable[[], HttpHeaders] = field(repr=False)
     _requests: dict[str, _OpenRequests] = field(default_factory=dict, repr=False, compare=False)
-    """By the id of a run. They outlast a failure, but not a rebalance."""
+    """The open requests, by the id of a run. They outlast a failure, but not a rebalance."""
 
     @contextmanager
     def open(self, run: SinkRun) -> Iterator[SinkWriter]:
@@ -137,7 +140,7 @@ class Http:
         self._requests.pop(run.id, None)
 
     def diagnose(self, run: SinkRun) -> Iterator[Diagnosis]:
-        """It sends no request, because any request may have an effect."""
+        """Try to connect. No request is sent, because any request may have an effect."""
         self.given_headers()
         with closing(self._client()) as client:
             try:
@@ -164,6 +167,8 @@ class Http:
 
 
 class _Writer:
+    """Sends one request for each batch."""
+
     def __init__(
         self, sink: Http, run: SinkRun, client: HttpClient, requests: _OpenRequests
     ) -> None:
@@ -181,19 +186,22 @@ class _Writer:
         if not batch.rows:
             return
         prefix, first = f"{self._prefix}-{batch.partition}", batch.rows[0]
-        own = {"content-type": "application/json", "idempotency-key": f"{prefix}-{first.offset}"}
+        batch_headers = {
+            "content-type": "application/json",
+            "idempotency-key": f"{prefix}-{first.offset}",
+        }
         try:
             if self._sink.sends_arrays:
-                own["idempotency-key"] += f"-{batch.rows[-1].offset}"
+                batch_headers["idempotency-key"] += f"-{batch.rows[-1].offset}"
                 body = msgspec.json.encode([self._entry(prefix, row) for row in batch.rows])
             else:
                 body = bytes(self._value_json(first.value))
                 if first.key is not None:
                     key = first.key if type(first.key) is str else bytes(self._key_json(first.key))
-                    own["flowlog-key"] = quote(key, safe="")
+                    batch_headers["flowlog-key"] = quote(key, safe="")
         except (TypeError, ValueError) as error:
             raise BadRowError(f"it cannot be written as JSON: {error}") from error
-        self._send(batch.partition, body, own)
+        self._send(batch.partition, body, batch_headers)
 
     def _entry(self, prefix: str, row: SinkRow) -> dict[str, Any]:
         return {
@@ -203,9 +211,9 @@ class _Writer:
             "timestamp_ms": row.timestamp_ms,
         }
 
-    def _send(self, partition: int, body: bytes, own: HttpHeaders) -> None:
+    def _send(self, partition: int, body: bytes, batch_headers: HttpHeaders) -> None:
         sink = self._sink
-        headers = {"user-agent": "flowlog", **own, **sink.login, **sink.given_headers()}
+        headers = {"user-agent": "flowlog", **batch_headers, **sink.login, **sink.given_headers()}
         try:
             with self._client.request(sink.method, sink.target, body, headers) as response:
                 text = response.read(_ANSWER_BYTES).decode(errors="replace")
@@ -213,32 +221,35 @@ class _Writer:
             self._requests.note_doubt(partition)
             raise ConnectionError(f"{sink.origin}: {str(error) or type(error).__name__}") from None
         if not 200 <= response.status < 300:
-            raise self._error_of(partition, response, text[:_SHOWN_CHARACTERS], own)
+            raise self._error_of(partition, response, text[:_SHOWN_CHARACTERS], batch_headers)
         self._requests.note_answer(partition)
 
     def _error_of(
-        self, partition: int, response: HttpResponse, text: str, own: HttpHeaders
+        self, partition: int, response: HttpResponse, text: str, batch_headers: HttpHeaders
     ) -> Exception:
         status, header = response.status, response.getheader
-        found, patience_s = class_of_status(status), _PROCESSING_TIMEOUTS * self._sink.timeout_s
+        error_class, patience_s = (
+            class_of_status(status),
+            _PROCESSING_TIMEOUTS * self._sink.timeout_s,
+        )
         if 300 <= status < 400:
             text = "a redirect is not followed: give the final URL"
         elif status == 409 and self._requests.may_explain_conflict(partition, patience_s):
-            found = "retry"
-        elif status == 431 and len(own.get("flowlog-key", "")) > _LONG_KEY_CHARACTERS:
-            found = "bad row"
-        elif found == "retry":  # A proxy may have given up on a receiver that goes on.
+            error_class = "retry"
+        elif status == 431 and len(batch_headers.get("flowlog-key", "")) > _LONG_KEY_CHARACTERS:
+            error_class = "bad row"
+        elif error_class == "retry":  # A proxy may have given up on a receiver that goes on.
             self._requests.note_doubt(partition)
         message = f"{self._sink.origin} answers {status}" + (f": {text}" if text else "")
         if (after_s := asked_pause_s(header("retry-after", ""), header("date", ""))) is not None:
             return RetryLaterError(message, after_s=after_s)
-        if found == "bad row":
+        if error_class == "bad row":
             self._requests.note_answer(partition)
-        return error_for(found, message, hint="check the sink's URL, method= and headers=")
+        return error_for(error_class, message, hint="check the sink's URL, method= and headers=")
 
 
 def _json_encoder(kind: Any) -> Callable[[Any], msgspec.Raw]:
-    """As a topic of that type has it, if that is JSON."""
+    """The JSON encoder for a type: that of its topics, if they hold JSON."""
     from flowlog.streams.serdes.resolve import serde_for
 
     encode: Callable[[Any], bytes] = msgspec.json.encode
@@ -263,7 +274,10 @@ def _parts_of(url: str) -> tuple[str, str, HttpHeaders]:
 
 
 def _checked(headers: HttpHeaders, error: Callable[[str], Exception]) -> HttpHeaders:
-    """With names in lower case. The library's own error would show the value."""
+    """Check the headers, and return them with names in lower case.
+
+    The library's own error would show the value.
+    """
     for name, value in headers.items():
         if not (isinstance(value, str) and value.isascii() and value.isprintable()):
             raise error(f"the value of header {name} is not one line of ASCII text")

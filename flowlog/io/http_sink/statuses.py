@@ -20,7 +20,9 @@ _STATUSES: Final[tuple[tuple[ErrorClass, tuple[int, ...]], ...]] = (
     ("retry", (408, 423, 424, 425, 429, 499)),  # The receiver is slow, locked or busy.
     ("stop", (406, 410, 411, 414, 415, 416, 417, 426, 428, 431, 501, 505)),  # No record would pass.
 )
-_CLASSES: Final[Mapping[int, ErrorClass]] = {n: one for one, some in _STATUSES for n in some}
+_CLASSES: Final[Mapping[int, ErrorClass]] = {
+    status: error_class for error_class, statuses in _STATUSES for status in statuses
+}
 _BY_HUNDRED: Final[Mapping[int, ErrorClass]] = {1: "stop", 3: "stop", 4: "bad row"}
 
 
@@ -29,7 +31,7 @@ def class_of_status(status: int) -> ErrorClass:
 
 
 def asked_pause_s(retry_after: str, date: str) -> float | None:
-    """From two headers of a response. `Date` counts, because the server's clock may differ."""
+    """The pause that `Retry-After` asks for. `Date` counts, as the server's clock may differ."""
     with suppress(ValueError, OverflowError):
         if retry_after.strip().isdigit():
             return int(retry_after)

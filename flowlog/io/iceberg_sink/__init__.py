@@ -59,6 +59,8 @@ def iceberg(
 
 @dataclass(frozen=True, slots=True)
 class _IcebergSink:
+    """The sink that `iceberg` returns."""
+
     info: SinkInfo
     columns: ColumnOptions
     catalog: str

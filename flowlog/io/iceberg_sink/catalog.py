@@ -33,7 +33,7 @@ class ConflictError(Exception):
 
 
 class Connection:
-    """A catalog. Use it, and its tables, inside `mapped_errors()`."""
+    """An open catalog. Use it, and its tables, inside `mapped_errors()`."""
 
     def __init__(self, name: str, properties: Mapping[str, str]) -> None:
         self._name = name
@@ -106,7 +106,9 @@ def check_warehouse(properties: dict[str, Any]) -> None:
 
 
 class _WithoutRetries:
-    """After `CommitFailedException`, pyiceberg would apply the commit to the newer snapshot.
+    """A catalog whose commits are tried only once.
+
+    After `CommitFailedException`, pyiceberg would apply the commit to the newer snapshot.
 
     That snapshot may hold the same rows. So the writer retries, after it has checked the offset.
     """
@@ -131,6 +133,6 @@ def _secrets_in(properties: Mapping[str, Any]) -> Iterator[str]:
         elif _SECRET_NAME.search(name):
             yield from (str(value), str(value).rpartition(":")[2])  # A credential is id:secret.
         else:
-            for found in _PASSWORD_IN_URL.finditer(str(value)):
-                password = found[1] or found[2]
+            for match in _PASSWORD_IN_URL.finditer(str(value)):
+                password = match[1] or match[2]
                 yield from (password, unquote(password))

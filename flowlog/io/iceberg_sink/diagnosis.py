@@ -20,7 +20,7 @@ from .writer import TableColumns
 def diagnose_table(
     catalog: str, properties: Mapping[str, str], name: str, run: SinkRun, options: ColumnOptions
 ) -> Iterator[Diagnosis]:
-    """Raises what opening the sink would."""
+    """Check the catalog and the table. Raises what opening the sink would."""
     columns = TableColumns(name, run, options)
     settings: dict[str, Any] = {**(Config().get_catalog_config(catalog) or {}), **properties}
     changed = {"init_catalog_tables": "false", "schema_version": "v0"}  # "v1" would migrate it.

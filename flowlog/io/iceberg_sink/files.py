@@ -19,7 +19,7 @@ _MERGED_BYTES: Final = 32 << 20
 
 @dataclass(slots=True)
 class FileChanges:
-    """The added files are written, but not committed."""
+    """The data files of one commit. The added files are written, but not committed."""
 
     added: list[Any] = field(default_factory=list)
     removed: list[Any] = field(default_factory=list)
@@ -30,7 +30,7 @@ def write_files(table: Any, rows: Any, keys: Any | None) -> FileChanges:
     changes, waiting = FileChanges(), [rows]
 
     def flush() -> None:
-        if filled := [one for one in waiting if one.num_rows]:
+        if filled := [part for part in waiting if part.num_rows]:
             merged = pa.concat_tables(filled, promote_options="permissive")
             changes.added += _dataframe_to_data_files(table.metadata, merged, table.io)
         waiting.clear()
@@ -43,7 +43,7 @@ def write_files(table: Any, rows: Any, keys: Any | None) -> FileChanges:
             if kept.num_rows < stored.num_rows:
                 changes.removed.append(task.file)
                 waiting.append(kept)
-                if sum(one.nbytes for one in waiting) > _MERGED_BYTES:
+                if sum(part.nbytes for part in waiting) > _MERGED_BYTES:
                     flush()
     flush()
     return changes
@@ -61,13 +61,16 @@ def _range_of(keys: Any) -> Any:
 
 
 def _without(stored: Any, keys: Any) -> Any:
-    """Only the keys are joined, as a join takes neither UUIDs nor nested columns."""
-    types = [getattr(one.type, "storage_type", one.type) for one in keys.schema]
-    names = [str(at) for at in range(len(types))]
+    """The stored rows that have none of the keys.
+
+    Only the keys are joined, as a join takes neither UUIDs nor nested columns.
+    """
+    types = [getattr(column.type, "storage_type", column.type) for column in keys.schema]
+    names = [str(index) for index in range(len(types))]
 
     def plain(table: Any) -> Any:
         columns = zip(keys.column_names, types, strict=True)
-        return pa.table([table[name].cast(held) for name, held in columns], names)
+        return pa.table([table[name].cast(arrow_type) for name, arrow_type in columns], names)
 
     numbered = plain(stored).append_column("row", pa.arange(0, stored.num_rows))
     kept = numbered.join(plain(keys), names, join_type="left anti")

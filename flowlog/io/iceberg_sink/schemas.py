@@ -39,27 +39,35 @@ def new_schema(columns: Sequence[Column], decimals: Decimals, key_count: int) ->
     """The first `key_count` columns identify a row. The others are optional."""
     ids = count(len(columns) + 1)
     fields = [
-        types.NestedField(at + 1, one.name, _iceberg_type(one.type, ids), required=at < key_count)
-        for at, one in enumerate(schema_of(columns, decimals, "iceberg"))
+        types.NestedField(
+            index + 1, field.name, _iceberg_type(field.type, ids), required=index < key_count
+        )
+        for index, field in enumerate(schema_of(columns, decimals, "iceberg"))
     ]
     return Schema(*fields, identifier_field_ids=list(range(1, key_count + 1)))
 
 
-def _iceberg_type(held: Any, ids: Iterator[int]) -> Any:
+def _iceberg_type(arrow_type: Any, ids: Iterator[int]) -> Any:
     """Iceberg's name for an Arrow type. Nested fields take their numbers from `ids`."""
-    if pa.types.is_struct(held):
-        fields = (types.NestedField(next(ids), f.name, _iceberg_type(f.type, ids)) for f in held)
-        return types.StructType(*fields)
-    if pa.types.is_map(held):
-        key, item = _iceberg_type(held.key_type, ids), _iceberg_type(held.item_type, ids)
-        return types.MapType(next(ids), key, next(ids), item, value_required=False)
-    if pa.types.is_list(held):
-        return types.ListType(
-            next(ids), _iceberg_type(held.value_type, ids), element_required=False
+    if pa.types.is_struct(arrow_type):
+        fields = (
+            types.NestedField(next(ids), field.name, _iceberg_type(field.type, ids))
+            for field in arrow_type
         )
-    if pa.types.is_decimal(held):
-        return types.DecimalType(held.precision, held.scale)
-    return _TYPES[held]
+        return types.StructType(*fields)
+    if pa.types.is_map(arrow_type):
+        key, item = (
+            _iceberg_type(arrow_type.key_type, ids),
+            _iceberg_type(arrow_type.item_type, ids),
+        )
+        return types.MapType(next(ids), key, next(ids), item, value_required=False)
+    if pa.types.is_list(arrow_type):
+        return types.ListType(
+            next(ids), _iceberg_type(arrow_type.value_type, ids), element_required=False
+        )
+    if pa.types.is_decimal(arrow_type):
+        return types.DecimalType(arrow_type.precision, arrow_type.scale)
+    return _TYPES[arrow_type]
 
 
 def arrow_schema(name: str, stored: Any, columns: Sequence[Column], key_count: int) -> Any:
@@ -71,21 +79,29 @@ def arrow_schema(name: str, stored: Any, columns: Sequence[Column], key_count: i
     fields, problems = [], []
     rest = {field.name: field for field in stored.fields}
     usual = schema_of(columns, {}, "iceberg")
-    for at, (column, field) in enumerate(zip(columns, usual, strict=True)):
-        found, own = (
+    for index, (column, field) in enumerate(zip(columns, usual, strict=True)):
+        stored_field, own_type = (
             rest.pop(column.name, None),
             field.type if column.kind == "json" else column.kind,
         )
-        if found is None:
-            problems.append(f"it has no column {column.name!r} ({own})")
+        if stored_field is None:
+            problems.append(f"it has no column {column.name!r} ({own_type})")
             continue
-        is_json = column.legacy().kind == "json" and found.field_type == types.StringType()
+        is_json = column.legacy().kind == "json" and stored_field.field_type == types.StringType()
         try:
-            held = pa.string() if is_json else _stored_type(field.type, found.field_type)
-            fields.append(pa.field(column.name, held, not found.required and at >= key_count))
+            arrow_type = (
+                pa.string() if is_json else _stored_type(field.type, stored_field.field_type)
+            )
+            fields.append(
+                pa.field(column.name, arrow_type, not stored_field.required and index >= key_count)
+            )
         except TypeError:
-            problems.append(f"{column.name!r} is {found.field_type} there, but {own} here")
-    problems += [f"it requires the column {one.name!r}" for one in rest.values() if one.required]
+            problems.append(
+                f"{column.name!r} is {stored_field.field_type} there, but {own_type} here"
+            )
+    problems += [
+        f"it requires the column {extra.name!r}" for extra in rest.values() if extra.required
+    ]
     if problems:
         lacks_one = len(stored.fields) - len(rest) < len(columns)
         rename = "if a field was renamed, rename its column too; otherwise " if lacks_one else ""
@@ -107,10 +123,15 @@ def _stored_type(usual: Any, stored: Any) -> Any:
             key = _stored_type(usual.key_type, stored.key_type)
             return pa.map_(key, _stored_type(usual.item_type, stored.value_type))
         case types.StructType() if pa.types.is_struct(usual):
-            if not any(one.required for one in stored.fields):
-                parts = {one.name: one.field_type for one in stored.fields}
-                return pa.struct([(f.name, _stored_type(f.type, parts.get(f.name))) for f in usual])
-    for held in usual, _ALTERNATIVES.get(usual):
-        if held in _TYPES and _TYPES[held] == stored:
-            return held
+            if not any(field.required for field in stored.fields):
+                parts = {field.name: field.field_type for field in stored.fields}
+                return pa.struct(
+                    [
+                        (field.name, _stored_type(field.type, parts.get(field.name)))
+                        for field in usual
+                    ]
+                )
+    for arrow_type in usual, _ALTERNATIVES.get(usual):
+        if arrow_type in _TYPES and _TYPES[arrow_type] == stored:
+            return arrow_type
     raise TypeError(stored)

@@ -50,25 +50,29 @@ class TableColumns:
                 raise ConnectorError(f"the key {column.name!r} is a float, which Iceberg forbids")
         # A key such as `int | float` is JSON text.
         columns = tuple(
-            one.legacy() if one.is_key and one.kind == "float" else one for one in columns
+            column.legacy() if column.is_key and column.kind == "float" else column
+            for column in columns
         )
         self.new_schema = new_schema(columns, options.decimals, self.key_count)
 
     def arrow_schema(self, table: Any) -> Any:
-        """Raises ConnectorError if this table cannot take the rows."""
+        """The Arrow schema of the rows for this table.
+
+        Raises ConnectorError if this table cannot take the rows.
+        """
         return arrow_schema(self._name, table.schema(), self.layout.columns, self.key_count)
 
     def warning(self, table: Any) -> str:
         """Says which of the table's columns an upsert empties; "" if there are none."""
-        written = {one.name for one in self.layout.columns}
-        others = [repr(one.name) for one in table.schema().fields if one.name not in written]
+        written = {column.name for column in self.layout.columns}
+        others = [repr(field.name) for field in table.schema().fields if field.name not in written]
         if not (others and self.key_count):
             return ""
         return f"each upsert into the table {self._name} sets {', '.join(others)} to null"
 
 
 class IcebergWriter:
-    """Makes a snapshot for each batch."""
+    """Writes to an Iceberg table, with one snapshot for each batch."""
 
     def __init__(
         self, connection: Connection, name: str, run: SinkRun, options: ColumnOptions
@@ -96,17 +100,21 @@ class IcebergWriter:
             table = self._connection.load(self._name)
         for partition in self._run.partitions:
             self._warn_of_rollback(table, partition)
-        found = {one: self._offset_in(table, one) for one in self._run.partitions}
-        return {partition: offset for partition, offset in found.items() if offset is not None}
+        offsets = {
+            partition: self._offset_in(table, partition) for partition in self._run.partitions
+        }
+        return {partition: offset for partition, offset in offsets.items() if offset is not None}
 
     def stored_checksums(self) -> Mapping[int, int]:
         with self._connection.mapped_errors():
             stored = self._connection.load(self._name).properties
-        names = {one: self._property(one, "checksum") for one in self._run.partitions}
+        names = {
+            partition: self._property(partition, "checksum") for partition in self._run.partitions
+        }
         return {partition: int(stored.get(name, 0)) for partition, name in names.items()}
 
     def appending_sinks(self) -> Collection[str]:
-        """See `AppendingWriter`."""
+        """The ids of the sinks that have appended to the table; see `AppendingWriter`."""
         if self._run.is_table:
             return ()
         with self._connection.mapped_errors():
@@ -142,15 +150,16 @@ class IcebergWriter:
         tuples = list(map(self._layout.tuple_of, batch.rows))
         if not self._run.is_table:
             return tuples, []
-        keys = [one[: self._key_count] for one in tuples]
+        keys = [cells[: self._key_count] for cells in tuples]
         values = [
-            None if row.value is None else one for row, one in zip(batch.rows, tuples, strict=True)
+            None if row.value is None else cells
+            for row, cells in zip(batch.rows, tuples, strict=True)
         ]
         if self._key_owners:
             changes = self._key_owners.claim(list(map(KeyChange.of, keys, keys, values)))
-            keys, values = [one.key for one in changes], [one.row for one in changes]
+            keys, values = [change.key for change in changes], [change.row for change in changes]
         last = dict(zip(keys, values, strict=True))
-        return [one for one in last.values() if one is not None], list(last)
+        return [row for row in last.values() if row is not None], list(last)
 
     def _write_files(
         self, table: Any, rows: list[tuple[Any, ...]], keys: list[tuple[Any, ...]]
@@ -180,14 +189,17 @@ class IcebergWriter:
         return table
 
     def _warn_of_rollback(self, table: Any, partition: int) -> None:
-        """A rollback leaves the offset, but not the snapshot that has it in its summary."""
+        """Warn if the table was rolled back.
+
+        A rollback leaves the offset, but not the snapshot that has it in its summary.
+        """
         name = self._property(partition)
-        snapshots = {one.snapshot_id: one for one in table.snapshots()}
+        snapshots = {snapshot.snapshot_id: snapshot for snapshot in table.snapshots()}
         stored = table.properties.get(name)
         last = [
-            one
-            for one in snapshots.values()
-            if stored and one.summary and one.summary[name] == stored
+            snapshot
+            for snapshot in snapshots.values()
+            if stored and snapshot.summary and snapshot.summary[name] == stored
         ]
         if not last or last[-1].snapshot_id in self._rolled_back:
             return

@@ -57,8 +57,8 @@ def mqtt(
     require("paho.mqtt", extra="mqtt", needed_by="fl.io.mqtt")
     server = _server_of(url)
     filters = (topics,) if isinstance(topics, str) else tuple(topics)
-    for one in filters or ("",):
-        _check_filter(one)
+    for topic_filter in filters or ("",):
+        _check_filter(topic_filter)
     if version not in ("5", "3.1.1"):
         raise ConfigError(f"version={version!r}", hint='"5" or "3.1.1"')
     if (ca or certificate) and not server.has_tls:
@@ -75,7 +75,7 @@ def mqtt(
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """The parts of a URL."""
+    """The address and the login of an MQTT server."""
 
     host: str
     port: int
@@ -86,7 +86,7 @@ class Server:
 
 @dataclass(frozen=True)
 class Mqtt:
-    """See `mqtt`."""
+    """The source that `mqtt` returns."""
 
     info: SourceInfo
     server: Server
@@ -118,12 +118,12 @@ class Mqtt:
 
 
 def _server_of(url: str) -> Server:
-    """The error leaves out the URL, which may hold a password."""
+    """Parse a server's URL. The error leaves out the URL, which may hold a password."""
     try:
         parts = urlsplit(url)
         default_port = _PORTS[parts.scheme]
         if parts.hostname and not (parts.path.strip("/") or parts.query or parts.fragment):
-            user, password = (one and unquote(one) for one in (parts.username, parts.password))
+            user, password = (part and unquote(part) for part in (parts.username, parts.password))
             has_tls = parts.scheme == "mqtts"
             return Server(parts.hostname, parts.port or default_port, has_tls, user, password)
     except (KeyError, ValueError):

@@ -27,7 +27,7 @@ def is_shared(text: str) -> bool:
 def covering_filters(text: str) -> Iterator[str]:
     """The filters that match all that a topic or a filter matches, up to a limit on their levels."""
     levels = _SHARED.sub("", text).split("/")
-    choices = [sorted({one, "+"}) for one in levels[:_GUESSED_LEVELS_MAX] if one != "#"]
+    choices = [sorted({level, "+"}) for level in levels[:_GUESSED_LEVELS_MAX] if level != "#"]
     for count in range(len(choices) + 1):
         for start in product(*choices[:count]):
             yield "/".join([*start, "#"])
@@ -45,21 +45,25 @@ class FilterSet:
     """
 
     def __init__(self, filters: Sequence[str]) -> None:
-        wild = {one for one in filters if ("+" in one or "#" in one) and not is_shared(one)}
+        wild = {text for text in filters if ("+" in text or "#" in text) and not is_shared(text)}
         self.subscriptions = [
-            one
-            for one in dict.fromkeys(filters)
-            if is_shared(one) or not any(_covers(other, one) for other in wild - {one})
+            text
+            for text in dict.fromkeys(filters)
+            if is_shared(text) or not any(_covers(other, text) for other in wild - {text})
         ]
         wild.intersection_update(self.subscriptions)
-        overlapping = sorted(one for one in wild if any(_overlap(one, b) for b in wild - {one}))
+        overlapping = sorted(
+            text for text in wild if any(_overlap(text, other) for other in wild - {text})
+        )
         base = 1 + zlib.crc32("\0".join(overlapping).encode()) % _IDENTIFIER_BASE_MAX
-        self.identifiers = {one: number for number, one in enumerate(overlapping, base)}
+        self.identifiers = {text: number for number, text in enumerate(overlapping, base)}
         self.matches = re.compile("|".join(map(_pattern, self.subscriptions)), re.DOTALL).fullmatch
 
 
 class CopyCounter:
-    """A server may send a message once for each subscription that matches, or once for all.
+    """Recognizes the copies of a message that overlapping subscriptions bring.
+
+    A server may send a message once for each subscription that matches, or once for all.
 
     Equal messages were published as often as any one subscription has brought them. So a message is
     dropped only after an equal one was kept, and forgetting a count cannot lose a message.
@@ -86,7 +90,9 @@ class CopyCounter:
 
 def _pattern(text: str) -> str:
     text = _SHARED.sub("", text)
-    levels = ["[^/]*" if one == "+" else re.escape(one) for one in text.split("/") if one != "#"]
+    levels = [
+        "[^/]*" if level == "+" else re.escape(level) for level in text.split("/") if level != "#"
+    ]
     rest = ("(?:/.*)?" if levels else ".*") if text.endswith("#") else ""
     return (r"(?!\$)" if text.startswith(("+", "#")) else "") + "/".join(levels) + rest
 
@@ -94,10 +100,10 @@ def _pattern(text: str) -> str:
 def _covers(wide: str, narrow: str) -> bool:
     if wide.startswith("$") != narrow.startswith("$"):  # No wildcard matches a leading $.
         return False
-    for one, other in zip_longest(wide.split("/"), narrow.split("/")):
-        if one == "#":
+    for wide_level, narrow_level in zip_longest(wide.split("/"), narrow.split("/")):
+        if wide_level == "#":
             return True
-        if other in (None, "#") or one not in ("+", other):
+        if narrow_level in (None, "#") or wide_level not in ("+", narrow_level):
             return False
     return True
 

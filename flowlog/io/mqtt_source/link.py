@@ -65,7 +65,9 @@ def error_of(what: str, reason: ReasonCode) -> Exception:
 
 
 class MqttLink:
-    """With `is_clean`, it replaces the client's session by one that ends with the connection.
+    """One connection to an MQTT server.
+
+    With `is_clean`, it replaces the client's session by one that ends with the connection.
 
     has_identifiers: the server says which subscription has brought a message.
     is_taken_over: the server says that it has given the session to another connection.
@@ -147,9 +149,12 @@ class MqttLink:
             raise ConnectorError(f"the MQTT server refuses {text} with QoS 1: {reason}")
 
     def unsubscribe(self, filters: Sequence[str], *, is_guess: bool = False) -> None:
-        """`is_guess`: the session may never have had these filters, so a refusal is no error."""
+        """Unsubscribe from the filters.
+
+        With `is_guess`, the session may never have had them, so a refusal is no error.
+        """
         starts = range(0, len(filters), _FILTERS_PER_PACKET)
-        packets = [list(filters[at : at + _FILTERS_PER_PACKET]) for at in starts]
+        packets = [list(filters[start : start + _FILTERS_PER_PACKET]) for start in starts]
         for packet in packets:
             self._client.unsubscribe(packet)
             for text, reason in zip(packet, self._answer()[1], strict=False):  # 3.1.1 gives none.
@@ -161,7 +166,7 @@ class MqttLink:
         self._poll(0 if self._messages else _POLL_S)
         count = size_bytes = 0
         while count < len(self._messages) < IN_FLIGHT_MAX and size_bytes < CHUNK_BYTES:
-            size_bytes += sum(len(one.payload) for one in self._messages[count:])
+            size_bytes += sum(len(message.payload) for message in self._messages[count:])
             count = len(self._messages)
             self._poll(0)
         messages, self._messages = self._messages, []

@@ -78,10 +78,11 @@ def diagnose(source: Mqtt, run: SourceRun) -> Iterator[Diagnosis]:
         return
     with closing(MqttLink(source, client_id, is_clean=True)) as link:
         link.connect()
-        for one in filters.subscriptions:
-            if not is_shared(one):  # A member of the group would take messages from the others.
-                link.subscribe(one)
-                yield Diagnosis("ok", f"the server grants {one} with QoS 1")
+        for topic_filter in filters.subscriptions:
+            # A member of the group would take messages from the others.
+            if not is_shared(topic_filter):
+                link.subscribe(topic_filter)
+                yield Diagnosis("ok", f"the server grants {topic_filter} with QoS 1")
         yield from _warnings(link, filters, _former_sessions(source, run))
 
 
@@ -122,7 +123,10 @@ def _warnings(link: MqttLink, filters: FilterSet, former: Sequence[str]) -> Iter
 
 
 class Session:
-    """A lost connection raises ConnectionError. The server then sends again what is not acknowledged."""
+    """Reads the source's persistent session.
+
+    A lost connection raises ConnectionError. The server then sends again what is not acknowledged.
+    """
 
     def __init__(self, source: Mqtt, run: SourceRun) -> None:
         self._source = source
@@ -159,7 +163,7 @@ class Session:
             "has_unknown_filters": self._has_unknown_filters or None,
             "former_sessions": former or None,
         }
-        added = [one for one in wanted if one not in before]
+        added = [text for text in wanted if text not in before]
         if is_present and added:  # After a kill, the next start must know what to unsubscribe from.
             yield Chunk(positions=stored | {"filters": before + added})
         try:
@@ -173,12 +177,12 @@ class Session:
                     self._link.unsubscribe(added, is_guess=True)
                 yield Chunk(positions={"filters": before})
             raise
-        if outdated := [one for one in before if one not in wanted]:
+        if outdated := [text for text in before if text not in wanted]:
             self._link.unsubscribe(outdated)
             log.info("MQTT session %s: unsubscribed from %s", self._client_id, ", ".join(outdated))
         if is_present and not before:
-            for one in wanted:
-                self._sweep(one)
+            for topic_filter in wanted:
+                self._sweep(topic_filter)
         for warning in _warnings(self._link, self._filters, former):
             log.warning("%s; %s", warning.message, warning.hint)
         yield Chunk(positions=stored | {"filters": wanted})
@@ -187,19 +191,21 @@ class Session:
         """The messages that have arrived, after a short wait."""
         messages = self._link.receive()
         # The queue may have messages for the filters of earlier versions of the app.
-        wanted = [one for one in messages if self._filters.matches(one.topic)]
+        wanted = [message for message in messages if self._filters.matches(message.topic)]
         if self._filters.identifiers:
-            wanted = [one for one in wanted if not self._is_copy(one)]
-        if not self._has_seen_qos_0 and (unsafe := [one for one in wanted if not one.qos]):
+            wanted = [message for message in wanted if not self._is_copy(message)]
+        if not self._has_seen_qos_0 and (
+            unsafe := [message for message in wanted if not message.qos]
+        ):
             self._has_seen_qos_0 = True
             log.warning(
                 "MQTT topic %r is published with QoS 0, so its messages are lost while no worker reads",
                 unsafe[0].topic,
             )
-        found = [self._record_of(one) for one in wanted]
+        rows = [self._record_of(message) for message in wanted]
         return Chunk(
-            [one for one in found if not isinstance(one, BadRow)],
-            bad_rows=[one for one in found if isinstance(one, BadRow)],
+            [row for row in rows if not isinstance(row, BadRow)],
+            bad_rows=[row for row in rows if isinstance(row, BadRow)],
             on_commit=partial(self._acknowledge, messages),
         )
 
@@ -211,7 +217,7 @@ class Session:
 
     def _note_takeover(self) -> None:
         times, now_s = _takeovers[self._client_id], time.monotonic()
-        times[:] = [one for one in times if now_s - one < _TAKEOVER_PERIOD_S] + [now_s]
+        times[:] = [time_s for time_s in times if now_s - time_s < _TAKEOVER_PERIOD_S] + [now_s]
         if len(times) >= _TAKEOVERS_MAX:
             times.clear()
             note_loss("source")
@@ -223,8 +229,8 @@ class Session:
             )
 
     def _subscribe(self, added: Sequence[str]) -> None:
-        for one in self._filters.subscriptions:
-            self._link.subscribe(one, self._filters.identifiers.get(one))
+        for topic_filter in self._filters.subscriptions:
+            self._link.subscribe(topic_filter, self._filters.identifiers.get(topic_filter))
         if added:
             log.info("MQTT session %s: subscribed to %s", self._client_id, ", ".join(added))
 
@@ -263,6 +269,8 @@ class Session:
     def _sweep(self, topic: str) -> None:
         """Unsubscribe from each other filter that covers a topic. A new session would lose messages."""
         self._swept_topics.add(topic)
-        others = [one for one in covering_filters(topic) if one not in self._filters.subscriptions]
+        others = [
+            text for text in covering_filters(topic) if text not in self._filters.subscriptions
+        ]
         self._link.unsubscribe(others, is_guess=True)
         log.info("MQTT session %s: unsubscribed from any old filter for %r", self._client_id, topic)

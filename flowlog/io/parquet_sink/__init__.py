@@ -98,6 +98,8 @@ def _check_s3(settings: Mapping[str, str]) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _ParquetSink:
+    """The sink that `parquet` returns."""
+
     info: SinkInfo
     columns: ColumnOptions
     place: str
@@ -128,12 +130,12 @@ class _ParquetSink:
             yield from diagnose_folder(as_published(store), run, self.columns)
 
     def describe_target(self, run: SinkRun, own_ids: Collection[str]) -> TargetFacts:
-        """Each file names its sink, so those of others can stay."""
+        """Report who has written the folder. Each file names its sink, so those of others can stay."""
         with self._store() as store:
             files = as_published(store)
             return TargetFacts(
                 is_local=not bucket_and_prefix(self.place),
-                has_own_offsets=any(has_commits(files, one) for one in own_ids),
+                has_own_offsets=any(has_commits(files, sink_id) for sink_id in own_ids),
                 has_other_rows=has_other_files(files, own_ids),
                 keeps_other_rows=True,
                 may_repeat_rows=has_other_files(files, own_ids, of_sinks=True),
@@ -143,7 +145,10 @@ class _ParquetSink:
     def draft(
         self, run: SinkRun, replaced_ids: Collection[str] | None, shared: dict[Any, Any]
     ) -> Iterator[Draft]:
-        """The sinks of one folder share a draft, or each would delete what the other has published."""
+        """Open a draft of the folder.
+
+        The sinks of one folder share a draft, or each would delete what the other has published.
+        """
         from .writer import clear_folder
 
         is_local = not bucket_and_prefix(self.place)
@@ -176,6 +181,8 @@ class _ParquetSink:
 
 @dataclass(frozen=True, slots=True)
 class _ParquetDraft:
+    """One sink's `Draft`. Publishing it publishes the draft of the whole folder."""
+
     files: FolderDraft
     columns: ColumnOptions
 
@@ -193,7 +200,7 @@ class _ParquetDraft:
 
 @contextmanager
 def _translated(passing: Callable[[str], Exception] = ConnectionError) -> Iterator[None]:
-    """`passing`: the error for a failure that may pass."""
+    """Turn the store's errors into ours. `passing` makes the error for a temporary failure."""
     try:
         yield
     except ObjectStoreError as error:

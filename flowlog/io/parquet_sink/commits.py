@@ -54,13 +54,15 @@ class PartitionCommits:
         self._folder = f"{STATE_FOLDER}/{sink}/{partition}"
         self._prefix = f"part-{sink}-{partition}-"
         self.checksum = 0
-        """That of the commit which was last recovered or made; 0 if it has none."""
+        """The checksum of the commit which was last recovered or made; 0 if it has none."""
 
     def recover(self) -> int | None:
         """Finish the newest commit, and return its next offset. None if nothing was written."""
         commits, self.checksum = _commits_in(self._store.sizes(self._folder)), 0
         if not commits:  # They may have been deleted.
-            files = [one for one in self._store.sizes("", self._prefix) if one.endswith(".parquet")]
+            files = [
+                name for name in self._store.sizes("", self._prefix) if name.endswith(".parquet")
+            ]
             return _next_offset_in(max(files).removeprefix(self._prefix)) if files else None
         staged = self._store.read_durable(f"{self._folder}/{commits[-1]}")
         if staged is None:
@@ -92,7 +94,7 @@ class PartitionCommits:
         if content is not None:
             self._publish(staged)
         self.checksum = checksum
-        lost = [one for one in names if one.endswith(".staged") and int(one[:20]) <= first]
+        lost = [name for name in names if name.endswith(".staged") and int(name[:20]) <= first]
         for name in {*commits[:-_KEPT_COMMITS], *lost} - {staged}:
             store.delete(f"{folder}/{name}")
 
@@ -133,15 +135,19 @@ def has_other_files(store: Files, sink_ids: Iterable[str], *, of_sinks: bool = F
 
     `of_sinks`: count only those that are named like a sink's.
     """
-    own = tuple(f"part-{short_id(one)}-" for one in sink_ids)
-    others = (x for x in store.sizes("") if x.endswith(".parquet") and not x.startswith(own))
-    return any(not of_sinks or _SINK_FILE.match(one) for one in others)
+    own = tuple(f"part-{short_id(sink_id)}-" for sink_id in sink_ids)
+    others = (
+        name for name in store.sizes("") if name.endswith(".parquet") and not name.startswith(own)
+    )
+    return any(not of_sinks or _SINK_FILE.match(name) for name in others)
 
 
 def delete_files(store: Files, sink_id: str) -> bool:
     """Delete a sink's files and commits; False if it has none. After a crash, call it again."""
     sink = short_id(sink_id)
-    folders = [f"{STATE_FOLDER}/{sink}/{one}" for one in store.sizes(f"{STATE_FOLDER}/{sink}")]
+    folders = [
+        f"{STATE_FOLDER}/{sink}/{partition}" for partition in store.sizes(f"{STATE_FOLDER}/{sink}")
+    ]
     paths = [*store.sizes("", f"part-{sink}-")]
     paths += (f"{folder}/{name}" for folder in folders for name in store.sizes(folder))
     for path in (*paths, f"{STATE_FOLDER}/{_ID}{sink}"):
@@ -156,9 +162,9 @@ def short_id(sink_id: str) -> str:
 
 
 def _commits_in(names: Iterable[str]) -> list[str]:
-    return sorted(one for one in names if one.endswith(".commit"))
+    return sorted(name for name in names if name.endswith(".commit"))
 
 
 def _next_offset_in(name: str) -> int:
-    """Of a name that begins with FIRST-NEXT."""
+    """Take NEXT from a name that begins with FIRST-NEXT."""
     return int(name[21:41])

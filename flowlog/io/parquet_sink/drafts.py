@@ -29,16 +29,23 @@ _PLAN: Final = ".plan"
 
 
 class _Plan(msgspec.Struct, frozen=True):
-    """`moved`: by a file's new path, its present one. `emptied`: folders, the inner ones first."""
+    """The steps that publish a draft.
+
+    moved: by a file's new path, its present one.
+    emptied: the folders to delete, the inner ones first.
+    """
 
     deleted: list[str] = []
     moved: dict[str, str] = {}
     emptied: list[str] = []
 
     def carry_out(self, files: Files) -> None:
-        """What readers see comes first, so that they see a mix for the shortest time."""
+        """Delete and move the files.
+
+        What readers see comes first, so that they see a mix for the shortest time.
+        """
         for is_state in False, True:
-            deleted = [one for one in self.deleted if ("/" in one) == is_state]
+            deleted = [path for path in self.deleted if ("/" in path) == is_state]
             for path in deleted:
                 files.delete(path, durably=not is_state and path == deleted[-1])
             for path, source in self.moved.items():
@@ -58,7 +65,7 @@ class FolderDraft:
         self._numbers = count()
         self._lock = threading.RLock()
         self._listings: dict[str, dict[str, int]] = {}
-        """Of the store's folders, as they were first seen."""
+        """The listings of the store's folders, as they were first seen."""
         self._changes: dict[str, str | None] = {}
         """By path, where the store has its content, or None if it is deleted."""
         self._emptied: list[str] = []
@@ -68,7 +75,7 @@ class FolderDraft:
         """Discard the app's earlier drafts, whose runs were killed."""
         finish_publishing(self._store)
         names = self._store.sizes(STATE_FOLDER, self._app_prefix)
-        for draft in {one.partition(".")[0] for one in names}:
+        for draft in {name.partition(".")[0] for name in names}:
             _discard(self._store, draft)
         self._store.create(self._path(".open"), b"")
 
@@ -112,17 +119,19 @@ class FolderDraft:
             return content
 
     def sizes(self, folder: str, prefix: str = "") -> dict[str, int]:
-        """The draft's own files have the size 0."""
+        """List a folder as it will be. The draft's own files have the size 0."""
         start = posixpath.join(folder, "")
         with self._lock:
-            found = {
+            sizes = {
                 name: size_bytes
                 for name, size_bytes in self._listing(folder).items()
                 if start + name not in self._changes and start + name not in self._emptied
             }
-            new = (path for path, one in self._changes.items() if one and path.startswith(start))
-            found |= {path.removeprefix(start).partition("/")[0]: 0 for path in new}
-        return {name: size_bytes for name, size_bytes in found.items() if name.startswith(prefix)}
+            new = (
+                path for path, source in self._changes.items() if source and path.startswith(start)
+            )
+            sizes |= {path.removeprefix(start).partition("/")[0]: 0 for path in new}
+        return {name: size_bytes for name, size_bytes in sizes.items() if name.startswith(prefix)}
 
     def move(self, source: str, target: str) -> None:
         with self._lock:
@@ -158,11 +167,18 @@ class FolderDraft:
         return self._changes.get(path, path if self._is_stored(path) else None)
 
     def _check_store(self, sources: Iterable[str]) -> None:
-        """Another run may have discarded the draft, and a worker may have committed to a partition."""
-        own = {f"{STATE_FOLDER}/{one}" for one in self._store.sizes(STATE_FOLDER, self._draft)}
-        needed = {one for one in (self._path(".open"), *sources) if one.startswith(self._path(""))}
-        partitions = {x: names for x, names in self._listings.items() if x.count("/") == 2}
-        is_moved = any(self._store.sizes(x) != names for x, names in partitions.items())
+        """Raise DraftLostError if the draft no longer fits the store.
+
+        Another run may have discarded the draft, and a worker may have committed to a partition.
+        """
+        own = {f"{STATE_FOLDER}/{name}" for name in self._store.sizes(STATE_FOLDER, self._draft)}
+        needed = {
+            path for path in (self._path(".open"), *sources) if path.startswith(self._path(""))
+        }
+        partitions = {
+            folder: names for folder, names in self._listings.items() if folder.count("/") == 2
+        }
+        is_moved = any(self._store.sizes(folder) != names for folder, names in partitions.items())
         if self._is_over or is_moved or not needed <= own:
             raise self._lost()
 
@@ -188,7 +204,7 @@ def as_published(store: ObjectStore) -> Files:
 
 def _decided(store: ObjectStore) -> list[str]:
     names = store.sizes(STATE_FOLDER, _DRAFT)
-    return [one.removesuffix(_PLAN) for one in names if one.endswith(_PLAN)]
+    return [name.removesuffix(_PLAN) for name in names if name.endswith(_PLAN)]
 
 
 def _plan_of(store: ObjectStore, draft: str) -> _Plan:
@@ -197,7 +213,7 @@ def _plan_of(store: ObjectStore, draft: str) -> _Plan:
 
 
 def _discard(store: ObjectStore, draft: str) -> None:
-    """A draft that has a plan already is published instead."""
+    """Delete a draft's files. A draft that has a plan already is published instead."""
     store.create(f"{STATE_FOLDER}/{draft}{_PLAN}", b"{}")
     _finish(store, draft)
 

@@ -55,7 +55,9 @@ class ParquetWriter:
         self._run = run
         self._tuple_of, self._columns = _columns_of(run, options)
         schema = schema_of(self._columns, options.decimals)
-        self._commits = {one: PartitionCommits(store, run.id, one) for one in run.partitions}
+        self._commits = {
+            partition: PartitionCommits(store, run.id, partition) for partition in run.partitions
+        }
         if (content := store.read_durable(_COLUMNS_FILE)) is None:
             store.create(_FORMAT_FILE, b"2")
             store.create(_COLUMNS_FILE, json.dumps(_type_names(schema), indent=1).encode())
@@ -73,14 +75,17 @@ class ParquetWriter:
             log.warning("%s %s", store.name, _SHARED)
 
     def stored_offsets(self) -> Mapping[int, int]:
-        found = {partition: one.recover() for partition, one in self._commits.items()}
-        return {partition: offset for partition, offset in found.items() if offset is not None}
+        offsets = {partition: commits.recover() for partition, commits in self._commits.items()}
+        return {partition: offset for partition, offset in offsets.items() if offset is not None}
 
     def stored_checksums(self) -> Mapping[int, int]:
-        return {partition: one.checksum for partition, one in self._commits.items()}
+        return {partition: commits.checksum for partition, commits in self._commits.items()}
 
     def appending_sinks(self) -> Collection[str]:
-        """See `AppendingWriter`. A table's changes are appended too."""
+        """The ids of the sinks with files here; see `AppendingWriter`.
+
+        A table's changes are appended too.
+        """
         ids = sinks_with_files(self._store)
         if ids and has_commits(self._store, self._run.id):  # Its own files may have been moved.
             ids.append(self._run.id)
@@ -105,7 +110,7 @@ class ParquetWriter:
 
 def clear_folder(store: Files, sink_ids: Collection[str]) -> None:
     """Delete the files of these sinks. A folder without files may then get other columns."""
-    written = [one for one in sink_ids if delete_files(store, one)]
+    written = [sink_id for sink_id in sink_ids if delete_files(store, sink_id)]
     if (written or not has_other_files(store, ())) and not has_other_sinks(store, ""):
         store.delete(_COLUMNS_FILE)
 
@@ -127,7 +132,9 @@ def _columns_of(
     """What makes the cells of a row, and the columns of a file."""
     layout = layout_of(run, key=options.key, timestamp=options.timestamp)
     added = _CHANGE_COLUMNS if run.is_table else ()
-    if taken := {one.name for one in added} & {one.name.casefold() for one in layout.columns}:
+    if taken := {column.name for column in added} & {
+        column.name.casefold() for column in layout.columns
+    }:
         raise ConnectorError(f"the sink adds a column {min(taken)!r}", hint="rename the field")
     return layout.tuple_of, (*layout.columns, *added)
 
@@ -138,17 +145,17 @@ def _folder_schema(content: bytes, columns: tuple[Column, ...], options: ColumnO
     Most readers take the columns of one file for those of all, and drop or cast the rest.
     """
     schema = schema_of(columns, options.decimals)
-    legacy = schema_of([one.legacy() for one in columns], {})
-    others = [one for one in legacy if one.name not in options.decimals]
-    wanted, found = _type_names(schema), json.loads(content)
+    legacy = schema_of([column.legacy() for column in columns], {})
+    others = [field for field in legacy if field.name not in options.decimals]
+    wanted, stored = _type_names(schema), json.loads(content)
     for field in others:
-        if found.get(field.name) == _type_name(field.type):
+        if stored.get(field.name) == _type_name(field.type):
             schema = schema.set(schema.get_field_index(field.name), field)
-            wanted[field.name] = found[field.name]
+            wanted[field.name] = stored[field.name]
     changes = [
-        f"{name!r} is {found.get(name, 'missing')} there, but {wanted.get(name, 'missing')} here"
-        for name in wanted | found
-        if found.get(name) != wanted.get(name)
+        f"{name!r} is {stored.get(name, 'missing')} there, but {wanted.get(name, 'missing')} here"
+        for name in wanted | stored
+        if stored.get(name) != wanted.get(name)
     ]
     if changes:
         raise ConnectorError(

@@ -88,7 +88,7 @@ def postgres(
 
 @dataclass(frozen=True, slots=True)
 class PostgresSource:
-    """What `postgres` returns."""
+    """The source that `postgres` returns."""
 
     url: DatabaseUrl
     table: str

@@ -44,7 +44,7 @@ FROM tree JOIN pg_class ON oid = inhrelid ORDER BY inhrelid
 
 
 class TablePartition(NamedTuple):
-    """`attached_by` is the id of a transaction. Only a leaf has rows."""
+    """A partition of the table. `attached_by` is the id of a transaction. Only a leaf has rows."""
 
     oid: int
     name: str
@@ -54,7 +54,7 @@ class TablePartition(NamedTuple):
 
 
 class Column(NamedTuple):
-    """`type`: as SQL spells it, without the length of text."""
+    """A column of the table. `type` is as SQL spells it, without the length of text."""
 
     name: str
     number: int
@@ -67,7 +67,10 @@ class Column(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """`name` is quoted. `columns` are those to read, and `key` is in the order of its index."""
+    """The source's table, as the catalog describes it.
+
+    `name` is quoted. `columns` are those to read, and `key` is in the order of its index.
+    """
 
     oid: int
     name: str
@@ -80,13 +83,15 @@ class Table:
     def leaves(self) -> dict[int, str]:
         """The names of the tables that hold the rows, by oid."""
         if self.is_partitioned:
-            return {one.oid: one.name for one in self.partitions if one.is_leaf}
+            return {
+                partition.oid: partition.name for partition in self.partitions if partition.is_leaf
+            }
         return {self.oid: self.name}
 
     @property
     def key_places(self) -> list[int]:
         """Where the key's columns are among `columns`."""
-        return [self.columns.index(one) for one in self.key]
+        return [self.columns.index(column) for column in self.key]
 
     def with_only(self, partitions: Sequence[TablePartition]) -> Table:
         """The same table, for work on some of its partitions."""
@@ -94,7 +99,7 @@ class Table:
 
 
 def check_server(connection: Connection) -> None:
-    """Raises ConnectorError if it cannot do logical replication."""
+    """Raises ConnectorError if the server cannot do logical replication."""
     if connection.info.server_version < 130_000:
         raise ConnectorError("fl.io.postgres needs PostgreSQL 13 or later")
     level, is_standby = one_row(
@@ -136,19 +141,19 @@ def describe(
             f"the primary key of {name} is ({', '.join(key)}), not ({', '.join(key_names)})",
             hint=f"pass key={key[0] if len(key) == 1 else tuple(key)!r}, and have such fields",
         )
-    found = {one[0]: Column(*one) for one in connection.execute(_COLUMNS, [oid])}
+    by_name = {cells[0]: Column(*cells) for cells in connection.execute(_COLUMNS, [oid])}
     for field in fields:
-        if field not in found:
+        if field not in by_name:
             raise ConnectorError(
                 f"table {name} has no column {field!r}, or it is a generated one",
                 hint="each field of value= must be a stored column",
             )
-    partitions = [TablePartition(*one) for one in connection.execute(_PARTITIONS, [oid])]
+    partitions = [TablePartition(*cells) for cells in connection.execute(_PARTITIONS, [oid])]
     for partition in partitions:
         if partition.is_leaf and not partition.is_logged:
             raise ConnectorError(
                 f"partition {partition.name} of {name} is unlogged, so its changes cannot be read",
                 hint=f"run ALTER TABLE {partition.name} SET LOGGED",
             )
-    columns = [found[one] for one in fields]
-    return Table(oid, name, columns, [found[one] for one in key], is_partitioned, partitions)
+    columns = [by_name[field] for field in fields]
+    return Table(oid, name, columns, [by_name[field] for field in key], is_partitioned, partitions)

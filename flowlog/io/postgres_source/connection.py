@@ -108,8 +108,8 @@ class Command:
             if result.status == ExecStatus.FATAL_ERROR:
                 raise psycopg.errors.error_from_result(result)
             if result.ntuples:
-                cells = (result.get_value(0, at) for at in range(result.nfields))
-                self.first_row = [(one or b"").decode() for one in cells]
+                cells = (result.get_value(0, index) for index in range(result.nfields))
+                self.first_row = [(cell or b"").decode() for cell in cells]
 
     def read(self) -> tuple[list[bytes], bool]:
         """The COPY's next messages, and whether they fill a chunk. Waits briefly for the first."""

@@ -70,7 +70,10 @@ SELECT (SELECT json_object_agg(oid, relfilenode::bigint) FROM pg_class WHERE oid
 
 
 class ServerHistory(NamedTuple):
-    """`ends`: the LSN at which the server's history leaves each earlier timeline."""
+    """Which server this is, and which timelines it has been on.
+
+    `ends`: the LSN at which the server's history leaves each earlier timeline.
+    """
 
     system_id: str
     timeline: int
@@ -78,7 +81,7 @@ class ServerHistory(NamedTuple):
 
 
 def identify(url: DatabaseUrl) -> ServerHistory:
-    """This also shows that the user may replicate."""
+    """Ask the server who it is. This also shows that the user may replicate."""
     with connect(url, replication="database") as replication:
         return identity_of(replication)
 
@@ -124,8 +127,8 @@ def check_snapshot(url: DatabaseUrl, slot: str, progress: Progress) -> Chunks:
     if progress.lsn >= lsn:
         return
     with connect(url) as connection:
-        found_lsn, found = yield from slots.last_commit_before(connection, slot, lsn)
-    if found != message and max(found_lsn, end_lsn) > progress.lsn:
+        logged_lsn, logged_message = yield from slots.last_commit_before(connection, slot, lsn)
+    if logged_message != message and max(logged_lsn, end_lsn) > progress.lsn:
         raise MissedChangesError(
             "the server was restored from a copy: its log has other changes than the snapshot read"
         )
@@ -150,9 +153,9 @@ def why_unsuitable(table: Table) -> str:
 
 def origin_of(connection: Connection, table: Table, slot: str, system_id: str) -> Origin:
     """Raises MissedChangesError unless the publication has all changes of the table."""
-    if (found := publication_of(connection, table, slot)) is None:
+    if (publication := publication_of(connection, table, slot)) is None:
         raise MissedChangesError(f"publication {slot} is gone, or {why_unsuitable(table)}")
-    columns = {one.name: (one.number, one.type) for one in table.columns}
+    columns = {column.name: (column.number, column.type) for column in table.columns}
     files, versions, labels = one_row(
         connection, _STORAGE, table.oid, list(columns), list(table.leaves)
     )
@@ -160,11 +163,11 @@ def origin_of(connection: Connection, table: Table, slot: str, system_id: str) -
         system_id=system_id,
         table_oid=table.oid,
         slot=slot,
-        membership=found[0],
-        key=tuple(one.name for one in table.key),
+        membership=publication[0],
+        key=tuple(column.name for column in table.key),
         columns=columns,
-        publication=found[1],
-        partitions={one.oid: one.attached_by for one in table.partitions},
+        publication=publication[1],
+        partitions={partition.oid: partition.attached_by for partition in table.partitions},
         files={int(oid): file for oid, file in (files or {}).items()},
         column_versions=versions or {},
         labels={int(oid): label for oid, label in (labels or {}).items()},

@@ -33,13 +33,13 @@ _HAS_STANDBY: Final = "SELECT 1 FROM pg_replication_slots WHERE slot_type = 'phy
 
 
 def check_table(source: PostgresSource, run: SourceRun) -> None:
-    """Implement `CheckedSource.check_start`."""
+    """Raise what would stop the source; see `CheckedSource`."""
     for _ in diagnose(source, run):
         pass
 
 
 def diagnose(source: PostgresSource, run: SourceRun) -> Iterator[Diagnosis]:
-    """Implement `DiagnosedConnector.diagnose`. It raises what would stop the source."""
+    """Check the server, the table and the slot. Raises what would stop the source."""
     with translated(source.url), connect(source.url) as connection:
         catalog.check_server(connection)
         server = continuity.identify(source.url)
@@ -90,7 +90,7 @@ def _check_publishing(setup: SourceSetup, table: catalog.Table) -> Iterator[Diag
                 f"the user may not publish {table.name}", hint=ask_owner(plan.statements)
             )
     yield Diagnosis("ok", f"the source can read {table.name} through the slot {setup.slot}")
-    yield from (Diagnosis("warning", one) for one in plan.warnings)
+    yield from (Diagnosis("warning", warning) for warning in plan.warnings)
 
 
 def _check_failover(connection: Connection) -> Iterator[Diagnosis]:

@@ -58,11 +58,11 @@ class PublicationNote(msgspec.Struct, frozen=True):
 def notes(connection: Connection) -> dict[str, PublicationNote]:
     """The notes in this database, by the name of their publication."""
     query = "SELECT pubname::text, obj_description(oid, 'pg_publication') FROM pg_publication"
-    found = {}
+    by_name = {}
     for name, comment in connection.execute(query):
         with suppress(msgspec.DecodeError):
-            found[name] = msgspec.json.decode(comment or "", type=PublicationNote)
-    return found
+            by_name[name] = msgspec.json.decode(comment or "", type=PublicationNote)
+    return by_name
 
 
 def has_publication(connection: Connection, name: str) -> bool:

@@ -58,19 +58,19 @@ def admit(
         connection.execute("SELECT pg_current_xact_id()")
 
 
-def find_empty(connection: Connection, some: Sequence[TablePartition]) -> set[int]:
+def find_empty(connection: Connection, partitions: Sequence[TablePartition]) -> set[int]:
     """The oids of the leaves without rows. A leaf that cannot be read at once is left out."""
-    found: set[int] = set()
-    for name in (one.name for one in some if one.is_leaf):
+    empty_oids: set[int] = set()
+    for name in (partition.name for partition in partitions if partition.is_leaf):
         oid = f"{Literal(name).as_string()}::regclass::oid"
         with suppress(psycopg.DatabaseError), connection.transaction():
             connection.execute("SET LOCAL statement_timeout = '100ms'")
             # A commit can be decoded before queries see it. Until then, it holds its lock.
             if not one_row(connection, _HAS_WRITER, name):
-                found.update(
+                empty_oids.update(
                     one_row(connection, f"SELECT {oid} WHERE NOT EXISTS (SELECT FROM {name})")
                 )
-    return found
+    return empty_oids
 
 
 def check_counts(table: Table, progress: Progress) -> None:

@@ -43,8 +43,10 @@ def status_message(confirmed_lsn: int, now_ms: int) -> bytes:
 
 def relations_in(messages: Iterable[bytes]) -> set[int]:
     """The oids of the tables whose rows the messages change."""
-    found = (one for one in messages if one[0] == _DATA and one[_KIND] in _ROW_KINDS)
-    return {_number_at(one, _BODY)[0] for one in found}
+    changes = (
+        message for message in messages if message[0] == _DATA and message[_KIND] in _ROW_KINDS
+    )
+    return {_number_at(message, _BODY)[0] for message in changes}
 
 
 class LogComparison:
@@ -65,7 +67,7 @@ class LogComparison:
 
     def unread(self, messages: Iterable[bytes]) -> list[bytes]:
         """The messages for the decoder. Raises MissedChangesError if the log differs."""
-        return [one for one in messages if self.is_done or self._is_needed(one)]
+        return [message for message in messages if self.is_done or self._is_needed(message)]
 
     def _is_needed(self, message: bytes) -> bool:
         if message[0] != _DATA:
@@ -102,7 +104,7 @@ class Decoder:
 
     def __init__(self, table: Table, progress: Progress) -> None:
         self.changes: list[tuple[int | None, list[Change]]] = []
-        self.last_keys = [one.last_key for one in progress.ranges]
+        self.last_keys = [key_range.last_key for key_range in progress.ranges]
         self.is_in_transaction = False
         self.wants_reply = False
         self._table = table
@@ -111,7 +113,7 @@ class Decoder:
         self._layouts: dict[bytes, tuple[Any, str, bool]] = {}
         """The next three attributes for the table, or for each of its partitions, by oid."""
         self._pick: Callable[[Sequence[Any]], Sequence[Any]] = tuple
-        """From the cells of a message to those of `table.columns`."""
+        """Picks the cells of `table.columns` from those of a message."""
         self._problem = ""
         """Why the changes that follow cannot be read."""
         self._shows_old_key = True
@@ -120,7 +122,10 @@ class Decoder:
         self._time_ms = self._count = self._xid = 0
 
     def feed(self, messages: Iterable[bytes]) -> None:
-        """Raises MissedChangesError at a change that records cannot express. Earlier ones stand."""
+        """Decode the messages into `changes`.
+
+        Raises MissedChangesError at a change that records cannot express. Earlier ones stand.
+        """
         progress, oid = self._progress, _NO_OID
         for message in messages:
             if message[0] != _DATA:
@@ -153,7 +158,10 @@ class Decoder:
                 self._truncate(message)
 
     def _is_followed(self, oid: int) -> bool:
-        """The publication of a partitioned table has no other table."""
+        """Whether the relation belongs to the table.
+
+        The publication of a partitioned table has no other table.
+        """
         return self._table.is_partitioned or oid == self._table.oid
 
     def _explain_row(self, kind: int, oid: int) -> None:
@@ -177,26 +185,28 @@ class Decoder:
         if commit_lsn > progress.overlap_lsn:
             progress.ranges.clear()
         else:
-            seeing = (at for at, one in enumerate(progress.ranges) if one.sees(xid))
+            seeing = (
+                index for index, key_range in enumerate(progress.ranges) if key_range.sees(xid)
+            )
             self._seen_from = next(seeing, None)
 
     def _relation(self, message: bytes) -> None:
-        """The table's columns, as of the changes that follow."""
-        at = message.index(0, message.index(0, _BODY + 4) + 1) + 2
-        count, at = int.from_bytes(message[at : at + 2]), at + 2
-        found: dict[str, tuple[int, int]] = {}
+        """Note the table's columns, as of the changes that follow."""
+        position = message.index(0, message.index(0, _BODY + 4) + 1) + 2
+        count, position = int.from_bytes(message[position : position + 2]), position + 2
+        columns: dict[str, tuple[int, int]] = {}
         identity = set()
         for place in range(count):
-            end = message.index(0, at + 1)
-            name = message[at + 1 : end].decode()
-            found[name] = place, _number_at(message, end + 1)[0]
-            if message[at] & _IN_IDENTITY:
+            end = message.index(0, position + 1)
+            name = message[position + 1 : end].decode()
+            columns[name] = place, _number_at(message, end + 1)[0]
+            if message[position] & _IN_IDENTITY:
                 identity.add(name)
-            at = end + 1 + _COLUMN_TYPE.size
+            position = end + 1 + _COLUMN_TYPE.size
         shows_old_key = all(column.name in identity for column in self._table.key)
         places, problem = [], ""
         for column in self._table.columns:
-            place, type_oid = found.get(column.name, (0, None))
+            place, type_oid = columns.get(column.name, (0, None))
             places.append(place)
             if type_oid != column.type_oid:
                 problem = f"has changed or lost its column {column.name!r}"
@@ -218,10 +228,10 @@ class Decoder:
         if not self.changes or self.changes[-1][0] != self._seen_from:
             self.changes.append((self._seen_from, []))
         changes, time_ms = self.changes[-1][1], self._time_ms
-        cells, at = _tuple_at(message, _BODY + 5)
+        cells, position = _tuple_at(message, _BODY + 5)
         row, old = self._pick(cells), None
         if kind == _UPDATE and message[_BODY + 4] != _NEW:
-            old, row = row, self._pick(_tuple_at(message, at + 1)[0])
+            old, row = row, self._pick(_tuple_at(message, position + 1)[0])
         if _UNCHANGED in row:
             row = self._completed(row, old)
         if old is not None and self._key_of(old) != self._key_of(row):
@@ -229,34 +239,37 @@ class Decoder:
         changes.append((row, kind == _DELETE, time_ms))
 
     def _completed(self, row: Sequence[Any], old: Sequence[Any] | None) -> list[Any]:
-        """Large values that an update has not changed are only in the old row."""
+        """Fill in the cells that an update has left out.
+
+        Large values that an update has not changed are only in the old row.
+        """
         cells = list(row)
-        for at, column in enumerate(self._table.columns):
-            if cells[at] is _UNCHANGED:
-                if old is None or not isinstance(old[at], bytes):
+        for position, column in enumerate(self._table.columns):
+            if cells[position] is _UNCHANGED:
+                if old is None or not isinstance(old[position], bytes):
                     raise self._error(
                         f"does not have REPLICA IDENTITY FULL, so an update lacks {column.name!r}",
                         hint="first remove what prevents REPLICA IDENTITY FULL, which flowlog doctor"
                         " FILE.py names, or take that field out of the source's type",
                     )
-                cells[at] = old[at]
+                cells[position] = old[position]
         return cells
 
     def _error(self, problem: str, *, hint: str = "") -> MissedChangesError:
         return MissedChangesError(f"table {self._table.name} {problem}", hint=hint)
 
 
-def _tuple_at(message: bytes, at: int) -> tuple[list[Any], int]:
+def _tuple_at(message: bytes, position: int) -> tuple[list[Any], int]:
     """The cells of a row, and where they end."""
     cells: list[Any] = []
-    count, at = message[at] << 8 | message[at + 1], at + 2
+    count, position = message[position] << 8 | message[position + 1], position + 2
     for _ in range(count):
-        kind = message[at]
+        kind = message[position]
         if kind == _TEXT:
-            start = at + 5
-            at = start + _number_at(message, at + 1)[0]
-            cells.append(message[start:at])
+            start = position + 5
+            position = start + _number_at(message, position + 1)[0]
+            cells.append(message[start:position])
         else:
             cells.append(None if kind == _NULL else _UNCHANGED)
-            at += 1
-    return cells, at
+            position += 1
+    return cells, position

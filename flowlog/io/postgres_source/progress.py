@@ -52,7 +52,7 @@ class Origin(msgspec.Struct, frozen=True):
     retired_slot: str = ""
 
     def positions(self) -> dict[str, object]:
-        """A copy, for a chunk."""
+        """The origin as positions for a chunk. They are a copy."""
         return {"origin": msgspec.to_builtins(self, str_keys=True)}
 
 
@@ -68,7 +68,7 @@ class Range(msgspec.Struct):
 
     @classmethod
     def of_snapshot(cls, text: str) -> Self:
-        """From the text of `pg_current_snapshot`."""
+        """Parse the text of `pg_current_snapshot`."""
         _, xmax, running = text.split(":")
         return cls(int(xmax), frozenset(int(xid) for xid in running.split(",") if xid))
 
@@ -117,7 +117,7 @@ class Progress(msgspec.Struct):
     snapshot_commit: tuple[int, int, str] = (0, 0, "")
 
     def positions(self) -> dict[str, object]:
-        """A copy, for a chunk."""
+        """The progress as positions for a chunk. They are a copy."""
         return {"progress": msgspec.to_builtins(self, str_keys=True)}
 
 

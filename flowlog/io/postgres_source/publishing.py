@@ -54,7 +54,10 @@ ORDER BY pubname
 
 
 class _ReplicaIdentity(NamedTuple):
-    """`table` is quoted, and has its schema."""
+    """The columns by which PostgreSQL identifies a changed row.
+
+    `table` is quoted, and has its schema.
+    """
 
     kind: str
     columns: list[str]
@@ -70,14 +73,17 @@ class _Obstacle(NamedTuple):
 
 
 class PublishingPlan(NamedTuple):
-    """`undo` reverts `statements`. `warnings` name the tables that cannot get the identity FULL."""
+    """The statements that publish a table.
+
+    `undo` reverts `statements`. `warnings` name the tables that cannot get the identity FULL.
+    """
 
     statements: list[str]
     undo: list[str]
     warnings: list[str]
 
     def apply(self, connection: Connection) -> None:
-        """Raises ConnectorError if the user may not. Nothing is changed then."""
+        """Run the statements. Raises ConnectorError if the user may not. Nothing is changed then."""
         alter(connection, self.statements)
         for warning in self.warnings:
             log.warning("%s", warning)
@@ -94,7 +100,9 @@ def plan(connection: Connection, table: Table, slot: str, owner: str) -> Publish
     warnings: list[str] = []
     notes, identities = ownership.notes(connection), {}
     # Of several sources on one table, the last that is removed restores the identity.
-    noted = {name: one for note in notes.values() for name, one in note.identities.items()}
+    noted = {
+        name: identity for note in notes.values() for name, identity in note.identities.items()
+    }
     for oid, identity in _identities(connection, table):
         if _should_set_full_identity(connection, table, oid, identity, warnings):
             statements.append(f"ALTER TABLE {identity.table} REPLICA IDENTITY FULL")
@@ -127,7 +135,10 @@ def why_writes_fail(connection: Connection, table: Table) -> str:
 
 
 def _identities(connection: Connection, table: Table) -> Iterator[tuple[int, _ReplicaIdentity]]:
-    """A partition does not inherit the identity of its parent."""
+    """The replica identity of each leaf, with its oid.
+
+    A partition does not inherit the identity of its parent.
+    """
     for oid in table.leaves:
         if row := one_row(connection, _IDENTITY, oid):
             yield oid, _ReplicaIdentity(*row)
@@ -138,13 +149,15 @@ def _should_set_full_identity(
 ) -> bool:
     # An update leaves out large values that it does not change. Only the whole old row has them.
     # A column that is too short for them may be made longer.
-    large = [one.name for one in table.columns if one.may_be_large and one not in table.key]
+    large = [
+        column.name for column in table.columns if column.may_be_large and column not in table.key
+    ]
     if identity.kind == _DEFAULT and not large:
         return False
     if (obstacle := _obstacle_to_full(connection, oid)) is None:
         return identity.kind != _FULL
     problem = f"{identity.table} cannot be published with REPLICA IDENTITY FULL: {obstacle.cause}, so its updates would fail"
-    if not all(one.name in identity.columns for one in table.key):
+    if not all(column.name in identity.columns for column in table.key):
         raise ConnectorError(
             problem,
             hint=f"{obstacle.remedy}. Or, if the primary key suits all its publications, {_use_key(identity)}",

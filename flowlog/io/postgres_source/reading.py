@@ -40,7 +40,7 @@ _LEAVES_PER_CHECK: Final = 10
 
 
 def read_table(source: PostgresSource, run: SourceRun) -> Chunks:
-    """Implement `Source.read`."""
+    """Yield the table's rows, and then its changes; see `Source.read`."""
     with translated(source.url), connect(source.url) as connection:
         catalog.check_server(connection)
         setup = SourceSetup(source, run, connection)
@@ -54,13 +54,16 @@ def read_table(source: PostgresSource, run: SourceRun) -> Chunks:
 
 
 def read_type(source: PostgresSource) -> DataType:
-    """Implement `DescribedSource.data_type`."""
+    """Ask the server for the type of the rows; see `DescribedSource`."""
     with translated(source.url), connect(source.url) as connection:
         return row_type(connection, describe(source, connection), source.value_type)
 
 
 class _Reader:
-    """Long commands get connections of their own, so that the first is always free for checks."""
+    """Leads one run through the setup, the snapshot and the changes.
+
+    Long commands get connections of their own, so that the first is always free for checks.
+    """
 
     _origin: Origin
     _progress: Progress
@@ -116,7 +119,8 @@ class _Reader:
                     connection, self._table, self._maker, self._progress, self._origin.slot
                 )
         except ConnectorError:
-            if not any(one.last_key for one in self._progress.ranges):  # No row needs the slot.
+            # No row needs the slot.
+            if not any(key_range.last_key for key_range in self._progress.ranges):
                 yield Chunk(positions={"origin": None, "progress": None})
                 self._setup.retire(self._origin.slot)
             raise
@@ -147,16 +151,20 @@ class _Reader:
     def _check_table(self) -> Chunks:
         """Compare the catalog with the origin. Every change that was decoded must have been yielded."""
         # A table may have thousands of partitions, so each call looks into only the next few.
-        some = self._leaves_to_check[:_LEAVES_PER_CHECK]
+        checked = self._leaves_to_check[:_LEAVES_PER_CHECK]
         was_empty = self._progress.empty_partitions
         # This comes first, so that the catalog shows that they were still attached.
-        empty = was_empty | partitions.find_empty(self._connection, some)
+        empty = was_empty | partitions.find_empty(self._connection, checked)
         table, before = describe(self._setup.source, self._connection), self._origin
         now = continuity.check_origin(self._connection, table, before, was_empty)
-        if added := [one for one in table.partitions if one.oid not in before.partitions]:
+        if added := [
+            partition for partition in table.partitions if partition.oid not in before.partitions
+        ]:
             yield from partitions.admit(self._setup, table, added, before.slot, self._progress)
-        self._log_refused_writes(table.with_only([one for one in some if one in table.partitions]))
-        self._leaves_to_check = self._leaves_to_check[len(some) :] or list(table.partitions)
+        self._log_refused_writes(
+            table.with_only([partition for partition in checked if partition in table.partitions])
+        )
+        self._leaves_to_check = self._leaves_to_check[len(checked) :] or list(table.partitions)
         self._progress.empty_partitions = empty.intersection(now.partitions)
         if now != before or empty != was_empty:
             self._origin = now
@@ -169,7 +177,7 @@ class _Reader:
         self._logged_refusal = refusal
 
     def _check_partitions(self, oids: set[int]) -> Chunks:
-        """A partition must be admitted before its first change is decoded."""
+        """Admit new partitions, which must happen before their first change is decoded."""
         if oids.difference(self._origin.partitions):
             yield from self._check_table()
         if oids.difference(self._origin.partitions):  # Its creation may not be visible yet.

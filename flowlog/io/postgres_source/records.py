@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from . import PostgresSource
 
 Cells = Sequence[bytes | None]
-"""One for each of `Table.columns`."""
+"""A cell for each of `Table.columns`."""
 Change = tuple[Cells, bool, int]
 """The cells, whether the row is deleted, and the time in ms. A deleted row has only its key."""
 
@@ -46,6 +46,8 @@ WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped
 
 
 class _ExactInterval(IntervalLoader):
+    """Loads an interval, and refuses months and years, whose length varies."""
+
     def load(self, data: Buffer) -> timedelta:
         if b"mon" in (text := bytes(data)) or b"year" in text:
             raise ValueError(f"{text.decode()!r} has no fixed length; read it as str")
@@ -56,15 +58,18 @@ class RecordMaker:
     """Decodes the rows of one table."""
 
     def __init__(self, connection: Connection, table: Table, source: PostgresSource) -> None:
-        fields = {one.name: one.type for one in describe(source.value_type).fields}
+        fields = {field.name: field.type for field in describe(source.value_type).fields}
         connection.adapters.register_loader("interval", _ExactInterval)
-        found = _column_types(connection, table)
+        stored_types = _column_types(connection, table)
         self._table = table
-        self._load = _loader(connection, [_loader_oid(*found[n], one) for n, one in fields.items()])
+        self._load = _loader(
+            connection,
+            [_loader_oid(*stored_types[name], declared) for name, declared in fields.items()],
+        )
         self._decoders = [
-            (at, decode)
-            for at, (name, declared) in enumerate(fields.items())
-            if (decode := _decoder(found[name][1], declared))
+            (index, decode)
+            for index, (name, declared) in enumerate(fields.items())
+            if (decode := _decoder(stored_types[name][1], declared))
         ]
         self._key_places = [list(fields).index(name) for name in source.key_names]
         self._key_type = source.key_type
@@ -89,20 +94,20 @@ class RecordMaker:
         return records, bad_rows
 
     def _key_alone(self, cells: Cells) -> Cells:
-        return [cell if at in self._key_places else None for at, cell in enumerate(cells)]
+        return [cell if index in self._key_places else None for index, cell in enumerate(cells)]
 
     def _decoded(self, loaded: Sequence[Any]) -> list[Any]:
         values = list(loaded)
-        for at, decode in self._decoders:
+        for index, decode in self._decoders:
             try:
-                values[at] = None if values[at] is None else decode(values[at])
+                values[index] = None if values[index] is None else decode(values[index])
             except (ValueError, msgspec.DecodeError) as error:
-                raise ValueError(f"column {self._table.columns[at].name!r}: {error}") from None
+                raise ValueError(f"column {self._table.columns[index].name!r}: {error}") from None
         return values
 
     def _bad_row(self, cells: Cells, error: Exception) -> BadRow:
         texts = [None if cell is None else cell.decode(errors="replace") for cell in cells]
-        key = ", ".join(str(texts[at]) for at in self._key_places)
+        key = ", ".join(str(texts[index]) for index in self._key_places)
         row = {column.name: text for column, text in zip(self._table.columns, texts, strict=True)}
         place = f"{self._table.name}, key {key[:100]!r}"
         return BadRow(
@@ -120,18 +125,24 @@ class RecordMaker:
 
 def row_type(connection: Connection, table: Table, value_type: Any) -> DataType:
     """The type of the class, with the digits and the zones that the table's columns declare."""
-    fields = (DataField(name, one) for name, (_, one) in _column_types(connection, table).items())
+    fields = (
+        DataField(name, data_type)
+        for name, (_, data_type) in _column_types(connection, table).items()
+    )
     return refined(describe(value_type), DataType("record", fields=tuple(fields)))
 
 
 def rounded_columns(connection: Connection, table: Table, value_type: Any) -> list[str]:
     """The `numeric` columns that are read as `float`, although they can have more digits."""
-    stored = {name: _innermost(one) for name, (_, one) in _column_types(connection, table).items()}
+    stored = {
+        name: _innermost(data_type)
+        for name, (_, data_type) in _column_types(connection, table).items()
+    }
     return [
-        one.name
-        for one in describe(value_type).fields
-        if (stored[one.name].kind, _innermost(one.type).kind) == ("decimal", "float")
-        and not 0 < (stored[one.name].precision or 0) <= sys.float_info.dig
+        field.name
+        for field in describe(value_type).fields
+        if (stored[field.name].kind, _innermost(field.type).kind) == ("decimal", "float")
+        and not 0 < (stored[field.name].precision or 0) <= sys.float_info.dig
     ]
 
 
@@ -150,7 +161,10 @@ def _is_plain_text(declared: DataType) -> bool:
 
 
 def _loader_oid(oid: int, stored: DataType, declared: DataType) -> int:
-    """A `str` takes any column. A type that psycopg does not know, such as an enum, is text."""
+    """The type as which psycopg loads a column.
+
+    A `str` takes any column. A type that psycopg does not know, such as an enum, is text.
+    """
     if _is_plain_text(declared) or stored.kind == "json":
         return _TEXT.oid
     is_text = _innermost(stored).kind == "json" or _is_plain_text(_innermost(declared))
@@ -160,13 +174,16 @@ def _loader_oid(oid: int, stored: DataType, declared: DataType) -> int:
 
 
 def _decoder(stored: DataType, declared: DataType) -> Callable[[Any], Any] | None:
-    """What follows the loader. JSON is decoded by its field's type, so a Decimal keeps all digits."""
+    """The conversion that a loaded cell still needs, if any.
+
+    JSON is decoded by its field's type, so a Decimal keeps all digits.
+    """
     match _innermost(stored).kind, _innermost(declared).kind:
         case "json", _ if without_none(declared.annotation) is not str:
             decode = serde_for(declared.annotation).decode
             return lambda loaded: None if loaded == "null" else decode(_json_text(loaded).encode())
         case "text", "bytes":  # msgspec would take the text for base 64.
-            return partial(_each, lambda one: one.encode() if isinstance(one, str) else one)
+            return partial(_each, lambda value: value.encode() if isinstance(value, str) else value)
         case "decimal" | "float", "int":
             return partial(_each, _whole_number)
         case "decimal", "float":
@@ -176,7 +193,7 @@ def _decoder(stored: DataType, declared: DataType) -> Callable[[Any], Any] | Non
 
 def _each(convert: Callable[[Any], Any], loaded: Any) -> Any:
     if isinstance(loaded, list):
-        return [None if one is None else _each(convert, one) for one in loaded]
+        return [None if element is None else _each(convert, element) for element in loaded]
     return convert(loaded)
 
 

@@ -38,25 +38,25 @@ def describe(source: PostgresSource, connection: Connection) -> Table:
 
 
 def resources(source: PostgresSource, run: SourceRun) -> list[OutsideResource]:
-    """Implement `RemovableConnector.resources`. The table may be gone."""
+    """The slots and publications that can be removed. The table may be gone."""
 
     def remove(action: Callable[[Connection, str], None], name: str) -> None:
         with translated(source.url), connect(source.url) as connection:
             action(connection, name)
 
-    found = []
+    removable = []
     with translated(source.url), connect(source.url) as connection:
         setup, notes = SourceSetup(source, run, connection), ownership.notes(connection)
         for name in setup.slot_names:
             if slots.exists(connection, name) and not setup.other_owner(name):
                 what = f'the replication slot "{name}"'
-                found.append(OutsideResource(what, partial(remove, slots.drop, name)))
+                removable.append(OutsideResource(what, partial(remove, slots.drop, name)))
             if setup.owns_publication(name):
                 what = f'the publication "{name}"'
                 if name in notes and notes[name].identities:
                     what += ", and REPLICA IDENTITY FULL unless another publication has the table"
-                found.append(OutsideResource(what, partial(remove, ownership.withdraw, name)))
-    return found
+                removable.append(OutsideResource(what, partial(remove, ownership.withdraw, name)))
+    return removable
 
 
 class SourceSetup:
@@ -106,7 +106,7 @@ class SourceSetup:
         ]
 
     def plan(self, table: Table) -> publishing.PublishingPlan:
-        """Raise each refusal that can be foreseen. Change nothing."""
+        """Plan the publishing, without changing anything. Raise each refusal that can be foreseen."""
         connection, slot = self.connection, self.slot
         self.check_access(table)
         if slots.slot_lsn(connection, slot) is None:

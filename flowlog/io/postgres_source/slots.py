@@ -47,7 +47,7 @@ def default_name(app: str, source: str) -> str:
 
 
 def exists(connection: Connection, slot: str) -> bool:
-    """False also for a slot of another database or plugin."""
+    """Whether the slot exists. False also for a slot of another database or plugin."""
     return bool(one_row(connection, f"SELECT 1 {_NAMED}", slot))
 
 

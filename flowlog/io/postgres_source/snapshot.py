@@ -6,6 +6,14 @@ snapshot of its key's range does not see its transaction.
 
 Starting over after a kill would repeat rows, and watermarks would need writes to the user's
 database.
+
+For example, a worker is killed after it has copied key 500:
+
+    snapshot A copies the keys up to 500
+    a transaction updates the keys 7 and 900
+    snapshot B copies the keys after 500
+
+The slot then sends both updates. That of key 7 is kept. That of key 900 is dropped, as B saw it.
 """
 
 from __future__ import annotations
@@ -40,7 +48,10 @@ SELECT pg_current_snapshot()::text, (pg_current_wal_insert_lsn() - '0/0')::bigin
 
 
 def wait_for_older_transactions(connection: Connection, wait: Callable[[float], object]) -> Chunks:
-    """A commit is in the log before others can see it. The slot might start between the two."""
+    """Wait until all transactions that are open now have ended.
+
+    A commit is in the log before others can see it. The slot might start between the two.
+    """
     (xid,) = one_row(connection, "SELECT pg_current_xact_id()::text")
     query = "SELECT pg_snapshot_xmin(pg_current_snapshot()) > %s::xid8"
     while not one_row(connection, query, xid)[0]:
@@ -57,7 +68,7 @@ def check_rights(connection: Connection, table: Table) -> None:
             f"row security may hide rows of {table.name} from the user {user}",
             hint=f"ask an administrator to run: ALTER ROLE {user} BYPASSRLS",
         )
-    names = [one.name for one in table.columns]
+    names = [column.name for column in table.columns]
     if not may_read and not one_row(connection, _MAY_READ_COLUMNS, table.oid, table.oid, names)[0]:
         raise ConnectorError(
             f"the user {user} may not read {table.name}",
@@ -102,7 +113,7 @@ def up_to_key(
 ) -> list[Change]:
     """The changes whose key is not after `last_key`. Only the server knows the order of keys."""
     numbers = range(1, len(table.key) + 1)
-    keys = ", ".join(_typed(f"k{n}", one) for n, one in zip(numbers, table.key, strict=True))
+    keys = ", ".join(_typed(f"k{n}", column) for n, column in zip(numbers, table.key, strict=True))
     query = (
         f"SELECT ({keys}) <= ({_key_literal(table, last_key)})"
         f" FROM unnest({', '.join(f'${n}::text[]' for n in numbers)}) WITH ORDINALITY"
@@ -121,11 +132,11 @@ def _copy_statement(table: Table, ranges: Sequence[Range]) -> str:
 
 
 def _listed(columns: Sequence[Column]) -> str:
-    return ", ".join(Identifier(one.name).as_string() for one in columns)
+    return ", ".join(Identifier(column.name).as_string() for column in columns)
 
 
 def _key_literal(table: Table, key: Sequence[str]) -> str:
-    """COPY takes no parameters."""
+    """A key as SQL literals. COPY takes no parameters."""
     parts = zip(key, table.key, strict=True)
     return ", ".join(_typed(Literal(text).as_string(), column) for text, column in parts)
 
@@ -135,11 +146,11 @@ def _typed(text: str, column: Column) -> str:
 
 
 def _key_text(table: Table, cells: Cells) -> list[str]:
-    return [(cells[at] or b"").decode() for at in table.key_places]
+    return [(cells[index] or b"").decode() for index in table.key_places]
 
 
 def _cells(line: bytes) -> Cells:
-    """A line of COPY's text format."""
+    """Split a line of COPY's text format."""
     cells = line[:-1].split(b"\t")
     if b"\\" not in line:
         return cells
@@ -149,5 +160,5 @@ def _cells(line: bytes) -> Cells:
     ]
 
 
-def _unescaped(found: re.Match[bytes]) -> bytes:
-    return _ESCAPED.get(found[1], found[1])
+def _unescaped(match: re.Match[bytes]) -> bytes:
+    return _ESCAPED.get(match[1], match[1])

@@ -19,7 +19,9 @@ _SUSPECT: Final = re.compile(rb"n_*a_*n|i_*n_*f|\\u00[4-7]", re.IGNORECASE)
 
 
 def finite_decoder(serde: Serde[Any]) -> Callable[[bytes], Any]:
-    """Like `whole_number_decoder`, but it raises ValueError for such a Decimal. pydantic does both itself."""
+    """Like `whole_number_decoder`, but raises ValueError for a Decimal that is not finite. pydantic
+    does both by itself.
+    """
     if models_in(serde.type):
         return serde.decode
     read = whole_number_decoder(serde)
@@ -40,8 +42,8 @@ def _check(plain: Any, path: str) -> None:
     if isinstance(plain, Decimal) and not plain.is_finite():
         raise ValueError(f"{plain} is not a finite number - at `{path}`")
     if isinstance(plain, dict):
-        for name, one in plain.items():
-            _check(one, f"{path}.{name}")
+        for name, member in plain.items():
+            _check(member, f"{path}.{name}")
     elif isinstance(plain, list | tuple):
-        for at, one in enumerate(plain):
-            _check(one, f"{path}[{at}]")
+        for index, member in enumerate(plain):
+            _check(member, f"{path}[{index}]")

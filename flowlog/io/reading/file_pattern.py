@@ -50,16 +50,16 @@ class FilePattern:
             paths = [self.text]
         else:
             matched = glob.iglob(self.as_glob(), recursive=True)
-            paths = [one for one in matched if not _is_ignored(one)]
+            paths = [path for path in matched if not _is_ignored(path)]
             # glob passes over a folder that it may not list.
             for folder in self.folders() or [os.path.dirname(os.path.abspath(self.text))]:
                 with noting_problem(folder, problems):
                     os.scandir(folder).close()
-        found = regular_files(sorted(map(os.path.abspath, paths)), problems, {})
-        if self._warns_if_empty and not found:
+        files = regular_files(sorted(map(os.path.abspath, paths)), problems, {})
+        if self._warns_if_empty and not files:
             log.warning("no file matches %s yet", os.path.abspath(self.text))
         self._warns_if_empty = False
-        return found
+        return files
 
     def diagnoses(self, readable: int, problems: Problems) -> Iterator[Diagnosis]:
         """What `flowlog doctor` says of the pattern, given how many of its files can be read."""
@@ -78,20 +78,23 @@ class FilePattern:
 def regular_files(
     paths: Iterable[str], problems: Problems, known: Mapping[str, os.stat_result]
 ) -> dict[str, os.stat_result]:
-    """Those that exist. A file that has several of these names is listed once, under the first."""
-    found, seen = {}, set()
+    """The regular files among the paths.
+
+    A file that has several of these names is listed once, under the first.
+    """
+    files, seen = {}, set()
     for path in paths:
         with noting_problem(path, problems):
             status = known.get(path) or os.stat(path)
             identity = status.st_dev, status.st_ino or path  # Some file systems have no inodes.
             if stat.S_ISREG(status.st_mode) and identity not in seen:
-                found[path] = status
+                files[path] = status
                 seen.add(identity)
-    return found
+    return files
 
 
 def in_reading_order(paths: Collection[str]) -> list[str]:
-    """By name, with day9 before day12. Ids of one length, such as UUIDs, sort as text."""
+    """Sort by name, with day9 before day12. Ids of one length, such as UUIDs, sort as text."""
     return sorted(paths, key=_with_padded_numbers)
 
 

@@ -43,7 +43,10 @@ def in_stored_form(record: DataType, members: dict[str, Any]) -> Any:
     """A record's members, by their stored names, in the form that its class reads."""
     if record.form == "object":
         return members
-    items = [members.get(f.stored_name, msgspec.Raw(f.default or "null")) for f in record.fields]
+    items = [
+        members.get(field.stored_name, msgspec.Raw(field.default or "null"))
+        for field in record.fields
+    ]
     return items[0] if record.form == "root" else [*(record.tag or ())[1:], *items]
 
 

@@ -25,7 +25,7 @@ _members: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _SCAN: Final = json.JSONDecoder(parse_int=str, parse_float=str)
 
 check_json: Final = msgspec.json.Decoder(msgspec.Raw).decode
-"""Quick, but it also refuses NaN, which flowlog reads."""
+"""A quick check of JSON, but it also refuses NaN, which flowlog reads."""
 
 
 def is_json(data: bytes) -> bool:
@@ -117,6 +117,8 @@ def _on_one_line(item: str) -> bytes:
 
 
 class _ArrayScanner:
+    """Finds the items of a JSON array in chunks of text, without holding the whole array."""
+
     def __init__(self, chunks: Iterator[str], name: str, max_bytes: int) -> None:
         self._chunks = chunks
         self._name = name
@@ -166,7 +168,7 @@ class _ArrayScanner:
                 return self._text[self._at : self._at + 1]
 
     def _read_more(self) -> bool:
-        """It doubles the unread text, so that a long item is not scanned again for each chunk."""
+        """Double the unread text, so that a long item is not scanned again for each chunk."""
         parts, size = [self._text[self._at :]], 0
         while size <= len(parts[0]) and (chunk := next(self._chunks, None)) is not None:
             parts.append(chunk)

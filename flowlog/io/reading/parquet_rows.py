@@ -57,10 +57,12 @@ def present_type(file: BinaryIO, path: str) -> DataType:
     with _opened(file, path) as table:
         stored, with_nulls = record_of_arrow(table.schema_arrow), set[int]()
         for batch in table.iter_batches(use_threads=False):
-            with_nulls.update(at for at, one in enumerate(batch.columns) if one.null_count)
+            with_nulls.update(
+                place for place, column in enumerate(batch.columns) if column.null_count
+            )
     fields = (
-        replace(one, type=one.type.optional(at in with_nulls))
-        for at, one in enumerate(stored.fields)
+        replace(field, type=field.type.optional(place in with_nulls))
+        for place, field in enumerate(stored.fields)
     )
     return replace(stored, fields=tuple(fields))
 
@@ -78,7 +80,7 @@ def parquet_rows(file: BinaryIO, path: str, find_columns: FindColumns | None) ->
         for name, count in Counter(field.stored_name for _, field in fields).items():
             if count > 1:
                 raise ConnectorError(f"{path} has {count} columns named {name!r}")
-        columns = [(at, field, _fit(stored[at].type, field.type)) for at, field in fields]
+        columns = [(place, field, _fit(stored[place].type, field.type)) for place, field in fields]
         first = 1
         for batch in table.iter_batches(_BATCH_ROWS, use_threads=False):
             rows = _PythonBatch(batch)
@@ -124,19 +126,19 @@ class _PythonBatch:
         self._columns = list(map(self._values, self._names, batch.columns, self._errors))
 
     def _values(self, name: str, column: Any, errors: RowErrors) -> list[Any]:
-        if (held := _in_microseconds(column.type)) != column.type:
+        if (arrow_type := _in_microseconds(column.type)) != column.type:
             try:
-                column = column.cast(held)
+                column = column.cast(arrow_type)
             except pa.ArrowInvalid:
                 log.warning(
                     "the nanoseconds of the Parquet column %r are cut off", name, extra=RARELY
                 )
-                column = column.cast(held, safe=False)
+                column = column.cast(arrow_type, safe=False)
         try:
             values: list[Any] = column.to_pylist()
         except (ValueError, OverflowError, KeyError):
             values = _each(lambda scalar: scalar.as_py(), column, errors)
-        return _each(dict, values, errors) if pa.types.is_map(held) else values
+        return _each(dict, values, errors) if pa.types.is_map(arrow_type) else values
 
     def raws(self) -> list[bytes]:
         return [
@@ -149,15 +151,15 @@ class _PythonBatch:
     ) -> tuple[list[bytes], RowErrors]:
         errors: RowErrors = {}
         rows: list[dict[str, Any]] = [{} for _ in range(self._count)]
-        for at, field, fit in columns:
-            own, name = dict(self._errors[at]), field.stored_name
-            values = self._columns[at] if fit is None else _each(fit, self._columns[at], own)
+        for place, field, fit in columns:
+            own, name = dict(self._errors[place]), field.stored_name
+            values = self._columns[place] if fit is None else _each(fit, self._columns[place], own)
             keeps_null = field.is_required or field.type.is_optional
             for row, value in zip(rows, values, strict=True):
                 if keeps_null or value is not None:
                     row[name] = value
             for index, error in own.items():
-                errors.setdefault(index, ValueError(f"column {self._names[at]!r}: {error}"))
+                errors.setdefault(index, ValueError(f"column {self._names[place]!r}: {error}"))
         return _each(msgspec.json.encode, rows, errors), errors
 
 
@@ -170,34 +172,43 @@ def _raw(row: dict[str, Any]) -> bytes:
 
 def _each(convert: Fit, values: Any, errors: RowErrors) -> list[Any]:
     converted = []
-    for at, value in enumerate(values):
+    for place, value in enumerate(values):
         try:
             converted.append(None if value is None else convert(value))
         except (TypeError, ValueError, OverflowError, KeyError) as error:
             converted.append(None)
-            errors.setdefault(at, error)
+            errors.setdefault(place, error)
     return converted
 
 
-def _in_microseconds(held: Any) -> Any:
-    """Python's times have no nanoseconds."""
+def _in_microseconds(arrow_type: Any) -> Any:
+    """The type with microseconds in place of nanoseconds. Python's times have no nanoseconds."""
     types = pa.types
-    if getattr(held, "unit", None) == "ns":
-        if types.is_timestamp(held):
-            return pa.timestamp("us", held.tz)
-        return pa.time64("us") if types.is_time(held) else pa.duration("us")
-    if "[ns" not in str(held):
-        return held
-    if types.is_struct(held):
-        return pa.struct([one.with_type(_in_microseconds(one.type)) for one in held])
-    if types.is_map(held):
-        return pa.map_(_in_microseconds(held.key_type), _in_microseconds(held.item_type))
-    return pa.large_list(_in_microseconds(held.value_type)) if types.is_nested(held) else held
+    if getattr(arrow_type, "unit", None) == "ns":
+        if types.is_timestamp(arrow_type):
+            return pa.timestamp("us", arrow_type.tz)
+        return pa.time64("us") if types.is_time(arrow_type) else pa.duration("us")
+    if "[ns" not in str(arrow_type):
+        return arrow_type
+    if types.is_struct(arrow_type):
+        return pa.struct([field.with_type(_in_microseconds(field.type)) for field in arrow_type])
+    if types.is_map(arrow_type):
+        return pa.map_(
+            _in_microseconds(arrow_type.key_type), _in_microseconds(arrow_type.item_type)
+        )
+    return (
+        pa.large_list(_in_microseconds(arrow_type.value_type))
+        if types.is_nested(arrow_type)
+        else arrow_type
+    )
 
 
 def _fit(stored: DataType, wanted: DataType) -> Fit | None:
-    """None if the values need no change. `wanted` is the field's type, or `stored` itself."""
-    if wanted.form == "root" and [one.name for one in stored.fields] != ["root"]:
+    """The conversion of stored values; None if they need none.
+
+    `wanted` is the field's type, or `stored` itself.
+    """
+    if wanted.form == "root" and [field.name for field in stored.fields] != ["root"]:
         return _fit(stored, wanted.fields[0].type)
     match stored.kind, wanted.column_kind:
         case ("decimal" | "float", "int"):
@@ -214,7 +225,7 @@ def _fit(stored: DataType, wanted: DataType) -> Fit | None:
             return _json_text
         case "list", _:
             item = _fit(stored.items[0], _part(wanted, 0, "list", "set"))
-            return item and (lambda items: [_fitted(item, one) for one in items])
+            return item and (lambda items: [_fitted(item, element) for element in items])
         case "map", _:
             return partial(
                 _map, _fit(stored.items[1], _part(wanted, 1, "map")), wanted.kind == "map"
@@ -224,8 +235,8 @@ def _fit(stored: DataType, wanted: DataType) -> Fit | None:
     return None
 
 
-def _part(wanted: DataType, at: int, *kinds: str) -> DataType:
-    return wanted.items[at] if wanted.kind in kinds else ANY_JSON
+def _part(wanted: DataType, place: int, *kinds: str) -> DataType:
+    return wanted.items[place] if wanted.kind in kinds else ANY_JSON
 
 
 def _fitted(fit: Fit | None, value: Any) -> Any:
@@ -234,17 +245,23 @@ def _fitted(fit: Fit | None, value: Any) -> Any:
 
 def _map(fit: Fit | None, as_object: bool, entries: Any) -> Any:
     is_dict = isinstance(entries, dict)
-    pairs = [(key, _fitted(fit, one)) for key, one in (entries.items() if is_dict else entries)]
+    pairs = [(key, _fitted(fit, value)) for key, value in (entries.items() if is_dict else entries)]
     return dict(pairs) if is_dict or as_object else pairs
 
 
 def _record_fit(stored: DataType, wanted: DataType) -> Fit:
-    """A struct may have a field's name in Python, as a sink writes it, or its alias."""
-    known = {one.name: one for one in wanted.fields} | {
-        one.stored_name: one for one in wanted.fields
+    """The conversion of a struct.
+
+    A struct may have a field's name in Python, as a sink writes it, or its alias.
+    """
+    known = {field.name: field for field in wanted.fields} | {
+        field.stored_name: field for field in wanted.fields
     }
-    fields = {one.name: known.get(one.name, DataField(one.name, ANY_JSON)) for one in stored.fields}
-    fits = {one.name: _fit(one.type, fields[one.name].type) for one in stored.fields}
+    fields = {
+        field.name: known.get(field.name, DataField(field.name, ANY_JSON))
+        for field in stored.fields
+    }
+    fits = {field.name: _fit(field.type, fields[field.name].type) for field in stored.fields}
 
     def fit(struct: dict[str, Any]) -> Any:
         members = {

@@ -21,7 +21,7 @@ class Line(NamedTuple):
 
 
 def line_text(line: bytes, encoding: str) -> str:
-    """Invalid bytes become escapes, so no line is bad."""
+    """Decode a line. Invalid bytes become escapes, so no line is bad."""
     return line.removeprefix(codecs.BOM_UTF8).decode(encoding, "backslashreplace")
 
 
@@ -32,21 +32,21 @@ def text_rows(
     if path.endswith(PACKED_SUFFIXES) and not path.endswith(".gz"):
         raise EncodingError(f"{path} is not compressed with gzip", hint="unpack it first")
     chunks = content_blocks(file)
-    head, found = head_and_encoding(chunks, encoding, path)
-    is_wide = "\n".encode(found) != b"\n"
-    read_as, lines_in = (found, "utf-8") if is_wide else (BINARY, found)
+    head, detected = head_and_encoding(chunks, encoding, path)
+    is_wide = "\n".encode(detected) != b"\n"
+    read_as, lines_in = (detected, "utf-8") if is_wide else (BINARY, detected)
     for first, lines in line_lists(
         chain([head], chunks), path, encoding=read_as, max_bytes=max_bytes
     ):
         # After copytruncate, a program that does not append leaves zeros before its next line.
-        kept = {at: one.lstrip(b"\0") for at, one in enumerate(lines, first)}
-        kept = {at: one for at, one in kept.items() if one or not lines[at - first]}
+        kept = {number: line.lstrip(b"\0") for number, line in enumerate(lines, first)}
+        kept = {number: line for number, line in kept.items() if line or not lines[number - first]}
         yield _block(list(kept), list(kept.values()), path, None if keeps_bytes else lines_in)
 
 
 def _block(numbers: Sequence[int], lines: list[bytes], path: str, encoding: str | None) -> RowBlock:
     def values() -> list[Any]:
-        return [Line(path, line_text(one, encoding) if encoding else one) for one in lines]
+        return [Line(path, line_text(line, encoding) if encoding else line) for line in lines]
 
     return RowBlock(numbers, lambda: lines, lambda: (values(), {}))
 
@@ -54,7 +54,10 @@ def _block(numbers: Sequence[int], lines: list[bytes], path: str, encoding: str 
 def with_lines(
     record_of: Callable[[bytes], Any], key_of: Callable[[Any], Any] | None
 ) -> Callable[[bytes | Line], Any]:
-    """`record_of` is for JSON. Without `key_of`, a line's key is its file, which keeps their order."""
+    """Extend `record_of`, which reads JSON, to lines of text.
+
+    Without `key_of`, a line's key is its file, which keeps their order.
+    """
 
     def record(row: bytes | Line) -> Any:
         if not isinstance(row, Line):

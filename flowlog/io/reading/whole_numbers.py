@@ -29,11 +29,11 @@ _items: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
 def whole_number_decoder(serde: Serde[Any]) -> Callable[[bytes], Any]:
-    """Like `serde.decode`. Other values take no more calls than there."""
+    """Like `serde.decode`, but reads `12.0` as an `int`. Valid values cost no extra call."""
     if serde.format != "json" or isinstance(serde, Converted):
         return serde.decode
     described, strict, lenient = describe(serde.type), strict_form(serde.decode), serde.decode
-    if not any(one.kind == "int" for one in described.walk()):
+    if not any(part.kind == "int" for part in described.walk()):
         return lenient
     rewrite = _Rewriter(described).rewritten
 
@@ -48,16 +48,21 @@ def whole_number_decoder(serde: Serde[Any]) -> Callable[[bytes], Any]:
 
 
 class _Rewriter:
+    """Rewrites `12.0` to `12` in JSON, wherever the type has an `int`."""
+
     def __init__(self, root: DataType) -> None:
-        self._records = {one.name: one for one in root.walk() if one.kind == "record"}
+        self._records = {part.name: part for part in root.walk() if part.kind == "record"}
 
     def rewritten(self, wanted: DataType, data: bytes) -> bytes:
-        """What is not valid JSON, or does not fit the type, stays for the decoder to report."""
+        """Return the JSON with its whole numbers rewritten.
+
+        What is not valid JSON, or does not fit the type, stays for the decoder to report.
+        """
         if b".0" not in data:
             return data
         members = list(map(self._resolved, wanted.items if wanted.kind == "union" else [wanted]))
         if whole := _WHOLE.fullmatch(data):
-            kinds = {one.kind for one in members}
+            kinds = {member.kind for member in members}
             is_int = "int" in kinds and kinds.isdisjoint(("float", "decimal"))
             return whole[1] if is_int and abs(int(whole[1])) < EXACT_IN_DOUBLE else data
         with suppress(ValueError, msgspec.DecodeError):
@@ -72,11 +77,13 @@ class _Rewriter:
 
     def _object(self, members: Sequence[DataType], data: bytes) -> bytes:
         parts = members_of(data)
-        for one in members:
-            is_object = one.kind == "map" or (one.kind == "record" and one.form == "object")
-            if is_object and _has_tag(one, parts.get(one.tag[0]) if one.tag else None):
-                types = {name: field.type for field in one.fields for name in field.read_names}
-                other = one.items[1] if one.kind == "map" else ANY_JSON
+        for member in members:
+            is_object = member.kind == "map" or (
+                member.kind == "record" and member.form == "object"
+            )
+            if is_object and _has_tag(member, parts.get(member.tag[0]) if member.tag else None):
+                types = {name: field.type for field in member.fields for name in field.read_names}
+                other = member.items[1] if member.kind == "map" else ANY_JSON
                 return msgspec.json.encode(
                     {name: self._part(types.get(name, other), raw) for name, raw in parts.items()}
                 )
@@ -84,11 +91,13 @@ class _Rewriter:
 
     def _array(self, members: Sequence[DataType], data: bytes) -> bytes:
         parts = _items(data)
-        for one in members:
-            if one.kind in ("list", "set"):
-                return msgspec.json.encode(list(map(self._part, repeat(one.items[0]), parts)))
-            if one.kind == "tuple" or (one.form == "array" and _has_tag(one, parts[0])):
-                own = one.items or [ANY_JSON] * bool(one.tag) + [part.type for part in one.fields]
+        for member in members:
+            if member.kind in ("list", "set"):
+                return msgspec.json.encode(list(map(self._part, repeat(member.items[0]), parts)))
+            if member.kind == "tuple" or (member.form == "array" and _has_tag(member, parts[0])):
+                own = member.items or [ANY_JSON] * bool(member.tag) + [
+                    part.type for part in member.fields
+                ]
                 types = chain(own, repeat(ANY_JSON))
                 return msgspec.json.encode(list(map(self._part, types, parts)))
         return data
@@ -97,5 +106,5 @@ class _Rewriter:
         return msgspec.Raw(self.rewritten(wanted, bytes(raw)))
 
 
-def _has_tag(record: DataType, found: msgspec.Raw | None) -> bool:
-    return record.tag is None or found is None or msgspec.json.decode(found) == record.tag[1]
+def _has_tag(record: DataType, tag: msgspec.Raw | None) -> bool:
+    return record.tag is None or tag is None or msgspec.json.decode(tag) == record.tag[1]

@@ -106,6 +106,8 @@ def _check_sqlite(url: DatabaseUrl, schema: str | None) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _SqlSink:
+    """The sink that `sql` returns."""
+
     url: DatabaseUrl
     table: str
     schema: str | None

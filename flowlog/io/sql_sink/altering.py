@@ -91,10 +91,10 @@ class TableAlteration:
 
     def _fits(self) -> bool:
         target = self._target
-        found = list(self._found.values())
+        columns = list(self._found.values())
         try:
-            added = columns_to_add(target, found)
-            converters_for(target, self._dialect, found, is_legacy=False, added=added)
+            added = columns_to_add(target, columns)
+            converters_for(target, self._dialect, columns, is_legacy=False, added=added)
             check_key(target, self._dialect.unique_indexes(self._connection))
         except ConnectorError:
             return False
@@ -110,15 +110,15 @@ class TableAlteration:
     def _plan(self) -> TableChange:
         change = TableChange()
         for column in self._target.layout.columns:
-            found = self._found.get(column.name)
+            existing = self._found.get(column.name)
             was_required = self._roles.get(column.name) is ColumnRole.REQUIRED
-            if found is None:
+            if existing is None:
                 change.added.append(column)
-            elif not can_hold(self._dialect, column, found.type):
+            elif not can_hold(self._dialect, column, existing.type):
                 if column.name not in self._own_names:
                     raise self._refusal(f"its column {column.name!r} has another type")
                 change.redefined.append(column)
-            elif column.is_nullable and was_required and found.is_required:
+            elif column.is_nullable and was_required and existing.is_required:
                 change.redefined.append(column)
         used_names = self._dialect.used_columns(self._connection)
         for retired in self._retired:
@@ -143,13 +143,13 @@ class TableAlteration:
         return not has_index or any(column.is_key for column in change.redefined)
 
     def _plan_key(self, change: TableChange, old_key: Sequence[str]) -> None:
-        """No stored row has a key of the new kind, so all rows go.
+        """Plan a new key. No stored row has a key of the new kind, so all rows go.
 
         If no sink has noted its columns, a nullable one may be a removed field, and stops nothing.
         The releases that noted none deleted all rows at every replacement.
         """
-        for name, found in self._found.items():
-            if name in self._own_names or not (name in old_key or self._has_values(found)):
+        for name, existing in self._found.items():
+            if name in self._own_names or not (name in old_key or self._has_values(existing)):
                 continue
             if self._knows_owners or name in old_key:
                 raise self._refusal(f"another key would lose the values of its column {name!r}")

@@ -26,16 +26,21 @@ def connected(url: DatabaseUrl, dialect: Dialect) -> Iterator[sa.Connection]:
 
 @contextmanager
 def translated(url: DatabaseUrl, dialect: Dialect, *, has_rows: bool = False) -> Iterator[None]:
-    """`has_rows`: the block writes rows. Otherwise no error can be blamed on a row."""
+    """Turn the driver's errors into those that the worker knows.
+
+    `has_rows` says that the block writes rows. Otherwise no error can be blamed on a row.
+    """
     try:
         yield
     except Exception as error:
         cause = getattr(error, "orig", None) or error
-        if (found := dialect.class_of(cause)) is None:
+        if (error_class := dialect.class_of(cause)) is None:
             raise
         text = url.text_of(cause)
-        if found != "bad row" or not has_rows:
-            raise error_for("retry" if found == "retry" else "stop", f"{url}: {text}") from None
+        if error_class != "bad row" or not has_rows:
+            raise error_for(
+                "retry" if error_class == "retry" else "stop", f"{url}: {text}"
+            ) from None
         if dialect.is_conflict(cause):
             raise RowConflictError(text) from None
-        raise error_for(found, text) from None
+        raise error_for(error_class, text) from None

@@ -77,15 +77,15 @@ class Target:
         return index.is_plain and set(index.columns) == set(self.key_names)
 
     def other_indexes(self, indexes: Iterable[UniqueIndex]) -> list[UniqueIndex]:
-        return [one for one in indexes if not self.is_key_index(one)]
+        return [index for index in indexes if not self.is_key_index(index)]
 
     def names_in(self, expression: str) -> list[str]:
         """The columns that the text of an index seems to use."""
-        return [one for one in self.names if re.search(rf"\b{re.escape(one)}\b", expression)]
+        return [name for name in self.names if re.search(rf"\b{re.escape(name)}\b", expression)]
 
 
 class UniqueIndex(NamedTuple):
-    """`is_plain`: it compares whole columns, and in all rows."""
+    """A unique index of the table. `is_plain`: it compares whole columns, and in all rows."""
 
     columns: Sequence[str]
     is_plain: bool
@@ -133,7 +133,10 @@ def _escaped(connection: Connection, text: str) -> str:
 
 
 def key_collision(stored: Row, exact: str) -> RowConflictError:
-    """For a key that only the database finds equal to a stored key. `exact` tells them apart."""
+    """The error for a key that only the database finds equal to a stored key.
+
+    `exact` tells them apart.
+    """
     return RowConflictError(
         f"the table's collation takes this key for the key {stored!r} of another row; give"
         f" the key's columns {exact}"
@@ -149,18 +152,23 @@ def look_up(
 ) -> dict[int, Row]:
     """The wanted columns of the row that has each of `values`, by position. The database compares."""
     query = f"{_escaped(connection, listed(wanted))} FROM {matching(connection, target, by)}"
-    found: dict[int, Row] = {}
+    rows: dict[int, Row] = {}
     with closing(connection.connection.cursor()) as cursor:
         for start in range(0, len(values), _LOOKUPS_PER_QUERY):
-            some = values[start : start + _LOOKUPS_PER_QUERY]
-            union = " UNION ALL ".join(f"SELECT {at}, {query}" for at in range(len(some)))
-            cursor.execute(union, [part for one in some for part in one])
-            found |= {start + row[0]: row[1:] for row in cursor.fetchall()}
-    return found
+            batch = values[start : start + _LOOKUPS_PER_QUERY]
+            union = " UNION ALL ".join(
+                f"SELECT {position}, {query}" for position in range(len(batch))
+            )
+            cursor.execute(union, [part for lookup in batch for part in lookup])
+            rows |= {start + row[0]: row[1:] for row in cursor.fetchall()}
+    return rows
 
 
 class Dialect(ABC):
-    """The methods that take a connection run within its transaction."""
+    """What differs between the kinds of database.
+
+    The methods that take a connection run within its transaction.
+    """
 
     is_legacy = False
     """Whether the release 02b56778 has written the target. The writer sets it."""
@@ -178,7 +186,7 @@ class Dialect(ABC):
 
     @abstractmethod
     def column_type(self, column: Column) -> str:
-        """For a new column."""
+        """The SQL type for a new column."""
 
     def definition(self, column: Column) -> str:
         """The name and type of a new column that allows NULL."""
@@ -189,14 +197,14 @@ class Dialect(ABC):
 
     @abstractmethod
     def engine(self, url: DatabaseUrl) -> Engine:
-        """It does not connect yet."""
+        """Create the engine, without connecting yet."""
 
     def identity(self, url: DatabaseUrl) -> str:
-        """Equal for URLs that can share a connection. It may hold a password."""
+        """A text that is equal for URLs that can share a connection. It may hold a password."""
         return url.with_scheme(type(self).__name__)
 
     def has_database(self, url: DatabaseUrl) -> bool:
-        """False if connecting would create it."""
+        """Whether the database exists. False if connecting would create it."""
         return True
 
     @abstractmethod
@@ -216,15 +224,18 @@ class Dialect(ABC):
 
     @abstractmethod
     def limit_lock_wait(self, connection: Connection) -> None:
-        """See `LOCK_WAIT_S`."""
+        """Let statements wait for a lock for at most `LOCK_WAIT_S`."""
 
     @abstractmethod
     def columns(self, connection: Connection) -> Sequence[Found]:
-        """They cannot change until the transaction ends. Empty if there is no such table."""
+        """The table's columns.
+
+        They cannot change until the transaction ends. Empty if there is no such table.
+        """
 
     @abstractmethod
     def unique_indexes(self, connection: Connection) -> Sequence[UniqueIndex]:
-        """They include the primary key."""
+        """The table's unique indexes, with its primary key."""
 
     def referring_tables(
         self, connection: Connection, *, only_cascading: bool = False
@@ -237,7 +248,9 @@ class Dialect(ABC):
 
     @abstractmethod
     def converter(self, column: Column, column_type: str, to_utc: Convert) -> Convert | None:
-        """None if values go in as they are. `to_utc` is for instants; see `schema.clock_times`.
+        """The conversion of values for a column of this type; None if they go in as they are.
+
+        `to_utc` is for instants; see `schema.clock_times`.
 
         Raises:
             TypeError: the type cannot hold the column's values.
@@ -292,18 +305,18 @@ class Dialect(ABC):
 
     @abstractmethod
     def class_of(self, error: BaseException) -> ErrorClass | None:
-        """None if the error is not the driver's."""
+        """What to do about an error. None if the error is not the driver's."""
 
     @abstractmethod
     def is_conflict(self, error: BaseException) -> bool:
-        """Whether it says that another row has a unique value."""
+        """Whether the error says that another row has a unique value."""
 
     def is_denial(self, error: BaseException | None) -> bool:
-        """Whether it says that the user lacks a right."""
+        """Whether the error says that the user lacks a right."""
         return False
 
     def surviving_errors(self, connection: Connection) -> AbstractContextManager[Any]:
-        """The transaction can go on after an error in this block."""
+        """A block after whose errors the transaction can go on."""
         return connection.begin_nested()
 
     @contextmanager
@@ -318,7 +331,10 @@ class Dialect(ABC):
 
     @abstractmethod
     def has_right(self, connection: Connection, table: str, right: str) -> bool:
-        """`right`: SELECT, INSERT, UPDATE, DELETE, ALTER, or CREATE for a missing table."""
+        """Whether the user has a right on the table.
+
+        `right`: SELECT, INSERT, UPDATE, DELETE, ALTER, or CREATE for a missing table.
+        """
 
     def diagnose(self, connection: Connection) -> Iterable[Diagnosis]:
         """Problems that only this kind of database has. It is called after `columns`."""

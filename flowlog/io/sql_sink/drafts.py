@@ -35,7 +35,7 @@ def open_draft(
     replaced_ids: Collection[str] | None,
     shared: dict[Any, Any],
 ) -> Iterator[SqlDraft]:
-    """See `ClearableSink.draft`."""
+    """Add a sink to the draft of its database; see `ClearableSink.draft`."""
     key = "sql", dialect.identity(url)
     transaction = shared.setdefault(key, _Transaction(url, dialect))
     transaction.add_sink(target, dialect, run, replaced_ids)
@@ -48,7 +48,7 @@ def open_draft(
 
 @dataclass(frozen=True, slots=True)
 class SqlDraft:
-    """A `Draft`. Publishing it also publishes the other drafts of its database."""
+    """One sink's `Draft`. Publishing it also publishes the other drafts of its database."""
 
     url: DatabaseUrl
     target: Target
@@ -77,7 +77,7 @@ class _Transaction:
         self._replacements: dict[str, Replacement] = {}
         """By the table's quoted name."""
         self._unbegun: list[Replacement] = []
-        """These come before all writes, as sinks may share a table."""
+        """The replacements still to begin. They come before all writes, as sinks may share a table."""
         self._url, self._dialect = url, dialect
         self._lock = threading.RLock()
         self._stack = ExitStack()
@@ -89,7 +89,7 @@ class _Transaction:
     def add_sink(
         self, target: Target, dialect: Dialect, run: SinkRun, replaced_ids: Collection[str] | None
     ) -> None:
-        """Call it before the transaction begins."""
+        """Add a sink, before the transaction begins."""
         self._sinks.append((target, dialect, run))
         if replaced_ids is None:
             return
@@ -103,7 +103,7 @@ class _Transaction:
         return None if replacement is None else replacement.stale
 
     def begin(self) -> sa.Connection:
-        """Call it again after an error."""
+        """Begin the transaction unless it is open. Call it again after an error."""
         with self._lock, translated(self._url, self._dialect):
             self._check_open()
             if self._connection is None:
@@ -137,7 +137,7 @@ class _Transaction:
 
     @contextmanager
     def step(self) -> Iterator[None]:
-        """What is a transaction for a writer without a draft."""
+        """A savepoint, which a draft's writer uses in place of a transaction."""
         with self._lock:
             self._check_open()
             assert self._connection is not None
@@ -174,7 +174,10 @@ class _Transaction:
                 self.close()
 
     def _end_replacements(self, connection: sa.Connection) -> None:
-        """A table whose stale rows are still referred to gets another try after the other tables."""
+        """Delete the stale rows of all tables.
+
+        A table whose stale rows are still referred to gets another try after the other tables.
+        """
         left = list(self._replacements.values())
         while left:
             refused: dict[Replacement, BadRowError] = {}
@@ -203,7 +206,10 @@ class _Transaction:
             raise DraftLostError(self._end)
 
     def _run_or_lose(self, *statements: str, cause: BaseException | None = None) -> None:
-        """A savepoint goes with its transaction, so these statements notice every end of that."""
+        """Run statements on the savepoint, and raise DraftLostError if they fail.
+
+        A savepoint ends with its transaction, so they notice whenever that has ended.
+        """
         assert self._connection is not None
         try:
             for statement in statements:

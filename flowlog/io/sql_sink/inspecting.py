@@ -24,13 +24,15 @@ from .target_rows import count_rows, has_rows, table_of
 
 @dataclass(frozen=True, slots=True)
 class SqlInspection:
+    """Looks at a sink's tables from outside a worker, and removes the sink's own rows."""
+
     url: DatabaseUrl
     target: Target
     dialect: Dialect
     sink_id: str
 
     def diagnose(self) -> Iterator[Diagnosis]:
-        """Raises what a worker's start would raise."""
+        """Check the rights, the columns and the key. Raises what a worker's start would raise."""
         if not self.dialect.has_database(self.url):
             yield Diagnosis("ok", f"the sink will create {self.url}")
             return
@@ -43,15 +45,15 @@ class SqlInspection:
             if not (has_table or (has_offsets and offsets.read())):
                 yield Diagnosis("ok", f"the sink will create table {target.quoted}")
                 return
-            found, is_legacy = dialect.columns(connection), has_offsets and offsets.is_legacy()
-            added = columns_to_add(target, found)
-            converters_for(target, dialect, found, is_legacy=is_legacy, added=added)
+            columns, is_legacy = dialect.columns(connection), has_offsets and offsets.is_legacy()
+            added = columns_to_add(target, columns)
+            converters_for(target, dialect, columns, is_legacy=is_legacy, added=added)
             check_key(target, dialect.unique_indexes(connection))
             yield Diagnosis("ok", f"the columns of table {target.quoted} fit the rows")
-            for one in added:
-                yield Diagnosis("ok", f"the sink will add column {one.name!r}")
+            for column in added:
+                yield Diagnosis("ok", f"the sink will add column {column.name!r}")
             if added and not dialect.has_right(connection, target.name, "ALTER"):
-                statements = "; ".join(dialect.adding_statement(target, one) for one in added)
+                statements = "; ".join(dialect.adding_statement(target, column) for column in added)
                 yield Diagnosis(
                     "failed",
                     f"the user may not alter table {target.quoted}",
@@ -60,7 +62,10 @@ class SqlInspection:
             yield from dialect.diagnose(connection)
 
     def resources(self) -> list[OutsideResource]:
-        """The tables themselves stay, because other sinks share them and their grants."""
+        """The sink's rows in flowlog's own tables.
+
+        The tables themselves stay, because other sinks share them and their grants.
+        """
         if not self.dialect.has_database(self.url):
             return []
         with self._transaction() as (connection, offsets):
@@ -74,17 +79,17 @@ class SqlInspection:
             ]
 
     def facts(self, own_ids: Collection[str]) -> TargetFacts:
-        """See `ClearableSink.describe_target`."""
+        """Report who has written the table; see `ClearableSink.describe_target`."""
         if not self.dialect.has_database(self.url):
             return TargetFacts(is_local=self.url.is_local)
         with self._transaction() as (connection, offsets):
             has_table = exists(connection, table_of(self.target))
             has_offsets = exists(connection, offsets.table)
             ids = offsets.sinks() - {FORMAT_MARK} if has_offsets else set()
-            apps = {one.partition("/")[0] for one in {*ids, self.sink_id} - {REMOVED_MARK}}
+            apps = {sink_id.partition("/")[0] for sink_id in {*ids, self.sink_id} - {REMOVED_MARK}}
             is_filled = has_table and has_rows(connection, self.target)
             app = self.sink_id.partition("/")[0]
-            is_earlier = any(one.startswith(f"{app}/") for one in ids - set(own_ids))
+            is_earlier = any(sink_id.startswith(f"{app}/") for sink_id in ids - set(own_ids))
             own_count = offsets.row_count() if is_filled and has_offsets else None
             added_count = (
                 0 if own_count is None else count_rows(connection, self.target) - own_count
@@ -129,9 +134,12 @@ class SqlInspection:
             )
 
     def _own_ids(self, offsets: StoredOffsets) -> set[str]:
-        """Also those for earlier topics of the same name. An id ends with the topic's id."""
+        """The sink's ids, also those for earlier topics of the same name.
+
+        An id ends with the topic's id.
+        """
         name = self.sink_id.split("/")[:2]
-        return {one for one in offsets.sinks() if one.split("/")[:2] == name}
+        return {sink_id for sink_id in offsets.sinks() if sink_id.split("/")[:2] == name}
 
     def _own_rows(
         self, connection: sa.Connection, offsets: StoredOffsets
@@ -140,19 +148,25 @@ class SqlInspection:
             return []
         ids, postponed = self._own_ids(offsets), postponed_table(self.target.schema)
         is_last = offsets.sinks() <= {*ids, FORMAT_MARK, REMOVED_MARK}
-        names = [*ids, *(CHECKSUM_OF + one for one in ids)]
+        names = [*ids, *(CHECKSUM_OF + sink_id for sink_id in ids)]
         takes_marks = is_last and not offsets.is_legacy()
-        found: list[tuple[sa.Table, sa.ColumnElement[bool]]] = [
+        conditions: list[tuple[sa.Table, sa.ColumnElement[bool]]] = [
             (postponed, postponed.c.sink.in_(ids)),
             (keys_table(self.target.schema), sa.literal(is_last)),  # Its rows name no sink.
             (offsets.table, sa.true() if takes_marks else offsets.table.c.sink.in_(names)),
         ]
-        return [(table, one & (table.c.table_name == self.target.name)) for table, one in found]
+        return [
+            (table, is_own & (table.c.table_name == self.target.name))
+            for table, is_own in conditions
+        ]
 
     def _has_rows(
         self, connection: sa.Connection, table: sa.Table, condition: sa.ColumnElement[bool]
     ) -> bool:
-        """A table that the user may not read belongs to the sinks of other users."""
+        """Whether a row matches.
+
+        A table that the user may not read belongs to the sinks of other users.
+        """
         with self.dialect.unless_denied(connection):
             query = table.select().where(condition).limit(1)
             return exists(connection, table) and connection.execute(query).first() is not None

@@ -18,7 +18,10 @@ log: Final = logging.getLogger("flowlog.io")
 
 
 class StoredOwners:
-    """Its methods run within the connection's transaction."""
+    """Stores which spelling of a key owns its row.
+
+    Its methods run within the connection's transaction.
+    """
 
     def __init__(
         self, connection: sa.Connection, dialect: Dialect, target: Target, sink_id: str
@@ -28,7 +31,10 @@ class StoredOwners:
         self._dialect, self._table = dialect, keys_table(target.schema)
 
     def prepare(self, *, is_new_target: bool) -> None:
-        """A user who was set up for the release 02b56778 may lack the privileges. That is a warning."""
+        """Create the table, and try the user's rights.
+
+        A user who was set up for the release 02b56778 may lack the privileges. That is a warning.
+        """
         table, connection = self._table, self._connection
         self._is_allowed = False
         with self._dialect.unless_denied(connection):
@@ -52,12 +58,14 @@ class StoredOwners:
     def claim(self, changes: Sequence[KeyChange]) -> list[KeyChange]:
         """As `last_changes`, with the stored owners."""
         if not self._is_allowed:
-            return list({one.identity: one for one in changes}.values())
-        changes = [one._replace(identity=self._digest(one.identity)) for one in changes]
-        firsts = {one.identity: one.spelling for one in reversed(changes)}
+            return list({change.identity: change for change in changes}.values())
+        changes = [change._replace(identity=self._digest(change.identity)) for change in changes]
+        firsts = {change.identity: change.spelling for change in reversed(changes)}
         stored = self._read(list(firsts))
         # A delete claims its key too, so that it cannot remove what another worker is adding.
-        self._insert({digest: one for digest, one in firsts.items() if digest not in stored})
+        self._insert(
+            {digest: spelling for digest, spelling in firsts.items() if digest not in stored}
+        )
         before, after = firsts | stored, firsts | stored
         last = last_changes(changes, after)
         self._delete([digest for digest, _ in before.items() - after.items()])
@@ -70,7 +78,8 @@ class StoredOwners:
     def _read(self, digests: list[str]) -> dict[str, str]:
         query = sa.select(self._table.c.digest, self._table.c.spelling)
         results = (
-            self._connection.execute(query.where(one)) for one in with_digests(self._table, digests)
+            self._connection.execute(query.where(condition))
+            for condition in with_digests(self._table, digests)
         )
         return {row[0]: row[1] for result in results for row in result}
 

@@ -57,9 +57,11 @@ _NUMBERS: Final[Sequence[tuple[ErrorClass, Sequence[int]]]] = (
     ("bad row", (1118, 1153, 1526, 1644)),  # Too large, without a partition, or a trigger's SIGNAL.
 )
 """Any other error stops the sink. Sources: "MySQL Error Reference", and "MariaDB Error Codes"."""
-_CLASSES: Final[Mapping[int, ErrorClass]] = {n: one for one, numbers in _NUMBERS for n in numbers}
+_CLASSES: Final[Mapping[int, ErrorClass]] = {
+    number: error_class for error_class, numbers in _NUMBERS for number in numbers
+}
 _EXACT_COLLATIONS: Final = ("utf8mb4_0900_bin", "utf8mb4_nopad_bin")
-"""Of MySQL, and of MariaDB. Most others ignore case, accents or trailing spaces."""
+"""The exact collations of MySQL and MariaDB. Most others ignore case, accents or trailing spaces."""
 _KEY_CHARACTERS: Final = 720
 """An index has at most 3,072 bytes. This leaves room for the parts of a key that are not text."""
 _STATEMENT_CHARACTERS: Final = 200_000
@@ -79,7 +81,7 @@ _NEEDING: Final = {
 
 
 class MySql(Dialect):
-    """See `Dialect`. DDL commits the transaction that it is part of."""
+    """The dialect of MySQL and MariaDB. DDL commits the transaction that it is part of."""
 
     rolls_back_ddl = False
 
@@ -89,8 +91,10 @@ class MySql(Dialect):
         self._collations: dict[str, str | None] = {}
 
     def column_type(self, column: Column) -> str:
-        keys = [one for one in self._target.layout.columns if one.is_key and self._target.is_keyed]
-        long_count = sum(one.kind in ("text", "bytes", "json", "uuid") for one in keys)
+        keys = [
+            other for other in self._target.layout.columns if other.is_key and self._target.is_keyed
+        ]
+        long_count = sum(key.kind in ("text", "bytes", "json", "uuid") for key in keys)
         length = min(255, _KEY_CHARACTERS // max(1, long_count)) if column in keys else None
         name = mysql_type(column.type, key_length=length)
         is_text = "CHAR" in name or "TEXT" in name
@@ -108,7 +112,7 @@ class MySql(Dialect):
             isolation_level="READ COMMITTED",
             poolclass=sa.NullPool,
         )
-        sa.event.listen(engine, "begin", lambda one: _session(one).limit_idle_time())
+        sa.event.listen(engine, "begin", lambda connection: _session(connection).limit_idle_time())
         return engine
 
     def begin_creating(self, connection: sa.Connection) -> None:
@@ -121,7 +125,7 @@ class MySql(Dialect):
         _session(connection).query(f"SET lock_wait_timeout = {LOCK_WAIT_S}")
 
     def columns(self, connection: sa.Connection) -> Sequence[Found]:
-        """Raises ConnectorError if a rollback would not undo a write."""
+        """The table's columns. Raises ConnectorError if a rollback would not undo a write."""
         session, table = _session(connection), self._target.quoted
         try:
             session.rows(f"SELECT 1 FROM {table} LIMIT 0")  # It takes the metadata lock.
@@ -145,7 +149,10 @@ class MySql(Dialect):
     def referring_tables(
         self, connection: sa.Connection, *, only_cascading: bool = False
     ) -> Sequence[str]:
-        """The server hides the tables on which the user has no right."""
+        """The tables with a foreign key to the target.
+
+        The server hides the tables on which the user has no right.
+        """
         query = """
             SELECT DISTINCT table_name FROM information_schema.key_column_usage
             WHERE referenced_table_schema = coalesce(:schema, database()) AND referenced_table_name = :name
@@ -177,7 +184,7 @@ class MySql(Dialect):
 
     def retiring_statement(self, column: Found) -> str:
         table, name = _backquoted(self._target.name), _backquoted(column.name)
-        collate = f" COLLATE {one}" if (one := self._collations[column.name]) else ""
+        collate = f" COLLATE {collation}" if (collation := self._collations[column.name]) else ""
         return f"ALTER TABLE {table} MODIFY {name} {column.type}{collate} NULL"
 
     def write(self, connection: sa.Connection, rows: Sequence[Row], deleted: Sequence[Row]) -> None:
@@ -192,18 +199,20 @@ class MySql(Dialect):
             self._upsert(session, rows)
             return
         stored = self._equal_keys(connection, rows)
-        for at, key in stored.items():
-            if not self._is_same_key(rows[at], key):
+        for position, key in stored.items():
+            if not self._is_same_key(rows[position], key):
                 raise key_collision(key, f"the collation {_EXACT_COLLATIONS[self._is_mariadb]}")
         change = self._update if has_other_index else self._upsert
-        change(session, [rows[at] for at in sorted(stored)])
-        self._insert(session, [row for at, row in enumerate(rows) if at not in stored])
+        change(session, [rows[position] for position in sorted(stored)])
+        self._insert(session, [row for position, row in enumerate(rows) if position not in stored])
 
     def stored_keys(self, connection: sa.Connection, keys: Sequence[Row]) -> set[Row]:
-        """A lookup for each key would take longer than the write."""
+        """Find the stored keys in bulk. A lookup for each key would take longer than the write."""
         if self._loose_places():
             stored = self._equal_keys(connection, keys)
-            return {key for at, key in stored.items() if self._is_same_key(keys[at], key)}
+            return {
+                key for position, key in stored.items() if self._is_same_key(keys[position], key)
+            }
         session = _session(connection)
         names = self._target.key_names
         query = f"SELECT {listed(names)} FROM {self._target.quoted} WHERE"
@@ -213,7 +222,10 @@ class MySql(Dialect):
         return {key for text in texts for key in session.rows(f"{query} {text}")}
 
     def same_form(self, row: Row) -> Row:
-        """The driver reads a time of day as a duration, and MySQL spells JSON in its own way."""
+        """A form in which a row equals its stored copy.
+
+        The driver reads a time of day as a duration, and MySQL spells JSON in its own way.
+        """
         values = list(row)
         for place, column in enumerate(self._target.layout.columns):
             value = values[place]
@@ -226,12 +238,18 @@ class MySql(Dialect):
         return super().same_form(values)
 
     def used_columns(self, connection: sa.Connection) -> Collection[str]:
-        """DROP COLUMN would take a column out of its indexes, without an error."""
+        """The indexed columns.
+
+        DROP COLUMN would take a column out of its indexes, without an error.
+        """
         query = f"SHOW INDEX FROM {self._target.quoted} WHERE Key_name <> 'PRIMARY'"
         return {row[4] for row in _session(connection).rows(query)}
 
     def alter(self, connection: sa.Connection, change: TableChange) -> None:
-        """Each statement commits, so the stored values stay wherever the server can convert them."""
+        """Alter the table.
+
+        Each statement commits, so the stored values stay wherever the server can convert them.
+        """
         session = _session(connection)
         table = self._target.quoted
         self._is_mariadb = session.is_mariadb
@@ -251,9 +269,9 @@ class MySql(Dialect):
         if change.new_key is not None:
             delete_rows(connection, self._target)
         else:
-            found = {column.name: column for column in self.columns(connection)}
+            existing = {column.name: column for column in self.columns(connection)}
             for column in change.redefined:
-                session.query(self.retiring_statement(found[column.name]))
+                session.query(self.retiring_statement(existing[column.name]))
                 session.query(f"UPDATE {table} SET {quoted(column.name)} = NULL")
         session.query(statement)
 
@@ -269,11 +287,14 @@ class MySql(Dialect):
         return _number(error) in (ER.TABLEACCESS_DENIED_ERROR, ER.COLUMNACCESS_DENIED_ERROR)
 
     def surviving_errors(self, connection: sa.Connection) -> AbstractContextManager[Any]:
-        """An error leaves the transaction usable, and DDL would end a savepoint."""
+        """No savepoint is needed.
+
+        An error leaves the transaction usable, and DDL would end a savepoint.
+        """
         return nullcontext()
 
     def has_right(self, connection: sa.Connection, table: str, right: str) -> bool:
-        """ALTER cannot be checked without running it."""
+        """Try a right by preparing a statement. ALTER cannot be checked without running it."""
         if right in _NEEDING:
             column = "sink" if table == OFFSETS_TABLE else self._target.names[0]
             statement = _NEEDING[right].format(table=quoted(table), column=quoted(column))
@@ -295,10 +316,14 @@ class MySql(Dialect):
     def _loose_places(self) -> list[int]:
         """The parts of the key in which different texts may be equal."""
         collations = enumerate(self._collations[name] for name in self._target.key_names)
-        return [at for at, one in collations if one and one not in _EXACT_COLLATIONS]
+        return [
+            place
+            for place, collation in collations
+            if collation and collation not in _EXACT_COLLATIONS
+        ]
 
     def _is_same_key(self, row: Row, stored: Row) -> bool:
-        return all(row[at] == stored[at] for at in self._loose_places())
+        return all(row[position] == stored[position] for position in self._loose_places())
 
     def _equal_keys(self, connection: sa.Connection, rows: Sequence[Row]) -> dict[int, Row]:
         names = self._target.key_names
@@ -308,7 +333,11 @@ class MySql(Dialect):
         session, target = _session(connection), self._target
         if self._loose_places():
             stored = self._equal_keys(connection, keys)
-            keys = [keys[at] for at, key in stored.items() if self._is_same_key(keys[at], key)]
+            keys = [
+                keys[position]
+                for position, key in stored.items()
+                if self._is_same_key(keys[position], key)
+            ]
         matches = (_pairs(session, target.key_names, key, " AND ") for key in keys)
         for text in _joined(matches, " OR ", _STATEMENT_CHARACTERS // 10):
             session.query(f"DELETE FROM {target.quoted} WHERE {text}")

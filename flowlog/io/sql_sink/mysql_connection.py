@@ -29,7 +29,10 @@ else:
 
 
 def check_url(url: DatabaseUrl) -> None:
-    """Raises ConfigError. An option that was ignored might be one that asks for TLS."""
+    """Raise ConfigError for an unknown or invalid option.
+
+    An option that was ignored might be one that asks for TLS.
+    """
     if url.path in ("", "/"):
         raise ConfigError("the URL names no database", hint="as in mysql://user@host/shop")
     for name, value in url.query.items():
@@ -63,7 +66,10 @@ def _tls(url: DatabaseUrl) -> ssl.SSLContext | None:
 
 
 class MySqlSession(_Connection):
-    """The server has no settings or named locks that end with a transaction, so this ends them."""
+    """A connection with fixed settings.
+
+    The server has no settings or named locks that end with a transaction, so this ends them.
+    """
 
     def __init__(self, url: DatabaseUrl) -> None:
         self.packet_bytes_max = 1 << 20
@@ -94,7 +100,10 @@ class MySqlSession(_Connection):
             return list(cursor.fetchall())
 
     def query(self, sql: str | bytes, unbuffered: bool = False) -> int:
-        """The server would close the connection on a statement that is too long."""
+        """Run a statement, unless it is too long or would commit a draft.
+
+        The server would close the connection on a statement that is too long.
+        """
         data = sql.encode() if isinstance(sql, str) else sql
         if len(data) + 1 >= self.packet_bytes_max:
             message = f"the row is larger than max_allowed_packet, {self.packet_bytes_max} bytes"
@@ -108,11 +117,11 @@ class MySqlSession(_Connection):
         return super().query(data, unbuffered)
 
     def limit_idle_time(self) -> None:
-        """The timeout frees the transaction's locks if this worker is paused."""
+        """Set a timeout that frees the transaction's locks if this worker is paused."""
         self.query("SET wait_timeout = 30")
 
     def begin_draft(self) -> None:
-        """The session ends with this transaction."""
+        """Lift the limit on idle time. The session ends with this transaction."""
         self.query(f"SET {_IDLE_LIMITS}")
         self._is_draft = True
 

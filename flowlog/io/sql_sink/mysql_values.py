@@ -27,7 +27,7 @@ _LONG_NUMBER: Final = re.compile(r"\d{19}")
 
 
 def mysql_converter(column: Column, column_type: str) -> Convert | None:
-    """See `Dialect.converter`."""
+    """The conversion and checks for a column's values; see `Dialect.converter`."""
     base, sizes = re.split(r"\W", column_type)[0], split_sizes(column_type)[1]
     if base not in MYSQL_HOLDERS[column.kind] or (base == "double" and sizes):
         raise TypeError(column_type)
@@ -57,7 +57,9 @@ def _checks(base: str, sizes: Sequence[int], column_type: str) -> Iterator[Conve
             yield partial(_of_size, sizes[0])
         case "enum":
             spelled = re.findall(r"'((?:[^']|'')*)'", column_type)
-            yield partial(_one_of, {x.replace("''", "'").replace("\\\\", "\\") for x in spelled})
+            yield partial(
+                _one_of, {member.replace("''", "'").replace("\\\\", "\\") for member in spelled}
+            )
         case "json":
             yield _with_short_numbers
 
@@ -87,14 +89,14 @@ def _of_size(size: int, value: bytes) -> bytes:
 
 
 def _one_of(members: Collection[str], value: str) -> str:
-    """The server would ignore case, and take "1" for the first member."""
+    """Check an enum's value. The server would ignore case, and take "1" for the first member."""
     if value not in members:
         raise ValueError(f"{value!r} is not a member of the enum")
     return value
 
 
 def _with_short_numbers(text: str) -> str:
-    """MySQL's JSON turns an integer beyond 64 bits into a float."""
+    """Check the integers in JSON. MySQL's JSON turns an integer beyond 64 bits into a float."""
 
     def check(digits: str) -> None:
         if not -(2**63) <= int(digits) < 2**64:

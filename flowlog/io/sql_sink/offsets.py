@@ -38,7 +38,10 @@ class ColumnRole(IntEnum):
 
 
 class StoredOffsets:
-    """Its methods run within the connection's transaction."""
+    """Reads and changes one sink's offsets, and its target's marks.
+
+    Its methods run within the connection's transaction.
+    """
 
     def __init__(self, connection: sa.Connection, target: Target, sink_id: str) -> None:
         self.table = offsets_table(target.schema)
@@ -94,9 +97,8 @@ class StoredOffsets:
                 self._insert(_COLUMN + column.name, _OF_COLUMNS, role.value)
 
     def forget_columns(self) -> None:
-        for (
-            name
-        ) in self.column_roles():  # By key, or MySQL would wait for the rows of other drafts.
+        # By key, or MySQL would wait for the rows of other drafts.
+        for name in self.column_roles():
             self._execute(self.table.delete().where(self._rows_of(_COLUMN + name)))
 
     def row_count(self) -> int | None:
@@ -108,7 +110,10 @@ class StoredOffsets:
         self._update(FORMAT_MARK, -1, 0 if count is None else count + 1)
 
     def add_to_row_count(self, change: int) -> None:
-        """It stops at 0, because a sink may delete rows that it has not written."""
+        """Change the count of rows.
+
+        It stops at 0, because a sink may delete rows that it has not written.
+        """
         number = self.table.c.next_offset + change
         self._execute(self._counting.values(next_offset=sa.case((number < 1, 1), else_=number)))
 
@@ -117,7 +122,10 @@ class StoredOffsets:
         self._put(CHECKSUM_OF + self._sink_id, partition, 0)
 
     def move(self, batch: SinkBatch) -> None:
-        """Compare and set. It also locks the offset against other workers."""
+        """Move the offset, if it is still the batch's `stored_offset`.
+
+        This also locks the offset against other workers.
+        """
         sink, partition = self._sink_id, batch.partition
         overtaken = RuntimeError(f"another worker has written partition {partition}")
         if batch.stored_offset is None:

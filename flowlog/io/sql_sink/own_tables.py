@@ -14,7 +14,7 @@ _DIGESTS_PER_QUERY: Final = 900
 
 
 def _text(length: int) -> sa.Text:
-    """MySQL indexes only text of a limited length, and ignores case by default."""
+    """A type for text. MySQL indexes only text of a limited length, and ignores case by default."""
     return sa.Text().with_variant(sa.String(length, collation="utf8mb4_bin"), "mysql")
 
 
@@ -59,4 +59,4 @@ def exists(connection: sa.Connection, table: sa.Table) -> bool:
 def with_digests(table: sa.Table, digests: list[str]) -> list[sa.ColumnElement[Any]]:
     """Conditions that together match these digests, each short enough for one statement."""
     starts = range(0, len(digests), _DIGESTS_PER_QUERY)
-    return [table.c.digest.in_(digests[at : at + _DIGESTS_PER_QUERY]) for at in starts]
+    return [table.c.digest.in_(digests[start : start + _DIGESTS_PER_QUERY]) for start in starts]

@@ -87,7 +87,7 @@ _RIGHTS: Final = {
 
 
 class Postgres(Dialect):
-    """See `Dialect`."""
+    """The dialect of PostgreSQL."""
 
     row_id_names = "tableoid", "ctid"
 
@@ -117,7 +117,10 @@ class Postgres(Dialect):
         _driver(connection).execute(f"{_DRAFT_LIMITS}; {_EXACT_TEXTS}; {_LONG_TRANSACTION}")
 
     def end_draft_step(self, connection: sa.Connection) -> None:
-        """No statement restores each constraint's own mode, so all wait for the end of the next step."""
+        """Check the deferred constraints.
+
+        No statement restores each constraint's own mode, so all wait for the end of the next step.
+        """
         checks = "SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED"
         _driver(connection).execute(f"{checks}; {_DRAFT_LIMITS}")
 
@@ -191,7 +194,7 @@ class Postgres(Dialect):
             effects.check_appended(len(rows), _copy(driver, f"{table} ({names})", rows))
 
     def comparable(self, names: Sequence[str]) -> str:
-        """COPY takes the text of any type."""
+        """Select the columns as text. COPY takes the text of any type."""
         return ", ".join(f"{quoted(name)}::text" for name in names)
 
     def as_comparable(self, connection: sa.Connection, rows: Sequence[Row]) -> Sequence[Row]:
@@ -200,7 +203,10 @@ class Postgres(Dialect):
         return execute(connection, f"SELECT {self.comparable(names)} FROM {staged}")
 
     def stored_keys(self, connection: sa.Connection, keys: Sequence[Row]) -> set[Row]:
-        """The server would plan a lookup for each key, which takes longer than the write."""
+        """Find the stored keys in bulk.
+
+        The server would plan a lookup for each key, which takes longer than the write.
+        """
         names = self._target.key_names
         rows = self._keys.rows_with(self._stage(_driver(connection), listed(names), keys))
         return set(execute(connection, f"SELECT {self.comparable(names)} FROM {rows}"))
@@ -280,7 +286,7 @@ def _driver(connection: sa.Connection) -> psycopg.Connection[Any]:
 
 
 def _copy(driver: psycopg.Connection[Any], into: str, rows: Sequence[Row]) -> int:
-    """Return how many rows the server has stored."""
+    """Copy rows into a table. Return how many rows the server has stored."""
     with driver.cursor() as cursor:
         with cursor.copy(f"COPY {into} FROM STDIN") as copy:
             write = copy.write_row

@@ -55,7 +55,11 @@ _HIDING: Final = (
 
 
 class WriteEffects:
-    """Make it before a write. A statement was given `count` changes, and has `reported` so many."""
+    """Checks that the statements of one write had their effect.
+
+    Make it before the write. In each check, a statement was given `count` changes, and the server
+    has counted `reported` rows for it.
+    """
 
     def __init__(
         self, driver: psycopg.Connection[Any], target: Target, *, is_legacy: bool = False
@@ -70,7 +74,7 @@ class WriteEffects:
         self._count_writes(0)
 
     def check_deleted(self, rows: str, count: int, reported: int) -> None:
-        """`rows`: what follows FROM in the DELETE."""
+        """Check a DELETE. `rows` is what follows its FROM."""
         table, written = self._target.quoted, self._count_writes(reported)
         may_drop = self.has_row_security or self._may_divert
         if not (self._has_rules or (reported < count and may_drop)):  # A rule may report any count.
@@ -87,7 +91,7 @@ class WriteEffects:
         self._check(SkippedChanges(left, reported, written), "delete")
 
     def check_upserted(self, staged: str, count: int, reported: int) -> None:
-        """The server itself refuses an upsert that a policy would drop."""
+        """Check an upsert. The server itself refuses an upsert that a policy would drop."""
         if reported == count or not self._may_divert:
             return
         target = self._target
@@ -131,16 +135,19 @@ class WriteEffects:
         if not self.has_row_security:
             return []
         policies = self._driver.execute(_POLICIES, [self._target.quoted])
-        found = {letter for letter, is_permissive, _ in policies if is_permissive}
-        return [command for command, letter in _COMMANDS.items() if not found & {letter, "*"}]
+        permitted = {letter for letter, is_permissive, _ in policies if is_permissive}
+        return [command for command, letter in _COMMANDS.items() if not permitted & {letter, "*"}]
 
     def _may_hide_rows(self) -> bool:
-        """A row must pass one permissive policy, and all restrictive policies."""
+        """Whether a policy may hide rows from the user.
+
+        A row must pass one permissive policy, and all restrictive policies.
+        """
         if not self.has_row_security:
             return False
         policies = self._driver.execute(_POLICIES, [self._target.quoted])
-        found = {(permits, is_total) for letter, permits, is_total in policies if letter in "r*"}
-        return bool(found) and ((True, True) not in found or (False, False) in found)
+        kinds = {(permits, is_total) for letter, permits, is_total in policies if letter in "r*"}
+        return bool(kinds) and ((True, True) not in kinds or (False, False) in kinds)
 
     def _count(self, rows: str) -> int:
         [(count,)] = self._driver.execute(f"SELECT count(*) FROM {rows}")

@@ -32,39 +32,50 @@ WHERE indrelid = to_regclass(%s) AND indisunique AND indpred IS NULL
 
 
 class LooseKeys:
-    """It runs no statement for a table that compares its keys exactly."""
+    """Checks the keys that PostgreSQL compares loosely.
+
+    It runs no statement for a table that compares its keys exactly.
+    """
 
     def __init__(
         self, driver: psycopg.Connection[Any], target: Target, found: Sequence[Found]
     ) -> None:
         self._target = target
-        loose = {one.name for one in found if one.type.endswith("citext")}
+        loose = {column.name for column in found if column.type.endswith("citext")}
         indexes: dict[int, dict[str, str]] = {}
         for index, name, collation, is_loose in driver.execute(_COLLATIONS, [target.quoted]):
             indexes.setdefault(index, {})[name] = f"COLLATE {collation}" if collation else ""
             if is_loose:
                 loose.add(name)
-        self._exact = [f'{quoted(x)}::text COLLATE "C"' for x in target.key_names if x in loose]
-        self._indexes = [one for one in indexes.values() if one.keys() == set(target.key_names)]
-        types = {one.name: one.type for one in found}
+        self._exact = [
+            f'{quoted(name)}::text COLLATE "C"' for name in target.key_names if name in loose
+        ]
+        self._indexes = [
+            parts for parts in indexes.values() if parts.keys() == set(target.key_names)
+        ]
+        types = {column.name: column.type for column in found}
         self._respelling = {
-            at: types[one.name]
-            for at, one in enumerate(target.layout.columns[: target.layout.key_count])
-            if one.kind == "text" and types.get(one.name, "").partition("(")[0] in _RESPELLING_TYPES
+            place: types[column.name]
+            for place, column in enumerate(target.layout.columns[: target.layout.key_count])
+            if column.kind == "text"
+            and types.get(column.name, "").partition("(")[0] in _RESPELLING_TYPES
         }
 
     def check_spelling(self, driver: psycopg.Connection[Any], rows: Sequence[Row]) -> None:
-        """Warns once for each column. Call it when the server has accepted the rows' texts."""
-        for at, column_type in list(self._respelling.items()):
-            texts = [row[at] for row in rows]
+        """Warn, once for each column, if the server respells a key.
+
+        Call it when the server has accepted the rows' texts.
+        """
+        for place, column_type in list(self._respelling.items()):
+            texts = [row[place] for row in rows]
             if driver.execute(_RESPELLED.format(column_type), [texts]).rowcount:
-                del self._respelling[at]
+                del self._respelling[place]
                 log.warning(
                     "PostgreSQL's type %s changes the spelling of keys in the column %s of %s, so two"
                     " keys of the app may overwrite each other; spell each key as PostgreSQL prints"
                     " it, or give the column the type text",
                     column_type,
-                    quoted(self._target.key_names[at]),
+                    quoted(self._target.key_names[place]),
                     self._target.quoted,
                 )
 
@@ -76,8 +87,10 @@ class LooseKeys:
     def check_upserted(self, driver: psycopg.Connection[Any], staged: str) -> None:
         """Raises RowConflictError if a staged row has overwritten the row of another key."""
         for index in self._indexes if self._exact else ():
-            equal = " AND ".join(f"t.{quoted(x)} = s.{quoted(x)} {index[x]}" for x in index)
-            differs = " OR ".join(f"t.{one} <> s.{one}" for one in self._exact)
+            equal = " AND ".join(
+                f"t.{quoted(name)} = s.{quoted(name)} {index[name]}" for name in index
+            )
+            differs = " OR ".join(f"t.{part} <> s.{part}" for part in self._exact)
             key = ", ".join(f"t.{quoted(name)}" for name in self._target.key_names)
             pairs = f"{self._target.quoted} t JOIN {staged} s ON {equal} AND ({differs})"
             for stored in driver.execute(f"SELECT {key} FROM {pairs} LIMIT 1"):

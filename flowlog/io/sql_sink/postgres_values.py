@@ -23,7 +23,7 @@ _COLLECTIONS: Final = ("list", "set")
 
 
 def postgres_converter(column: Column, column_type: str, to_utc: Convert) -> Convert | None:
-    """See `Dialect.converter`."""
+    """The conversion and checks for a column's values; see `Dialect.converter`."""
     if column_type.endswith("[]"):
         return _array_converter(column, column_type, to_utc)
     kind, (base, sizes) = column.kind, split_sizes(column_type)
@@ -48,7 +48,7 @@ def postgres_converter(column: Column, column_type: str, to_utc: Convert) -> Con
 
 
 def _array_converter(column: Column, column_type: str, to_utc: Convert) -> Convert:
-    """A list of lists is an array of two dimensions."""
+    """The converter for an array. A list of lists is an array of two dimensions."""
     if column.type.kind not in _COLLECTIONS:
         raise TypeError(column_type)
     item = replace(column, type=column.type.items[0])
@@ -58,17 +58,22 @@ def _array_converter(column: Column, column_type: str, to_utc: Convert) -> Conve
         raise TypeError(column_type)  # The text of a plain `list` would get JSON's quotes.
     else:
         convert = postgres_converter(item, column_type[:-2], to_utc) or enum_value
-    return lambda items: [None if one is None else convert(enum_value(one)) for one in items]
+    return lambda items: [None if value is None else convert(enum_value(value)) for value in items]
 
 
 def _as_real(value: float) -> float:
-    """PostgreSQL reads a real back as the shortest number that has its bits, so 0.1 is kept."""
+    """Check that a real holds the value.
+
+    PostgreSQL reads a real back as the shortest number that has its bits, so 0.1 is kept.
+    """
     bits = struct.pack("<f", value)
     (stored,) = struct.unpack("<f", bits)
     if value == value and stored != value:
         spellings = (float(f"{stored:.{count}g}") for count in range(1, 10))
         if value != next(
-            one for one in spellings if abs(one) <= _REAL_MAX and struct.pack("<f", one) == bits
+            number
+            for number in spellings
+            if abs(number) <= _REAL_MAX and struct.pack("<f", number) == bits
         ):
             raise ValueError(f"{value} would be rounded to the 32 bits of a real")
     return float(value)

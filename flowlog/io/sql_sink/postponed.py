@@ -22,6 +22,8 @@ log: Final = logging.getLogger("flowlog.io")
 
 
 class PostponedEntry(NamedTuple):
+    """A row of `flowlog_postponed`: a record that waits for a unique value to become free."""
+
     digest: str
     partition: int
     next_offset: int
@@ -29,7 +31,10 @@ class PostponedEntry(NamedTuple):
 
 
 class StoredPostponed:
-    """Its methods run within the connection's transaction."""
+    """Reads and changes one sink's postponed rows.
+
+    Its methods run within the connection's transaction.
+    """
 
     def __init__(
         self, connection: sa.Connection, dialect: Dialect, target: Target, sink_id: str
@@ -54,10 +59,12 @@ class StoredPostponed:
         self.delete([probe])
 
     def add(self, batch: SinkBatch, records: Mapping[str, bytes]) -> None:
-        """`records`: by digest."""
+        """Postpone records, which are given by the digests of their keys."""
         self._clear_at.pop(batch.partition, None)
         shared = {**self._owner, "partition": batch.partition, "next_offset": batch.next_offset}
-        if rows := [{**shared, "digest": digest, "record": one} for digest, one in records.items()]:
+        if rows := [
+            {**shared, "digest": digest, "record": record} for digest, record in records.items()
+        ]:
             self._execute(self.table.insert(), rows)
 
     def supersede(self, batch: SinkBatch, keys: Iterable[Row]) -> None:
@@ -66,7 +73,7 @@ class StoredPostponed:
         if self._clear_at.pop(batch.partition, -1) == batch.stored_offset or not self._has_rows():
             self._clear_at[batch.partition] = batch.next_offset
             return
-        self.delete(list({one.digest for one in self._lock()} & set(map(self.digest, keys))))
+        self.delete(list({entry.digest for entry in self._lock()} & set(map(self.digest, keys))))
         update = self.table.update().where(
             self._is_own,
             columns.partition == batch.partition,
@@ -85,13 +92,13 @@ class StoredPostponed:
         return sha256(ascii([*self._owner.values(), *map(str, key)]).encode()).hexdigest()[:32]
 
     def _lock(self) -> list[PostponedEntry]:
-        """All workers lock in one order."""
+        """Lock and return the sink's rows. All workers lock in one order."""
         query = sa.select(*(self.table.c[name] for name in PostponedEntry._fields))
         query = query.where(self._is_own).order_by(self.table.c.digest).with_for_update()
         return [PostponedEntry(*row) for row in self._execute(query)]
 
     def _has_rows(self) -> bool:
-        """The table may belong to another user."""
+        """Whether the sink has postponed rows. The table may belong to another user."""
         query = sa.select(self.table.c.digest).where(self._is_own).limit(1)
         with self._dialect.unless_denied(self._connection):
             return exists(self._connection, self.table) and bool(self._execute(query).first())

@@ -90,7 +90,11 @@ class Replacement:
 
     def _warn_of_other_columns(self, connection: sa.Connection, deleted_count: int) -> None:
         own_names = {*self.target.names, *primary_key(connection, self.target)}
-        names = [c.name for c in self._dialect.columns(connection) if c.name not in own_names]
+        names = [
+            column.name
+            for column in self._dialect.columns(connection)
+            if column.name not in own_names
+        ]
         if names:
             log.warning(
                 "table %s loses %s that the results no longer have, with their values in %s",

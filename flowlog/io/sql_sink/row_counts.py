@@ -15,7 +15,10 @@ from .target_rows import count_rows
 
 
 class RowCounter:
-    """Its methods run within the connection's transaction. See `SinkRun.counts_rows`."""
+    """Keeps the stored count of a table's rows up to date.
+
+    Its methods run within the connection's transaction. See `SinkRun.counts_rows`.
+    """
 
     def __init__(
         self,
@@ -35,7 +38,7 @@ class RowCounter:
             return
         if not is_new_target and offsets.row_count() is not None:
             return
-        apps = {one.partition("/")[0] for one in offsets.sinks() - {FORMAT_MARK}}
+        apps = {sink_id.partition("/")[0] for sink_id in offsets.sinks() - {FORMAT_MARK}}
         if is_new_target or not apps:
             offsets.set_row_count(0)
         elif apps == {self._run.id.partition("/")[0]}:
@@ -50,7 +53,10 @@ class RowCounter:
     def changing(
         self, rows: Sequence[Row], deleted: Sequence[Row] = (), *, may_refuse: bool = False
     ) -> Iterator[None]:
-        """The block upserts the rows and deletes the keys. `may_refuse`: it may leave out some rows."""
+        """Count the effect of a block that upserts the rows and deletes the keys.
+
+        `may_refuse`: it may leave out some rows.
+        """
         if not ((rows or deleted) and self._is_counting()):
             yield
             return
@@ -64,7 +70,7 @@ class RowCounter:
             self._offsets.add_to_row_count(after - before)
 
     def _is_counting(self) -> bool:
-        """A writer that does not count makes the count unknown."""
+        """Whether the count is kept. A writer that does not count makes the count unknown."""
         if self._offsets.row_count() is None:
             return False
         if not self._run.counts_rows:

@@ -25,7 +25,10 @@ class SkippedChanges(NamedTuple):
 
     @property
     def are_stored(self) -> bool:
-        """False in doubt. The worker then halves the batch, and a single change leaves no doubt."""
+        """Whether triggers have stored the skipped changes.
+
+        False in doubt. The worker then halves the batch, and a single change leaves no doubt.
+        """
         if not self.skipped:
             return True
         if not self.reported:
@@ -34,7 +37,11 @@ class SkippedChanges(NamedTuple):
         return self.written == self.skipped and self.written % self.reported != 0
 
     def check(self, table: str, what: str, *, is_legacy: bool) -> None:
-        """Raises BadRowError, unless the release 02b56778 has written the table, and let triggers skip."""
+        """Raise BadRowError if a trigger has dropped a change.
+
+        It is only a warning for a table that the release 02b56778 has written, which let triggers
+        skip.
+        """
         if self.are_stored:
             return
         if not is_legacy:

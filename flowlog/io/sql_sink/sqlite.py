@@ -74,7 +74,7 @@ _HOLDERS: Final[Mapping[Kind, Sequence[str]]] = {
     "uuid": ("text", "numeric"),
     "json": ("text",),
 }
-"""Besides "blob", which changes nothing."""
+"""The affinities that hold each kind, besides "blob", which changes nothing."""
 _CLASSES: Final[Mapping[int, ErrorClass]] = {
     sqlite3.SQLITE_ABORT: "retry",
     sqlite3.SQLITE_BUSY: "retry",
@@ -119,7 +119,10 @@ def _number(value: float) -> float:
 
 
 def _decimal_number(value: Decimal) -> float:
-    """SQLite keeps a whole number of 64 bits, and 15 digits of any other."""
+    """The decimal as an exact number.
+
+    SQLite keeps a whole number of 64 bits, and 15 digits of any other.
+    """
     if isfinite(value) and abs(value) < 2**63 and value == int(value):
         return int(value)
     if not (isfinite(value) and abs(value) < 1e15 and Decimal(f"{float(value):.15g}") == value):
@@ -147,7 +150,7 @@ def _text(value: str) -> str:
 
 @lru_cache(maxsize=1024)  # The rows of a window share its start and end.
 def _datetime(value: datetime) -> str:
-    """In UTC, as SQLAlchemy and SQLite's own functions read it."""
+    """Spell a time in UTC, as SQLAlchemy and SQLite's own functions read it."""
     return value.replace(tzinfo=None).isoformat(" ", "microseconds")
 
 
@@ -163,7 +166,7 @@ _CONVERTERS: Final[Mapping[Kind, Convert]] = {
 
 
 class Sqlite(Dialect):
-    """See `Dialect`."""
+    """The dialect of SQLite."""
 
     has_row_locks = False
     row_id_names = ("_rowid_",)
@@ -172,14 +175,17 @@ class Sqlite(Dialect):
     def __init__(self, target: Target) -> None:
         self._target = target
         self._exact_match = " AND ".join(
-            f"{quoted(x)} = ? COLLATE BINARY" for x in target.key_names
+            f"{quoted(name)} = ? COLLATE BINARY" for name in target.key_names
         )
 
     def column_type(self, column: Column) -> str:
         return sqlite_type(column.type)
 
     def engine(self, url: DatabaseUrl) -> sa.Engine:
-        """A transaction that writes takes its lock at once. The driver would begin none before DDL."""
+        """Create the engine.
+
+        A transaction that writes takes its lock at once. The driver would begin none before DDL.
+        """
         engine = sa.create_engine(
             url.with_scheme("sqlite"), connect_args={"isolation_level": None}, poolclass=sa.NullPool
         )
@@ -194,7 +200,10 @@ class Sqlite(Dialect):
             connection.exec_driver_sql("BEGIN IMMEDIATE")
 
     def commit_draft(self, connection: sa.Connection) -> None:
-        """A COMMIT that readers keep out leaves the transaction open, so it can be tried again."""
+        """Commit, waiting for readers.
+
+        A COMMIT that readers keep out leaves the transaction open, so it can be tried again.
+        """
         self._wait_for_lock(connection, "COMMIT")
         connection.commit()
 
@@ -225,20 +234,23 @@ class Sqlite(Dialect):
         return os.path.realpath(_path_of(url))
 
     def has_database(self, url: DatabaseUrl) -> bool:
-        """Raises ConnectorError if the file is missing, and cannot be created."""
+        """Whether the file exists.
+
+        Raises ConnectorError if the file is missing, and cannot be created.
+        """
         path = _path_of(url)
         if not (path.exists() or os.access(path.parent, os.W_OK)):
             raise ConnectorError(f"{url}: the folder {path.parent} is missing or read-only")
         return path.exists()
 
     def begin_creating(self, connection: sa.Connection) -> None:
-        """The transaction has the write lock already."""
+        """Nothing to do. The transaction has the write lock already."""
 
     def begin_draft(self, connection: sa.Connection) -> None:
         connection.exec_driver_sql(f"PRAGMA cache_spill = {_DRAFT_PAGES}")
 
     def limit_lock_wait(self, connection: sa.Connection) -> None:
-        """The driver limits every wait to 5 s."""
+        """Nothing to do. The driver limits every wait to 5 s."""
 
     def columns(self, connection: sa.Connection) -> Sequence[Found]:
         rows = connection.exec_driver_sql(
@@ -261,11 +273,13 @@ class Sqlite(Dialect):
         return indexes
 
     def retiring_statement(self, column: Found) -> str:
-        """SQLite cannot change a column."""
+        """The statement that drops the column, because SQLite cannot change one."""
         return f"ALTER TABLE {self._target.quoted} DROP COLUMN {quoted(column.name)}"
 
     def converter(self, column: Column, column_type: str, to_utc: Convert) -> Convert | None:
-        matches = (one for part, one in _AFFINITIES.items() if part in column_type.upper())
+        matches = (
+            affinity for part, affinity in _AFFINITIES.items() if part in column_type.upper()
+        )
         kind, affinity = column.kind, next(matches, "numeric" if column_type else "blob")
         if affinity not in ("blob", *_HOLDERS[kind]):
             raise TypeError(column_type)
@@ -321,7 +335,10 @@ class Sqlite(Dialect):
             SkippedChanges(left, *counts).check(target.quoted, "row", is_legacy=self.is_legacy)
 
     def _admit_long_decimals(self, connection: sa.Connection, rows: Sequence[Row]) -> None:
-        """A NUMERIC column would round the text of a long decimal, so it gets another type first."""
+        """Prepare the columns that get a long decimal.
+
+        A NUMERIC column would round the text of a long decimal, so it gets another type first.
+        """
         for place, column in enumerate(self._target.layout.columns):
             if not _may_be_long(column):
                 continue
@@ -346,7 +363,9 @@ class Sqlite(Dialect):
             )
 
     def _type_of(self, connection: sa.Connection, column: Column) -> str:
-        return next(found.type for found in self.columns(connection) if found.name == column.name)
+        return next(
+            existing.type for existing in self.columns(connection) if existing.name == column.name
+        )
 
     def stored_keys(self, connection: sa.Connection, keys: Sequence[Row]) -> set[Row]:
         driver = connection.connection.driver_connection
@@ -361,19 +380,24 @@ class Sqlite(Dialect):
         return created_columns(connection, self._target)
 
     def used_columns(self, connection: sa.Connection) -> Collection[str]:
-        """DROP COLUMN itself refuses a column that a view, a trigger or a constraint uses."""
+        """The indexed columns.
+
+        DROP COLUMN itself refuses a column that a view, a trigger or a constraint uses.
+        """
         return connection.exec_driver_sql(_INDEXED, (self._target.name,)).scalars().all()
 
     def alter(self, connection: sa.Connection, change: TableChange) -> None:
         target = self._target
-        kept = [found for found in self.columns(connection) if found.name not in change.dropped]
+        kept = [
+            existing for existing in self.columns(connection) if existing.name not in change.dropped
+        ]
         if change.new_key is not None:
             definitions = [
                 self.definition(column) + (" NOT NULL" if column.name in change.new_key else "")
                 for column in target.layout.columns
             ]
-            others = [found for found in kept if found.name not in target.names]
-            definitions += [f"{quoted(found.name)} {found.type}" for found in others]
+            others = [existing for existing in kept if existing.name not in target.names]
+            definitions += [f"{quoted(existing.name)} {existing.type}" for existing in others]
             change_key(connection, target, definitions, change.new_key)
             return
         drops = [f"ALTER TABLE {target.quoted} DROP {quoted(name)}" for name in change.dropped]
@@ -399,7 +423,10 @@ class Sqlite(Dialect):
         return getattr(error, "sqlite_errorcode", 0) in _CONFLICTS
 
     def has_right(self, connection: sa.Connection, table: str, right: str) -> bool:
-        """A write also needs a journal in the file's folder."""
+        """Whether the file's permissions allow it.
+
+        A write also needs a journal in the file's folder.
+        """
         path = Path(connection.exec_driver_sql("PRAGMA database_list").all()[0][2])
         return right == "SELECT" or (os.access(path, os.W_OK) and os.access(path.parent, os.W_OK))
 
@@ -409,9 +436,9 @@ class Sqlite(Dialect):
         for index, name, collation in driver.execute(_COLLATIONS, (self._target.name,)):
             indexes.setdefault(index, {})[name] = collation
         return [
-            " AND ".join(f"{quoted(name)} = ? COLLATE {quoted(one[name])}" for name in names)
-            for one in indexes.values()
-            if one.keys() == set(names) and set(one.values()) != {"BINARY"}
+            " AND ".join(f"{quoted(name)} = ? COLLATE {quoted(collations[name])}" for name in names)
+            for collations in indexes.values()
+            if collations.keys() == set(names) and set(collations.values()) != {"BINARY"}
         ]
 
     def _twin_of(self, driver: sqlite3.Connection, key: Row, matches: list[str]) -> Row | None:

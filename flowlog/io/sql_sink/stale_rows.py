@@ -49,7 +49,7 @@ class StaleRows(ABC):
         return len(identities)
 
     def _unmark(self, identities: Collection[Row]) -> list[Row]:
-        """Return those of them that were stale."""
+        """Mark rows as no longer stale. Return those that were stale."""
         unmarked = self._stale.intersection(identities)
         self._stale -= unmarked
         self._undo.append(partial(self._stale.update, unmarked))
@@ -70,7 +70,10 @@ class StaleKeys(StaleRows):
         """Whether a trigger stores rows under other keys. The next writer then deletes all stale rows."""
 
     def note_written(self, rows: Sequence[Row]) -> None:
-        """Raises RuntimeError, after which the sink opens again, if a row could stay stale by mistake."""
+        """Mark written rows as no longer stale.
+
+        Raises RuntimeError, after which the sink opens again, if a row could stay stale by mistake.
+        """
         if not self._stale:
             return
         keys = self._stored_keys(rows)
@@ -161,7 +164,10 @@ class StaleAppends(StaleRows):
 def find_stale_rows(
     connection: sa.Connection, dialect: Dialect, target: Target
 ) -> StaleRows | None:
-    """None if a stream's rows have nothing to keep, or cannot be told apart."""
+    """Mark all rows of the table as stale.
+
+    None if a stream's rows have nothing to keep, or cannot be told apart.
+    """
     found_names = {column.name for column in dialect.columns(connection)}
     own_names = set(target.names)
     if target.is_keyed:

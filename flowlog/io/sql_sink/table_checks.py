@@ -14,10 +14,13 @@ from .own_tables import OFFSETS_TABLE
 
 
 def columns_to_add(target: Target, found: Sequence[Found]) -> list[Column]:
-    """A key's column is never added, because the existing rows would have no key."""
-    names = {one.name for one in found}
+    """The columns that `add_columns=True` adds.
+
+    A key's column is never added, because the existing rows would have no key.
+    """
+    names = {column.name for column in found}
     addable = target.layout.columns[target.layout.key_count :] if target.adds_columns else ()
-    return [one for one in addable if one.name not in names]
+    return [column for column in addable if column.name not in names]
 
 
 def check_key(target: Target, indexes: Sequence[UniqueIndex]) -> None:
@@ -38,15 +41,18 @@ def converters_for(
     is_legacy: bool,
     added: Sequence[Column] = (),
 ) -> list[tuple[int, Convert]]:
-    """Raises ConnectorError unless the table has a fitting column for each that is not to be added."""
+    """The converters of the columns, each with its place in a row.
+
+    Raises ConnectorError unless the table has a fitting column for each that is not to be added.
+    """
     table = f"table {target.quoted}"
     if not found:
         raise ConnectorError(
             f"{table} is gone, but {OFFSETS_TABLE} says that rows were written to it",
             hint="restore it, or write it anew with flowlog sink resync",
         )
-    types, converters = {one.name: one.type for one in found}, []
-    for at, column in enumerate(target.layout.columns):
+    types, converters = {existing.name: existing.type for existing in found}, []
+    for place, column in enumerate(target.layout.columns):
         if column in added:
             continue
         needed = dialect.column_type(column)
@@ -66,8 +72,10 @@ def converters_for(
                 hint=f"change its type to {needed}",
             ) from None
         if convert is not None:
-            converters.append((at, convert))
-    if required := [one for one in found if one.is_required and one.name not in target.names]:
+            converters.append((place, convert))
+    if required := [
+        existing for existing in found if existing.is_required and existing.name not in target.names
+    ]:
         raise ConnectorError(
             f"column {required[0].name!r} of {table} needs a value, but the rows have no such field",
             hint="if the field was renamed, rename the column too; if the column is no longer"
@@ -88,7 +96,10 @@ def can_hold(dialect: Dialect, column: Column, column_type: str) -> bool:
 def _converter(
     dialect: Dialect, column: Column, column_type: str, is_legacy: bool
 ) -> Convert | None:
-    """A text column may fit both forms of a column. It then keeps the form that its rows have."""
+    """The converter of one column.
+
+    A text column may fit both forms of a column. It then keeps the form that its rows have.
+    """
     first, second = (column.legacy(), column) if is_legacy else (column, column.legacy())
     to_utc = local_in_utc if is_legacy else in_utc
     with suppress(TypeError):

@@ -14,7 +14,7 @@ def table_of(target: Target) -> sa.Table:
 
 
 def primary_key(connection: sa.Connection, target: Target) -> list[str]:
-    """The names of its columns; none if the table has no primary key."""
+    """The names of the primary key's columns; none if the table has no primary key."""
     constraint = sa.inspect(connection).get_pk_constraint(target.name, target.schema)
     return constraint["constrained_columns"]
 
@@ -29,7 +29,7 @@ def count_rows(connection: sa.Connection, target: Target) -> int:
 
 
 def delete_rows(connection: sa.Connection, target: Target) -> None:
-    """Raises ConnectorError if some stay."""
+    """Delete all rows. Raises ConnectorError if some stay."""
     connection.execute(table_of(target).delete())
     if has_rows(connection, target):
         raise ConnectorError(

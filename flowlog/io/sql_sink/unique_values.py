@@ -2,6 +2,12 @@
 
 A row comes after the row that gives up its value. Rows that swap values first get placeholders, which
 never outlast the transaction.
+
+For example, with a unique column `email`:
+
+    stored: 1 has a, 2 has b
+    wanted: 1 has b, 2 has c    write row 2, then row 1
+    wanted: 1 has b, 2 has a    give both a placeholder, then write both
 """
 
 from __future__ import annotations
@@ -28,7 +34,10 @@ _PLACEHOLDER_BITS: Final = (30, 14, 14, 6, 6, 6)
 
 
 class OrderedUpsert:
-    """One attempt, within the connection's transaction. It refers to rows by their positions."""
+    """One attempt to upsert rows, within the connection's transaction.
+
+    It refers to rows by their positions.
+    """
 
     def __init__(
         self, connection: sa.Connection, dialect: Dialect, target: Target, rows: Sequence[Row]
@@ -45,13 +54,16 @@ class OrderedUpsert:
         """Write the rows that fit. Return the others, with reasons."""
         self._dialect.check_constraints_at_once(self._connection)
         self._refuse(self._find_holders())
-        ordered = [at for at in self._acyclic() if at not in self._refused]
-        failed = self._write({at: self._rows[at] for at in ordered})
-        if all(one.is_plain for one in self._indexes):  # Otherwise the order may have been wrong.
+        ordered = [position for position in self._acyclic() if position not in self._refused]
+        failed = self._write({position: self._rows[position] for position in ordered})
+        # Otherwise the order may have been wrong.
+        if all(index.is_plain for index in self._indexes):
             self._refuse(failed)
         left = set(range(len(self._rows))) - (set(ordered) - failed.keys())
         while left := left - self._refused.keys():
-            if self._swap(sorted(left, key=lambda at: (at not in self._stored, at))):
+            if self._swap(
+                sorted(left, key=lambda position: (position not in self._stored, position))
+            ):
                 break
         return self._refused
 
@@ -63,36 +75,40 @@ class OrderedUpsert:
     def _find_holders(self) -> dict[int, str]:
         """Fill `_waiters`. Return the rows that want a value of a row which is not changing."""
         target, blocked = self._target, {}
-        by_key = {repr(row[: target.layout.key_count]): at for at, row in self._stored.items()}
+        by_key = {
+            repr(row[: target.layout.key_count]): position for position, row in self._stored.items()
+        }
         for index in self._indexes:
             if not (index.is_plain and set(index.columns) <= set(target.names)):
                 continue
-            for at, key in self._look_up(index.columns, target.key_names).items():
+            for position, key in self._look_up(index.columns, target.key_names).items():
                 if (holder := by_key.get(repr(key))) is None:
-                    blocked[at] = (
+                    blocked[position] = (
                         f"the row with the key ({', '.join(map(str, key))}) has the same"
                         f" ({', '.join(index.columns)}), which must be unique"
                     )
-                elif holder != at:
-                    self._waiters[holder].add(at)
+                elif holder != position:
+                    self._waiters[holder].add(position)
         return blocked
 
     def _refuse(self, reasons: Mapping[int, str]) -> None:
-        """A refused row keeps its values, so the rows that want them are refused too."""
+        """Refuse rows. A refused row keeps its values, so the rows that want them are refused too."""
         self._refused.update(reasons)
         holders = list(reasons)
         while holders:
-            for at in self._waiters[holders.pop()]:
-                if at not in self._refused:
-                    self._refused[at] = "its unique value is held by a row whose change is refused"
-                    holders.append(at)
+            for position in self._waiters[holders.pop()]:
+                if position not in self._refused:
+                    self._refused[position] = (
+                        "its unique value is held by a row whose change is refused"
+                    )
+                    holders.append(position)
 
     def _acyclic(self) -> Iterator[int]:
         """The rows that need no swap, each after those that it waits for."""
         sorter = TopologicalSorter[int](dict.fromkeys(range(len(self._rows)), ()))
         for holder, waiters in self._waiters.items():
-            for at in waiters:
-                sorter.add(at, holder)
+            for position in waiters:
+                sorter.add(position, holder)
         with suppress(CycleError):
             sorter.prepare()
         while ready := sorter.get_ready():
@@ -100,28 +116,35 @@ class OrderedUpsert:
             sorter.done(*ready)
 
     def _swap(self, positions: Sequence[int]) -> bool:
-        """Return False, with nothing written, if a row would keep its placeholder."""
-        rows = {at: self._rows[at] for at in positions}
+        """Write rows that wait for each other's values.
+
+        Return False, with nothing written, if a row would keep its placeholder.
+        """
+        rows = {position: self._rows[position] for position in positions}
         if self._attempt(list(rows.values())) is None:  # A deferrable constraint allows this.
             return True
         with self._connection.begin_nested() as savepoint:
             existing = rows.keys() & self._stored.keys()
             unparked = existing
             for bits in _PLACEHOLDER_BITS:
-                unparked = set(self._write({at: self._parked(at, bits) for at in unparked}))
+                unparked = set(
+                    self._write({position: self._parked(position, bits) for position in unparked})
+                )
             failed = self._write(rows)
             if stuck := failed.keys() & (existing - unparked):
                 savepoint.rollback()
-        self._refuse({at: failed[at] for at in stuck or failed})
+        self._refuse({position: failed[position] for position in stuck or failed})
         return not stuck
 
-    def _parked(self, at: int, bits: int) -> Row:
+    def _parked(self, position: int, bits: int) -> Row:
         """The row, with a placeholder in the last changed column of each index."""
-        new, old, names = self._rows[at], self._stored[at], self._target.names
+        new, old, names = self._rows[position], self._stored[position], self._target.names
         row = list(new)
         for index in self._indexes:
-            places = [names.index(one) for one in index.columns if one in self._target.value_names]
-            for place in [one for one in places if new[one] != old[one]][-1:]:
+            places = [
+                names.index(name) for name in index.columns if name in self._target.value_names
+            ]
+            for place in [place for place in places if new[place] != old[place]][-1:]:
                 row[place] = _placeholder(new[place], bits)
         return row
 
@@ -167,6 +190,6 @@ def _placeholder(value: Any, bits: int) -> Any:
     return value
 
 
-def _similar_character(found: re.Match[str]) -> str:
-    letters = "ABCDEF" if found[0].isupper() else "abcdef"
-    return random.choice("0123456789" if found[0].isdigit() else letters)
+def _similar_character(match: re.Match[str]) -> str:
+    letters = "ABCDEF" if match[0].isupper() else "abcdef"
+    return random.choice("0123456789" if match[0].isdigit() else letters)

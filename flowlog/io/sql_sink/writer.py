@@ -39,6 +39,8 @@ _Changes = Sequence[tuple[Row, Row | None]]
 
 
 class _NamedType(sa.types.UserDefinedType[Any]):
+    """A SQLAlchemy type that is spelled exactly as given."""
+
     cache_ok = True
 
     def __init__(self, name: str) -> None:
@@ -72,7 +74,9 @@ class SqlWriter:
         begin: Callable[[], AbstractContextManager[Any]] | None = None,
         stale: StaleRows | None = None,
     ) -> None:
-        """Nothing is written yet.
+        """Set up the writer.
+
+        Nothing is written yet.
 
         Args:
             begin: what a draft has in place of the connection's transactions.
@@ -95,10 +99,13 @@ class SqlWriter:
         )
         self._found: Sequence[Found] | None = None
         self._converters: list[tuple[int, Convert]] = []
-        """For the columns in `_found`, by place in a row."""
+        """The converters for the columns in `_found`, by place in a row."""
 
     def create_own_tables(self) -> None:
-        """Before a draft, in which other apps would wait for them, or in which none can be created."""
+        """Create flowlog's own tables before a draft begins.
+
+        Within the draft, other apps would wait for them, or they could not be created at all.
+        """
         connection, dialect = self._connection, self._dialect
         with self._transaction():
             dialect.begin_creating(connection)
@@ -111,7 +118,10 @@ class SqlWriter:
                     self._postponed.table.create(connection, checkfirst=True)
 
     def prepare(self) -> None:
-        """Raises ConnectorError if the table is gone, or does not fit the rows."""
+        """Create and check the tables.
+
+        Raises ConnectorError if the table is gone, or does not fit the rows.
+        """
         connection, offsets = self._connection, self._offsets
         with self._transaction():
             if not self._dialect.is_draft:  # It would keep all other sinks from opening.
@@ -181,7 +191,7 @@ class SqlWriter:
             # The offsets come first: their locks wait for the batches that workers are writing.
             for partition, offset in offsets.items():
                 self._offsets.replace(partition, offset)
-            self._postponed.delete([one.digest for one in self._postponed.lock_all()])
+            self._postponed.delete([entry.digest for entry in self._postponed.lock_all()])
             self._offsets.set_row_count(None)
             if self._key_owners:
                 self._key_owners.prepare(is_new_target=True)
@@ -223,7 +233,9 @@ class SqlWriter:
             if refused and not may_postpone:
                 raise BadRowError(refused[min(refused)])
             keys = [digest(key) for key, row in changes if row is not None]
-            self._postponed.add(batch, {keys[at]: last_records[keys[at]] for at in refused})
+            self._postponed.add(
+                batch, {keys[position]: last_records[keys[position]] for position in refused}
+            )
 
     def retry_postponed(
         self, row_of: Callable[[bytes], SinkRow], *, is_last_try: bool = False
@@ -235,31 +247,33 @@ class SqlWriter:
                 if not (entries := self._postponed.lock_all()):
                     return {}
                 offsets, tuple_of = self._offsets.read(), self._target.layout.tuple_of
-                for one in entries:
+                for entry in entries:
                     try:
-                        if (row := row_of(one.record)).value is None:
+                        if (row := row_of(entry.record)).value is None:
                             continue
-                        if offsets.get(one.partition) != one.next_offset:
+                        if offsets.get(entry.partition) != entry.next_offset:
                             raise BadRowError("the row was postponed, and may be out of date")
-                        [rows[one.record]] = self._converted([tuple_of(row)])
+                        [rows[entry.record]] = self._converted([tuple_of(row)])
                     except BadRowError as error:
-                        left[one.record] = str(error)
+                        left[entry.record] = str(error)
                 records, waiting = list(rows), list(rows.values())
                 with self._counter.changing(waiting, may_refuse=True):
                     refused = self._write_what_fits(waiting)
                     if refused and is_last_try and isinstance(self._stale, StaleKeys):
                         self._stale.delete_except(waiting)  # These may hold the unique values.
                         refused = self._write_what_fits(waiting)
-                left |= {records[at]: reason for at, reason in refused.items()}
-                self._postponed.delete([one.digest for one in entries if one.record not in left])
+                left |= {records[position]: reason for position, reason in refused.items()}
+                self._postponed.delete(
+                    [entry.digest for entry in entries if entry.record not in left]
+                )
         except BadRowError as error:  # The commit is refused, as for a deferred foreign key.
-            return {one.record: str(error) for one in entries}
+            return {entry.record: str(error) for entry in entries}
         return left
 
     def discard_postponed(self, records: Collection[bytes]) -> None:
         with self._transaction():
             entries = self._postponed.lock_all()
-            self._postponed.delete([one.digest for one in entries if one.record in records])
+            self._postponed.delete([entry.digest for entry in entries if entry.record in records])
 
     @contextmanager
     def _transaction(self, *, has_rows: bool = False) -> Iterator[None]:
@@ -281,7 +295,7 @@ class SqlWriter:
 
     def _write_what_fits(self, rows: Sequence[Row]) -> dict[int, str]:
         refused = OrderedUpsert(self._connection, self._dialect, self._target, rows).run()
-        self._note_written([row for at, row in enumerate(rows) if at not in refused])
+        self._note_written([row for position, row in enumerate(rows) if position not in refused])
         return refused
 
     def _note_written(self, rows: Sequence[Row]) -> None:
@@ -293,17 +307,19 @@ class SqlWriter:
 
     def _new_table(self) -> sa.Table:
         target, type_of = self._target, self._dialect.column_type
-        types = {one.name: _NamedType(type_of(one)) for one in target.layout.columns}
+        types = {column.name: _NamedType(type_of(column)) for column in target.layout.columns}
         columns = [
-            sa.Column(one.name, types[one.name], primary_key=True, autoincrement=False, quote=True)
-            if one.is_key and target.is_keyed
-            else sa.Column(one.name, types[one.name], nullable=one.is_nullable, quote=True)
-            for one in target.layout.columns
+            sa.Column(
+                column.name, types[column.name], primary_key=True, autoincrement=False, quote=True
+            )
+            if column.is_key and target.is_keyed
+            else sa.Column(column.name, types[column.name], nullable=column.is_nullable, quote=True)
+            for column in target.layout.columns
         ]
         return sa.Table(target.name, sa.MetaData(), *columns, schema=target.schema, quote=True)
 
     def _check_table(self) -> list[Column]:
-        """Return the columns to add."""
+        """Check the existing table. Return the columns to add."""
         target, dialect = self._target, self._dialect
         self._found = dialect.columns(self._connection)
         added = columns_to_add(target, self._found)
@@ -314,34 +330,39 @@ class SqlWriter:
         return added
 
     def _add_column(self, column: Column) -> str:
-        """Return the statement."""
+        """Add a column. Return the statement."""
         statement = self._dialect.adding_statement(self._target, column)
         self._dialect.limit_lock_wait(self._connection)
         execute(self._connection, statement)
         return statement
 
     def _check_columns(self) -> None:
-        """Runs for each batch: a column that was narrowed meanwhile would round without an error."""
-        found = self._dialect.columns(self._connection)
-        if found != self._found:
+        """Check the columns again if they have changed.
+
+        This runs for each batch: a column that was narrowed meanwhile would round without an error.
+        """
+        columns = self._dialect.columns(self._connection)
+        if columns != self._found:
             self._converters = converters_for(
-                self._target, self._dialect, found, is_legacy=self._dialect.is_legacy
+                self._target, self._dialect, columns, is_legacy=self._dialect.is_legacy
             )
-            self._found = found
+            self._found = columns
 
     def _take_changes(self, batch: SinkBatch) -> _Changes:
         """Each key's last change, which replaces a postponed row of that key."""
         tuple_of, key_count = self._target.layout.tuple_of, self._target.layout.key_count
         rows = batch.rows
         tuples = list(map(tuple_of, rows))
-        keys = [one[:key_count] for one in tuples]
-        values = [None if row.value is None else one for row, one in zip(rows, tuples, strict=True)]
+        keys = [cells[:key_count] for cells in tuples]
+        values = [
+            None if row.value is None else cells for row, cells in zip(rows, tuples, strict=True)
+        ]
         if any(None in key for key in keys):
             raise BadRowError("a part of the key is None")
         self._postponed.supersede(batch, keys)
         if self._key_owners:
             changes = list(map(KeyChange.of, keys, self._converted(keys), values))
-            return [(one.key, one.row) for one in self._key_owners.claim(changes)]
+            return [(change.key, change.row) for change in self._key_owners.claim(changes)]
         return list(dict(zip(keys, values, strict=True)).items())
 
     def _split(self, changes: _Changes) -> tuple[Sequence[Row], Sequence[Row]]:
@@ -357,10 +378,12 @@ class SqlWriter:
         if not (rows and self._converters):
             return rows
         columns: list[Sequence[Any]] = list(zip(*rows, strict=True))
-        for at, convert in self._converters:
-            if at < len(columns):  # A key has only the first columns.
+        for position, convert in self._converters:
+            if position < len(columns):  # A key has only the first columns.
                 try:
-                    columns[at] = [None if one is None else convert(one) for one in columns[at]]
+                    columns[position] = [
+                        None if value is None else convert(value) for value in columns[position]
+                    ]
                 except (ValueError, OverflowError) as error:
-                    raise BadRowError(f"column {self._target.names[at]!r}: {error}") from None
+                    raise BadRowError(f"column {self._target.names[position]!r}: {error}") from None
         return list(zip(*columns, strict=True))

@@ -98,6 +98,8 @@ def tail(
 
 @dataclass(frozen=True, slots=True)
 class _TailSource:
+    """The source that `tail` returns."""
+
     info: SourceInfo
     following: Following
 

@@ -2,6 +2,12 @@
 
 Such a file is a copy, a log of its own, none of ours, or a file that a log had and lost between two
 scans. The last takes evidence that the log was rotated; a similar name is not enough.
+
+For example, app.log is rotated twice while no worker runs:
+
+    app.log.2    has the inode and the content of the stored position, and is read on from there
+    app.log.1    has no position, but the log was rotated, so it is read from its start
+    app.log      has no position, and is read last
 """
 
 from __future__ import annotations
@@ -31,7 +37,10 @@ class FileAssignment:
     def __init__(
         self, stored: Mapping[str, Position], found: Mapping[str, LogFile], since_ns: int
     ) -> None:
-        """`since_ns`: files outside the pattern that are no newer were there at the first start."""
+        """Match the stored positions with the files.
+
+        `since_ns`: files outside the pattern that are no newer were there at the first start.
+        """
         self._stored, self._found, self._since_ns = stored, found, since_ns
         self._matcher = FileMatcher(found, since_ns)
         self.positions = dict(stored)
@@ -53,7 +62,7 @@ class FileAssignment:
         """Whether the position's content may be in a file that cannot be read."""
         candidates = self._matcher.candidates[position.log]
         return self._matcher.is_blocked(position) or any(
-            one.problem and one.modified_ns >= position.modified_ns for one in candidates
+            file.problem and file.modified_ns >= position.modified_ns for file in candidates
         )
 
     def is_unopenable(self, position: Position) -> bool:
@@ -99,7 +108,7 @@ class FileAssignment:
         at_log = [name for name in stored if live and self.files.get(name) is live]
         if live is None or not at_log:
             return not (live and live.problem)
-        if any(not one.offset and name not in self.files for name, one in stored.items()):
+        if any(not earlier.offset and name not in self.files for name, earlier in stored.items()):
             return True
         # If no more than a header was read, the live file fits its position after a truncation too.
         position = stored[at_log[0]]
@@ -115,7 +124,7 @@ class FileAssignment:
         )
 
     def _note_rotation(self, log: str) -> None:
-        newest_ns = max((one.modified_ns for one in self._matcher.candidates[log]), default=0)
+        newest_ns = max((file.modified_ns for file in self._matcher.candidates[log]), default=0)
         for name in self._names[log] if newest_ns > self._rotated_ns(log) else ():
             self.positions[name] = replace(self.positions[name], rotated_ns=newest_ns)
 
@@ -125,15 +134,18 @@ class FileAssignment:
     # Files without a position
 
     def adopt_new_files(self, *, searches_wider: bool) -> None:
-        """`searches_wider`: the last run searched fewer places, so a new file may have been read."""
+        """Give positions to the files without one.
+
+        `searches_wider`: the last run searched fewer places, so a new file may have been read.
+        """
         files = [
             file
             for file in self._matcher.free.values()
             if file.is_wanted and not (file.is_packed and self._is_old(file))
         ]
         # An original comes before its copies.
-        files.sort(key=lambda one: (bool(one.resembles) or one.is_packed, -one.end.length))
-        files.sort(key=lambda one: one.path not in self._known_logs or bool(one.resembles))
+        files.sort(key=lambda file: (bool(file.resembles) or file.is_packed, -file.end.length))
+        files.sort(key=lambda file: file.path not in self._known_logs or bool(file.resembles))
         for file in files:
             if self._is_old(file):
                 self._leave_out(file, file.path)
@@ -214,9 +226,12 @@ class FileAssignment:
         return "appended" in seen or (needs_example and not file.is_packed)
 
     def _must_wait(self, file: LogFile, log: str | None) -> bool:
-        """A copy gets no position: that of its original moves to it when the original goes."""
+        """Whether the file gets no position yet.
+
+        A copy gets no position: that of its original moves to it when the original goes.
+        """
         is_own_log = log == file.path and not file.is_packed
-        if is_own_log and all(self._is_other_log(file, one) for one in file.resembles):
+        if is_own_log and all(self._is_other_log(file, other) for other in file.resembles):
             return False
         if not file.end.length:
             return True
@@ -247,7 +262,10 @@ class FileAssignment:
         return is_short and (log not in self._known_logs or file.has_settled)
 
     def _may_have_been_read(self, file: LogFile, log: str) -> bool:
-        """Files are read oldest first, so those before the last one that was read are done."""
+        """Whether an earlier run may have read the file.
+
+        Files are read oldest first, so those before the last one that was read are done.
+        """
         is_plain_or_gzip = not file.is_packed or file.path.endswith(".gz")
         if file.is_in_pattern and is_plain_or_gzip:
             return False
@@ -266,7 +284,9 @@ class FileAssignment:
         ):
             return file.modified_ns < read_ns
         if log == unpacked_name(file.path):  # A dated log, which would still have its position.
-            times = [one for name in self._stored if (one := self.positions[name].modified_ns)]
+            times = [
+                time_ns for name in self._stored if (time_ns := self.positions[name].modified_ns)
+            ]
             if times:
                 return file.modified_ns < max(min(times), max(times) - MISSING_KEEP_S * 10**9)
         is_beside = os.path.dirname(file.path) == os.path.dirname(log)
@@ -297,5 +317,8 @@ class FileAssignment:
 
 
 def _written_ns(file: LogFile) -> int:
-    """The kubelet compresses a file when it rotates the next, which gives the older the later time."""
+    """About when the file's last line was written.
+
+    The kubelet compresses a file when it rotates the next, which gives the older the later time.
+    """
     return file.modified_ns - (_COMPRESSION_LAG_NS if file.is_packed else 0)

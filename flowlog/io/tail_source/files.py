@@ -33,7 +33,9 @@ Naming = Literal["same", "appended", "inserted", "declared"]
 
 
 class Position(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A stored format. The release 02b56778 has the fields up to `is_rotated`, and ignores the others.
+    """How far one log file was read.
+
+    A stored format. The release 02b56778 has the fields up to `is_rotated`, and ignores the others.
 
     Attributes:
         log: the path that is written to, which is the key of the records.
@@ -116,7 +118,10 @@ class LogFile:
 
     @property
     def is_wanted(self) -> bool:
-        """False if the search found it only by its inode."""
+        """Whether the pattern or the name makes it a candidate.
+
+        False if the search found it only by its inode.
+        """
         return self.is_in_pattern or self.was_in_pattern or bool(self.resembles)
 
     @property
@@ -133,7 +138,10 @@ class LogFile:
 
     @contextmanager
     def open(self, *, unpacks: bool = True) -> Iterator[io.BufferedIOBase]:
-        """Raises FileMovedError or UnreadableLogError, also for what happens within the block."""
+        """Open the file.
+
+        Raises FileMovedError or UnreadableLogError, also for what happens within the block.
+        """
         place = self.path if self.descriptor is None else self.descriptor
         try:
             with open(place, "rb", closefd=self.descriptor is None) as file:

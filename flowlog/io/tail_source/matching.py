@@ -13,7 +13,10 @@ DISTINCT_BYTES: Final = 2**14
 
 
 class FileMatcher:
-    """The files of one scan. `free` has those that can be read and have no position, by path."""
+    """Matches positions with the files of one scan.
+
+    `free` has the files that can be read and have no position, by path.
+    """
 
     def __init__(self, files: Mapping[str, LogFile], since_ns: int) -> None:
         self.files, self._since_ns = files, since_ns
@@ -34,7 +37,7 @@ class FileMatcher:
 
     def match(self, positions: Mapping[str, Position]) -> dict[str, LogFile]:
         """The file of each position that has one. Each rule takes what the surer ones have left."""
-        self._logs = {one.log for one in positions.values()}
+        self._logs = {position.log for position in positions.values()}
         matches: dict[str, LogFile] = {}
         surest_first = sorted(positions.items(), key=lambda item: -item[1].offset)
         for rule in self._same_file, self._same_content, self._early_copy, self._same_inode:
@@ -45,7 +48,7 @@ class FileMatcher:
 
     def is_blocked(self, position: Position) -> bool:
         """Whether a file that cannot be opened has the position's inode."""
-        return any(one.problem and not one.is_damaged for one in self._by_inode[position.inode])
+        return any(file.problem and not file.is_damaged for file in self._by_inode[position.inode])
 
     def _same_file(self, position: Position) -> LogFile | None:
         for file in self._free_of(self._by_inode[position.inode]):
@@ -54,24 +57,24 @@ class FileMatcher:
         return None
 
     def _same_content(self, position: Position) -> LogFile | None:
-        """A copy, a compressed file, or the same log on another disk."""
+        """Find the position's content in a copy, a compressed file, or the same log on another disk."""
         if not position.offset or self.is_blocked(position):
             return None
         if position.is_skipped:
-            fitting = [one for one in self.free.values() if one.has(position)]
-            return next((one for one in fitting if one.end.length == position.offset), None)
+            fitting = [file for file in self.free.values() if file.has(position)]
+            return next((file for file in fitting if file.end.length == position.offset), None)
         live = self._live(position)
         files = [*self.candidates[position.log], *self._archives]
         if live and not position.is_rotated:
             files.append(live)
-        fitting = [one for one in self._free_of(files) if self._may_continue(one, position)]
+        fitting = [file for file in self._free_of(files) if self._may_continue(file, position)]
         fitting.sort(
-            key=lambda one: (
-                bool(position.born_ns) or not _has_inode(one, position),
-                one.path in self._logs,
-                one.end.is_cut_off,
-                one.modified_ns < (position.modified_ns or self._since_ns + 1),
-                one.modified_ns,
+            key=lambda file: (
+                bool(position.born_ns) or not _has_inode(file, position),
+                file.path in self._logs,
+                file.end.is_cut_off,
+                file.modified_ns < (position.modified_ns or self._since_ns + 1),
+                file.modified_ns,
             )
         )
         if not fitting:
@@ -81,8 +84,8 @@ class FileMatcher:
         is_truncated = live and position.born_ns and live.born_ns == position.born_ns
         was_copy = best.modified_ns <= position.copied_ns
         if is_truncated or was_copy or best.end.length >= DISTINCT_BYTES:
-            longer = (one for one in fitting if may_be_copy(best, one, position))
-            return max(longer, key=lambda one: (one.end.length, one is live), default=best)
+            longer = (file for file in fitting if may_be_copy(best, file, position))
+            return max(longer, key=lambda file: (file.end.length, file is live), default=best)
         return best
 
     def _may_continue(self, file: LogFile, position: Position) -> bool:
@@ -105,10 +108,13 @@ class FileMatcher:
             and position.head.startswith(file.head)
             and 0 < file.end.length < position.offset
         ]
-        return max(copies, key=lambda one: one.end.length, default=None)
+        return max(copies, key=lambda file: file.end.length, default=None)
 
     def _same_inode(self, position: Position) -> LogFile | None:
-        """Without a time of birth, the inode may have been reused, so the name must not contradict."""
+        """Find the file by its inode alone.
+
+        Without a time of birth, the inode may have been reused, so the name must not contradict.
+        """
         for file in () if position.born_ns else self._free_of(self._by_inode[position.inode]):
             is_plausible = file.path == (position.path or position.log)
             if position.is_rotated and file.path == position.log:

@@ -38,7 +38,7 @@ class Following:
 
 
 class Follower:
-    """One run of the source."""
+    """Follows the logs of a pattern, for one run of the source."""
 
     def __init__(self, following: Following, run: SourceRun) -> None:
         self._following = following
@@ -60,9 +60,11 @@ class Follower:
                 self._wait(_POLL_S)
 
     def _read_all(self) -> Generator[Chunk[Any, Any], None, bool]:
-        """Return whether no log has to wait for the next scan."""
+        """Read all files, the oldest first. Return whether no log has to wait for the next scan."""
         positions, files = self._tracker.positions, self._tracker.files
-        self._read_to_end = {name: one for name, one in self._read_to_end.items() if name in files}
+        self._read_to_end = {
+            name: state for name, state in self._read_to_end.items() if name in files
+        }
         rotating: set[str] = set()  # These logs wait for the next scan, to stay in order.
 
         def oldest_first(name: str) -> tuple[bool, int]:

@@ -43,17 +43,19 @@ class LogSearch:
     def scan(self, positions: Collection[Position]) -> dict[str, LogFile]:
         """The pattern's files, the candidates, and the files with the inode of a position, by path."""
         self.problems, self._last_listings, self._listings = {}, self._listings, {}
-        remembered = (one.log for one in positions if one.is_skipped and not one.inode)
+        remembered = (
+            position.log for position in positions if position.is_skipped and not position.inode
+        )
         self.other_logs = set(filter(os.path.exists, remembered))
         matched = self._pattern.find(self.problems)
         homes = {log: {log, link_target(log) or log} for log in matched}
-        for one in positions:
-            if not one.is_skipped:
-                homes.setdefault(one.log, {one.log}).add(one.target or one.log)
-        candidates = self._candidates(homes, {one.log for one in positions})
+        for position in positions:
+            if not position.is_skipped:
+                homes.setdefault(position.log, {position.log}).add(position.target or position.log)
+        candidates = self._candidates(homes, {position.log for position in positions})
         self.other_logs -= homes.keys()
         packed = set(self._packed_matches())
-        inodes = {one.inode for one in positions}
+        inodes = {position.inode for position in positions}
         renamed = [
             listing.by_inode[inode]
             for listing in self._listings.values()
@@ -71,31 +73,34 @@ class LogSearch:
         return {file.path: file for file in self._files.values()}
 
     def _candidates(self, homes: dict[str, set[str]], known: set[str]) -> Candidates:
-        """`homes`: each log's own path, and the targets of that link."""
+        """Find the files that may be rotated logs.
+
+        `homes`: each log's own path, and the targets of that link.
+        """
         logs_in: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
         for log, paths in homes.items():
             for folder, name in map(os.path.split, sorted(paths)):
-                for one in {name, os.path.basename(log)}:
-                    logs_in[folder][one].append(log)
-        found: Candidates = defaultdict(dict)
+                for log_name in {name, os.path.basename(log)}:
+                    logs_in[folder][log_name].append(log)
+        candidates: Candidates = defaultdict(dict)
         for folder, logs in logs_in.items():
             for path, name, naming in self._resembling(folder, logs.keys(), known):
-                found[path] |= {log: naming for log in logs[name] if log != path}
+                candidates[path] |= {log: naming for log in logs[name] if log != path}
         for path in self._rotated.find(self.problems) if self._rotated else ():
             for name, _ in _log_names(os.path.basename(path)):
                 named = [log for logs in logs_in.values() for log in logs.get(name, ())]
                 if named := [log for log in named if log != path]:
                     break
             if path not in homes or (named and path not in known):
-                found[path] = {log: "declared" for log in named or homes if log != path}
-        return found
+                candidates[path] = {log: "declared" for log in named or homes if log != path}
+        return candidates
 
     def _resembling(
         self, folder: str, logs: Collection[str], known: set[str]
     ) -> Iterator[tuple[str, str, Naming]]:
         """The paths in and below a folder that resemble one of these names, with that name."""
         home = self._list(folder, self.problems)
-        listings = [home, *(self._list(one, {}) for one in home.folders)]
+        listings = [home, *(self._list(subfolder, {}) for subfolder in home.folders)]
 
         def exists(listing: _Listing, name: str) -> bool:
             return name in listing.names or os.path.join(listing.folder, name) in known
@@ -105,7 +110,11 @@ class LogSearch:
             for nearer, naming in _log_names(name):
                 if naming != "same" and len(nearer) > len(log) and exists(home, nearer):
                     return True
-            if any(how != "same" for one in listings for how in one.by_log.get(name, {}).values()):
+            if any(
+                how != "same"
+                for listing in listings
+                for how in listing.by_log.get(name, {}).values()
+            ):
                 self.other_logs.add(os.path.join(folder, name))
             return os.path.join(folder, name) in self.other_logs
 
@@ -177,9 +186,9 @@ def link_target(path: str) -> str:
 def _log_names(name: str) -> Iterator[tuple[str, Naming]]:
     """The names from which rotation could make this one by adding a number or date, nearest first."""
     yield (name := unpacked_name(name)), "same"
-    for found in reversed(list(_NUMBER_OR_DATE.finditer(name))):
-        yield name[: found.start()], "appended"
+    for suffix in reversed(list(_NUMBER_OR_DATE.finditer(name))):
+        yield name[: suffix.start()], "appended"
     stem, extension = os.path.splitext(name)
     if extension[1:].isalpha():
-        for found in reversed(list(_NUMBER_OR_DATE.finditer(stem))):
-            yield stem[: found.start()] + extension, "inserted"
+        for suffix in reversed(list(_NUMBER_OR_DATE.finditer(stem))):
+            yield stem[: suffix.start()] + extension, "inserted"

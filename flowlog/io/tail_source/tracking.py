@@ -32,7 +32,10 @@ _HINT: Final = (
 
 
 class LogTracker:
-    """`positions` and `files` are by the position's name. A position may have no file."""
+    """Tracks which file each position is in.
+
+    `positions` and `files` are by the position's name. A position may have no file.
+    """
 
     def __init__(
         self, pattern: FilePattern, rotated: FilePattern | None, stored: Mapping[str, Any]
@@ -81,16 +84,16 @@ class LogTracker:
 
     def problems(self) -> Problems:
         """What cannot be read. A file that may still be being compressed is not listed."""
-        found = dict(self._search.problems)
+        problems = dict(self._search.problems)
         for file in self._found.values():
             is_needed = file.is_in_pattern or file.modified_ns > (self._since_ns or 0)
             is_sure = file.has_settled or not file.is_damaged
             if file.problem and file.is_wanted and is_needed and is_sure:
-                found[file.path] = file.problem
+                problems[file.path] = file.problem
         for file in self.files.values():
             if file.is_packed and file.end.is_cut_off and file.has_settled:
-                found[file.path] = "it lacks its end"
-        return found
+                problems[file.path] = "it lacks its end"
+        return problems
 
     def store(self, name: str, position: Position) -> None:
         if self.positions.get(name) != position:
@@ -114,14 +117,17 @@ class LogTracker:
         searches_wider = self._is_new_search and self._since_ns is not None
         while True:
             with suppress(UnreadableLogError):  # The next attempt goes without that file.
-                result = FileAssignment(self.positions, self._found, since_ns)
-                result.adopt_new_files(searches_wider=searches_wider)
+                assignment = FileAssignment(self.positions, self._found, since_ns)
+                assignment.adopt_new_files(searches_wider=searches_wider)
                 if skips_to_ends:
-                    result.skip_to_ends()
-                return result
+                    assignment.skip_to_ends()
+                return assignment
 
     def _check_no_rotation(self, changed: list[LogFile]) -> None:
-        """A scan is not atomic, so it may miss a file that is renamed meanwhile."""
+        """Raise FileMovedError if a second scan differs.
+
+        A scan is not atomic, so it may miss a file that is renamed meanwhile.
+        """
         inodes = {path: file.status.st_ino for path, file in self._found.items()}
         again = self._search.scan(self.positions.values())
         if inodes != {path: file.status.st_ino for path, file in again.items()}:
@@ -151,14 +157,20 @@ class LogTracker:
                 self._note_lost(name, position, assignment)
 
     def _remember_other_logs(self) -> None:
-        """While web.2.log is being rotated and so is missing, its files would pass for web.log's."""
+        """Store a position for each log outside the pattern.
+
+        While web.2.log is being rotated and so is missing, its files would pass for web.log's.
+        """
         for path in self._search.other_logs:
             if (name := f"other log {path}") not in self.positions:
                 self.store(name, Position(path, 0, is_skipped=True))
             self._lost_s.pop(name, None)
 
     def _note_lost(self, name: str, position: Position, assignment: FileAssignment) -> None:
-        """A position is kept for long if its whole log is missing, as on a disk that is not mounted."""
+        """Handle a position whose file is not found.
+
+        A position is kept for long if its whole log is missing, as on a disk that is not mounted.
+        """
         is_replaced = position.log in self._found and not assignment.is_unopenable(position)
         if is_replaced:
             self.store(name, replace(position, is_rotated=True))

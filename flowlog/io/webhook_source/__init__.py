@@ -26,7 +26,10 @@ Verify = Callable[[Mapping[str, str], bytes], bool]
 BODY_BYTES_MAX: Final = 1_000_000
 """A little less than a topic takes by default."""
 _NO_SECRET: Final[Any] = object()
-"""Not None, which `os.environ.get` gives for a variable that was forgotten."""
+"""The default of `secret`.
+
+It is not None, which `os.environ.get` gives for a variable that was forgotten.
+"""
 
 
 def webhook(
@@ -86,7 +89,7 @@ def webhook(
 
 @dataclass(frozen=True)
 class Webhook:
-    """See `webhook`."""
+    """The source that `webhook` returns."""
 
     info: SourceInfo
     key: Callable[[Any], str] | None

@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
 WAITING_BYTES_MAX: Final = 32 << 20
-"""Of the bodies that wait for a commit. Each counts `_REQUEST_BYTES` more."""
+"""The most bytes of all bodies that wait for a commit. Each counts `_REQUEST_BYTES` more."""
 ANSWER_WAIT_S: Final = 30.0
-"""For the body, and then for the commit."""
+"""How long a request waits for the body, and then for the commit."""
 _REQUEST_BYTES: Final = 4 << 10
 _TAKE_WAIT_S: Final = 0.1
 _ERROR_CHARACTERS: Final = 500
@@ -43,6 +43,8 @@ _HEADERS: Final = {
 
 
 class _RefusedError(Exception):
+    """A request is refused with this status and message."""
+
     def __init__(self, status: int, message: str) -> None:
         super().__init__(shortened(message, _ERROR_CHARACTERS))
         self.status = status
@@ -55,7 +57,10 @@ Waiting = tuple[bytes, Future[_RefusedError | None]]
 
 
 class Inbox:
-    """An ASGI app. `take` and `close` are for the source's thread."""
+    """An ASGI app that holds each request until its record is committed.
+
+    `take` and `close` are for the source's thread.
+    """
 
     def __init__(self, hook: Webhook, serde: Serde[Any]) -> None:
         self._hook = hook
@@ -141,7 +146,10 @@ class Inbox:
         return answer
 
     def _record_of(self, body: bytes) -> Rec[Any, Any]:
-        """Whatever the topic would not take is the sender's error: no request may stop the worker."""
+        """Decode a body.
+
+        Whatever the topic would not take is the sender's error: no request may stop the worker.
+        """
         try:
             value, key = self._decode(body), ""
             if value is None:

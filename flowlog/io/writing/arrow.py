@@ -26,13 +26,13 @@ def schema_of(
         ConnectorError: `decimals` names something that is not a decimal column, or the target has no
             type for a column.
     """
-    names = [one.name for one in columns if one.kind == "decimal"]
+    names = [column.name for column in columns if column.kind == "decimal"]
     if unknown := sorted(decimals.keys() - names):
         raise ConnectorError(
             f"decimals= names {unknown[0]!r}, which is not a decimal column",
             hint=f"the decimal columns are: {', '.join(names) or 'none'}",
         )
-    types = {one.name: _column_type(one, use) for one in columns}
+    types = {column.name: _column_type(column, use) for column in columns}
     return pa.schema(types | {name: pa.decimal128(*digits) for name, digits in decimals.items()})
 
 
@@ -40,9 +40,8 @@ def _column_type(column: Column, use: ArrowUse) -> Any:
     held = arrow_type(column.type, use)
     try:
         array_codec(column.type, held)
-    except (
-        ConfigError
-    ):  # A pydantic model can write fields, such as a URL, that have no JSON alone.
+    except ConfigError:
+        # A pydantic model can write fields, such as a URL, that have no JSON alone.
         column.json_writer()
         return pa.string()
     return held

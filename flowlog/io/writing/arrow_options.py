@@ -36,7 +36,7 @@ class ColumnOptions:
 
 
 def sink_info(kind: str, description: str, max_rows: int, max_age: Duration) -> SinkInfo:
-    """Raises ConfigError for a limit that is not valid."""
+    """A sink's info with these batch limits. Raises ConfigError for a limit that is not valid."""
     if not isinstance(max_rows, int) or max_rows < 1:
         raise ConfigError(f"max_rows is {max_rows!r}", hint="give a whole number above 0")
     return SinkInfo(

@@ -59,7 +59,10 @@ class Column:
         return replace(self, type=DataType(kind, annotation=annotation))
 
     def json_writer(self) -> Callable[[Any], str]:
-        """Raises ConnectorError if its values cannot be written as JSON."""
+        """The function that writes a value as JSON.
+
+        Raises ConnectorError if its values cannot be written as JSON.
+        """
         if self.is_json_text:
             return str
         try:
@@ -86,9 +89,9 @@ class Layout:
     def may_have_equal_keys(self) -> bool:
         """Whether keys with different bytes can have equal values; see `equal_keys`."""
         return any(
-            one.kind in ("decimal", "datetime", "time") or one.type.kind == "union"
-            for one in self.columns[: self.key_count]
-            if one.type is not _INSTANT
+            column.kind in ("decimal", "datetime", "time") or column.type.kind == "union"
+            for column in self.columns[: self.key_count]
+            if column.type is not _INSTANT
         )
 
 
@@ -124,9 +127,9 @@ def layout_of(run: SinkRun, *, key: KeyNames = None, timestamp: str | None = Non
         _cell(DataField("value", of_value, hint=run.value_type), "v")
     ]
     may_share = key is not None or bool(of_key.fields)
-    by_name = {one.column.name: one for one in keys} if may_share else {}
-    shared = [(by_name[one.column.name], one) for one in values if one.column.name in by_name]
-    values = [one for one in values if one.column.name not in by_name]
+    by_name = {cell.column.name: cell for cell in keys} if may_share else {}
+    shared = [(by_name[cell.column.name], cell) for cell in values if cell.column.name in by_name]
+    values = [cell for cell in values if cell.column.name not in by_name]
     _check_shared(shared)
     keys = list(map(_as_key, keys))
     shared = [(_as_key(first), _as_key(second)) for first, second in shared]
@@ -137,23 +140,25 @@ def layout_of(run: SinkRun, *, key: KeyNames = None, timestamp: str | None = Non
     times = []
     if timestamp is not None:
         times = [_Cell(Column(timestamp, _INSTANT, False), "row[2]", _time_of)]
-    columns = [one.column for one in (*keys, *values, *times)]
+    columns = [cell.column for cell in (*keys, *values, *times)]
     _check_names(columns)
     if not run.is_table:
-        columns = [replace(one, is_nullable=True) for one in columns]
+        columns = [replace(column, is_nullable=True) for column in columns]
     inputs = {
         "key": ("k and k.key" if is_windowed else "k", _unpacker(of_key)),
         "v": ("row[1]", _unpacker(of_value)),
     }
     tuple_of = _compile(inputs, keys, values, times, shared, needs_key=run.is_table)
-    return Layout(tuple(columns), sum(one.is_key for one in columns), tuple_of)
+    return Layout(tuple(columns), sum(column.is_key for column in columns), tuple_of)
 
 
 def _key_cells(key_type: DataType, code: str, names: KeyNames) -> list[_Cell]:
     cells = _field_cells(key_type, code)
     if key_type.kind == "tuple" and typing.get_origin(key_type.annotation) is tuple:
         parts = enumerate(key_type.items)
-        cells = [_cell(DataField(f"key_{at}", part), f"{code}[{at}]") for at, part in parts]
+        cells = [
+            _cell(DataField(f"key_{place}", part), f"{code}[{place}]") for place, part in parts
+        ]
     cells = cells or [_cell(DataField("key", key_type), code)]
     if names is None:
         return cells
@@ -163,20 +168,23 @@ def _key_cells(key_type: DataType, code: str, names: KeyNames) -> list[_Cell]:
             f"key= names {len(names)} columns, but the key, {type_name(key_type.annotation)}, has {len(cells)}"
         )
     return [
-        one._replace(column=replace(one.column, name=name))
-        for name, one in zip(names, cells, strict=False)
+        cell._replace(column=replace(cell.column, name=name))
+        for name, cell in zip(names, cells, strict=False)
     ]
 
 
 def _field_cells(record: DataType, code: str) -> list[_Cell]:
-    """A class behind a `NewType` or `Annotated` is one column, as in existing targets."""
+    """A cell for each field of a class.
+
+    A class behind a `NewType` or `Annotated` is one column, as in existing targets.
+    """
     annotation = typing.get_origin(record.annotation) or record.annotation
     if annotation is not record.cls and not is_message(annotation):
         return []
     is_dict = issubclass(record.cls or dict, dict)
     return [
-        _cell(one, f"{code}.get({one.name!r})" if is_dict else f"{code}.{one.name}")
-        for one in record.fields
+        _cell(field, f"{code}.get({field.name!r})" if is_dict else f"{code}.{field.name}")
+        for field in record.fields
     ]
 
 
@@ -184,7 +192,7 @@ def _cell(field: DataField, code: str) -> _Cell:
     if field.may_be_unset:
         code = f"(None if {code} is UNSET else {code})"
     column = Column(field.name, field.type, field.is_nullable, was_json=_was_json(field))
-    has_enum = any(isinstance(one.cls, enum.EnumType) for one in field.type.walk())
+    has_enum = any(isinstance(part.cls, enum.EnumType) for part in field.type.walk())
     return _Cell(column, code, enum_value if has_enum and column.kind != "json" else None)
 
 
@@ -195,7 +203,10 @@ def _was_json(field: DataField) -> bool:
 
 
 def _as_key(cell: _Cell) -> _Cell:
-    """A part of a key that is a list or a class is JSON text, which every target can compare."""
+    """Make a cell part of the key.
+
+    A part of a key that is a list or a class is JSON text, which every target can compare.
+    """
     column = replace(cell.column, is_key=True)
     if column.kind != "json":
         return cell._replace(column=column)
@@ -226,7 +237,7 @@ def _check_shared(shared: Sequence[tuple[_Cell, _Cell]]) -> None:
 
 
 def _check_names(columns: Sequence[Column]) -> None:
-    """Most targets ignore case."""
+    """Refuse two columns of one name, in any case. Most targets ignore case."""
     seen: set[str] = set()
     for column in columns:
         if column.name.casefold() in seen:
@@ -246,7 +257,10 @@ def _compile(
     *,
     needs_key: bool,
 ) -> Callable[[SinkRow], tuple[Any, ...]]:
-    """One function without loops, as it runs for each record. `inputs` are its variables."""
+    """Generate `Layout.tuple_of`, whose variables are `inputs`.
+
+    It is one function without loops, as it runs for each record.
+    """
     names: dict[str, Any] = {"BadRowError": BadRowError, "UNSET": msgspec.UNSET}
 
     def converted(code: str, convert: Callable[[Any], Any] | None) -> str:
@@ -260,11 +274,11 @@ def _compile(
 
     def result(has_key: bool, has_value: bool) -> str:
         in_value = {of_key.code: read(of_value) for of_key, of_value in shared if has_value}
-        parts = [read(one) if has_key else in_value.get(one.code, "None") for one in keys]
-        parts += [read(one) if has_value else "None" for one in values]
+        parts = [read(cell) if has_key else in_value.get(cell.code, "None") for cell in keys]
+        parts += [read(cell) if has_value else "None" for cell in values]
         return f"return ({', '.join([*parts, *map(read, times)])},)"
 
-    lines = ["k = row[0]", *(f"{name} = {converted(*one)}" for name, one in inputs.items())]
+    lines = ["k = row[0]", *(f"{name} = {converted(*reading)}" for name, reading in inputs.items())]
     if needs_key:
         lines += ["if k is None: raise BadRowError('a row of a table needs a key')"]
     else:
@@ -274,7 +288,11 @@ def _compile(
     for of_key, of_value in shared:
         problem = f"{of_key.column.name} differs between the key and the value"
         lines += [f"if {read(of_key)} != {read(of_value)}: raise BadRowError({problem!r})"]
-    source = ["def tuple_of(row):", " try:", *(f"  {one}" for one in [*lines, result(True, True)])]
+    source = [
+        "def tuple_of(row):",
+        " try:",
+        *(f"  {line}" for line in [*lines, result(True, True)]),
+    ]
     source += [
         " except (OverflowError, ValueError) as error: raise BadRowError(str(error)) from None"
     ]

@@ -24,7 +24,10 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class KeyChange(NamedTuple):
-    """Keys that the target finds equal have one `identity`. `row` is None for a delete."""
+    """A change of one key.
+
+    Keys that the target finds equal have one `identity`. `row` is None for a delete.
+    """
 
     spelling: str
     identity: str
@@ -33,7 +36,10 @@ class KeyChange(NamedTuple):
 
     @classmethod
     def of(cls, in_app: Sequence[Any], in_target: Sequence[Any], row: Any) -> KeyChange:
-        """SQL sinks store the spelling and the identity, so their texts must not change."""
+        """Make the change of a key.
+
+        SQL sinks store the spelling and the identity, so their texts must not change.
+        """
         spelling = ", ".join(map(str, in_app))
         return cls(spelling, ascii(list(map(_identity, in_target))), in_app, row)
 
@@ -69,7 +75,10 @@ def last_changes(changes: Iterable[KeyChange], owners: MutableMapping[str, str])
 
 
 class RememberedOwners:
-    """For a target that cannot store the owners. It knows only the last keys of one writer."""
+    """Keeps the owners in memory, for a target that cannot store them.
+
+    It knows only the last keys of one writer.
+    """
 
     def __init__(self, target: str) -> None:
         self._owners: dict[str, str] = {}
@@ -82,13 +91,15 @@ class RememberedOwners:
         )
 
     def claim(self, changes: Sequence[KeyChange]) -> list[KeyChange]:
-        """See `last_changes`."""
-        known = self._owners.keys() & {one.identity for one in changes}
-        self._claimed = last_changes(changes, {one: self._owners[one] for one in known})
+        """The last change of each row, given the remembered owners; see `last_changes`."""
+        known = self._owners.keys() & {change.identity for change in changes}
+        self._claimed = last_changes(
+            changes, {identity: self._owners[identity] for identity in known}
+        )
         return self._claimed
 
     def commit(self) -> None:
-        """Call it when the target has the result of the last `claim`."""
+        """Remember the owners of the last `claim`, once the target has its result."""
         for change in self._claimed:
             self._owners.pop(change.identity, None)
             if change.row is not None:

@@ -13,7 +13,12 @@ LONE_ROW_CELLS_MAX: Final = 100_000
 
 
 class CsvRow(NamedTuple):
-    """line: where it begins. text: as in the file. problem: why it is no row of the table."""
+    """A row of a CSV file.
+
+    line: where it begins.
+    text: as in the file.
+    problem: why it is no row of the table.
+    """
 
     line: int
     cells: list[str]
@@ -31,7 +36,7 @@ def parse(lines: list[str], separator: str, skips_spaces: bool) -> Iterator[CsvR
 
 @dataclass(slots=True)
 class RowParser:
-    """`line` is the number of the next line."""
+    """Splits lines into rows. `line` is the number of the next line."""
 
     separator: str
     skips_spaces: bool

@@ -43,24 +43,30 @@ class CsvKinds:
     def __init__(
         self, table: CsvTable, given: Mapping[int, str], declared: Mapping[int, DataField] = {}
     ) -> None:
-        """`given`: the kinds that the user has named, by the column's place.
+        """Start with no cells seen.
+
+        `given`: the kinds that the user has named, by the column's place.
 
         `declared`: the fields as which an app reads the columns.
         """
         self._declared = {
-            at: kind for at, one in declared.items() if (kind := _DECLARED_KINDS.get(one.type.kind))
+            place: kind
+            for place, field in declared.items()
+            if (kind := _DECLARED_KINDS.get(field.type.kind))
         }
-        self._may_be_text = {at for at, one in declared.items() if _takes_times_as_text(one)}
-        self._parsed = {at for at, kind in self._declared.items() if kind in _PARSERS}
+        self._may_be_text = {
+            place for place, field in declared.items() if _takes_times_as_text(field)
+        }
+        self._parsed = {place for place, kind in self._declared.items() if kind in _PARSERS}
         """The columns whose cells all fit their entry in `_PARSERS`."""
         self._with_clocks: set[int] = set()
         self._not_iso: set[int] = set()
         self._table = table
         self._given = given
         self._finders = {
-            at: TypeFinder(table.options, has_commas=table.separator == ",")
-            for at in range(len(table.names))
-            if at not in given
+            place: TypeFinder(table.options, has_commas=table.separator == ",")
+            for place in range(len(table.names))
+            if place not in given
         }
         marks = table.options.decimal or ("." if table.separator == "," else ".,")
         self._patterns = [
@@ -76,94 +82,110 @@ class CsvKinds:
 
     def share_finders(self, finders: dict[str, TypeFinder], names: Mapping[int, str]) -> None:
         """Before the first block: let the columns of these names in other files count too."""
-        for at in names.keys() & self._finders.keys():
-            self._finders[at] = finders.setdefault(names[at], self._finders[at])
+        for place in names.keys() & self._finders.keys():
+            self._finders[place] = finders.setdefault(names[place], self._finders[place])
 
     def add(self, block: CsvBlock) -> CsvBlock:
         """Learn from a block, and return it."""
-        for at, finder in self._finders.items():
-            if finder.is_text_for_good and at not in self._parsed:
+        for place, finder in self._finders.items():
+            if finder.is_text_for_good and place not in self._parsed:
                 continue
-            cells = self._alike_cells(at, block.columns[at])
-            pattern, example = self._plain.get(at, (spellings.NO_FORM.pattern, ""))
+            cells = self._alike_cells(place, block.columns[place])
+            pattern, example = self._plain.get(place, (spellings.NO_FORM.pattern, ""))
             others = cells.unmatched(pattern)
             counts = {example: len(block.lines) - sum(others.values()), **others}
-            finder.add_cells(counts, partial(_line_and_cell, block, at, cells))
-            if at in self._may_be_text and not all(map(_ISO_DAY.match, filter(None, counts))):
-                self._not_iso.add(at)
-            if at in self._parsed and (
-                finder.data_type().kind == self._declared[at] != "bool"
-                or not _all_fit(_PARSERS[self._declared[at]], counts)
+            finder.add_cells(counts, partial(_line_and_cell, block, place, cells))
+            if place in self._may_be_text and not all(map(_ISO_DAY.match, filter(None, counts))):
+                self._not_iso.add(place)
+            if place in self._parsed and (
+                finder.data_type().kind == self._declared[place] != "bool"
+                or not _all_fit(_PARSERS[self._declared[place]], counts)
             ):
-                self._parsed.remove(at)  # Inference finds the kind, or the cells do not fit it.
+                self._parsed.remove(place)  # Inference finds the kind, or the cells do not fit it.
         return block
 
-    def _alike_cells(self, at: int, cells: TextColumn) -> TextColumn:
+    def _alike_cells(self, place: int, cells: TextColumn) -> TextColumn:
         """Cells of the same kinds, of which few different ones lie outside the column's pattern."""
-        pattern, _ = self._plain.get(at, (spellings.NO_FORM.pattern, ""))
-        if at not in self._with_clocks and len(others := cells.unmatched(pattern)) > _OTHERS_MAX:
+        pattern, _ = self._plain.get(place, (spellings.NO_FORM.pattern, ""))
+        if place not in self._with_clocks and len(others := cells.unmatched(pattern)) > _OTHERS_MAX:
             if best := self._best_pattern(others):
-                pattern, _ = self._plain[at] = best
+                pattern, _ = self._plain[place] = best
             elif self._patterns and any(map(re.compile(IN_PARTS).fullmatch, islice(others, 10))):
-                self._with_clocks.add(at)
-        return without_clocks(cells, unless=pattern) if at in self._with_clocks else cells
+                self._with_clocks.add(place)
+        return without_clocks(cells, unless=pattern) if place in self._with_clocks else cells
 
     def _best_pattern(self, cells: Iterable[str]) -> tuple[str, str] | None:
         sample = list(islice(cells, _OTHERS_MAX))
-        found = {one: list(filter(re.compile(one).fullmatch, sample)) for one in self._patterns}
-        best = max(found, key=lambda one: len(found[one]), default="")
-        return (best, found[best][0]) if found.get(best) else None
+        matching = {
+            pattern: list(filter(re.compile(pattern).fullmatch, sample))
+            for pattern in self._patterns
+        }
+        best = max(matching, key=lambda pattern: len(matching[pattern]), default="")
+        return (best, matching[best][0]) if matching.get(best) else None
 
     def kinds(self) -> dict[int, str]:
-        """By the column's place."""
+        """The kind of each column, by its place."""
         names = {"decimal": "number", "null": "text"}
-        found = {
-            at: self._declared_kind(at) or one.data_type().kind for at, one in self._finders.items()
+        kinds = {
+            place: self._declared_kind(place) or finder.data_type().kind
+            for place, finder in self._finders.items()
         }
-        return {at: names.get(kind, kind) for at, kind in found.items()} | dict(self._given)
+        return {place: names.get(kind, kind) for place, kind in kinds.items()} | dict(self._given)
 
     def guessed(self) -> list[int]:
         """The places of the columns whose kind neither an option nor a declaration confirms."""
         options = self._table.options
         told = {"number": options.decimal, "date": options.dates, "datetime": options.dates}
         return [
-            at
-            for at, kind in self.kinds().items()
-            if at in self._finders and (at in self._may_be_text or not told.get(kind))
-            if kind != self._declared.get(at)
+            place
+            for place, kind in self.kinds().items()
+            if place in self._finders and (place in self._may_be_text or not told.get(kind))
+            if kind != self._declared.get(place)
         ]
 
-    def _declared_kind(self, at: int) -> str | None:
-        """A declaration does not make a file fail to load: if the cells do not fit it, they decide."""
-        kind, finder = self._declared.get(at), self._finders[at]
-        found = finder.data_type().kind
-        if at in self._may_be_text and found in (*_DATES, "time"):
-            return None if found in _DATES and self._is_meant_by_options(at) else "text"
+    def _declared_kind(self, place: int) -> str | None:
+        """The declared kind of a column, if it is to be used.
+
+        A declaration does not make a file fail to load: if the cells do not fit it, they decide.
+        """
+        kind, finder = self._declared.get(place), self._finders[place]
+        inferred = finder.data_type().kind
+        if place in self._may_be_text and inferred in (*_DATES, "time"):
+            return None if inferred in _DATES and self._is_meant_by_options(place) else "text"
         if kind == "number":
             return kind if finder.has_only_numbers else None
         if kind in (*_PARSERS, "datetime"):
-            return kind if at in self._parsed else None
+            return kind if place in self._parsed else None
         return kind
 
-    def _is_meant_by_options(self, at: int) -> bool:
-        """`dates` and `tz` apply to fields of text only if no other column has a use for them."""
+    def _is_meant_by_options(self, place: int) -> bool:
+        """Whether `dates` or `tz` is meant for this column.
+
+        `dates` and `tz` apply to fields of text only if no other column has a use for them.
+        """
         options = self._table.options
         kinds = _DATES if options.dates else ("datetime",) if options.tz else ()
-        meant = {place for place, one in self._finders.items() if one.data_type().kind in kinds}
+        meant = {
+            place for place, finder in self._finders.items() if finder.data_type().kind in kinds
+        }
         meant.update(place for place, kind in self._given.items() if kind in kinds)
-        return at in meant and meant <= self._may_be_text
+        return place in meant and meant <= self._may_be_text
 
     def warnings(self) -> Iterator[str]:
         """Why columns that look like numbers or times are text."""
         table, spelled = self._table, self._table.options.spelled
-        for at, finder in self._finders.items():
-            name, found = table.names[at] or "*", finder.data_type().kind
-            if found in _DATES and self._declared_kind(at) == "text" and at in self._not_iso:
+        for place, finder in self._finders.items():
+            name, inferred = table.names[place] or "*", finder.data_type().kind
+            if (
+                inferred in _DATES
+                and self._declared_kind(place) == "text"
+                and place in self._not_iso
+            ):
                 yield (
                     f"column {name!r} looks like dates, but is declared as text, so it stays as it"
-                    f" is written; for ISO 8601, give {spelled('column', f'{name}={found}')}"
+                    f" is written; for ISO 8601, give {spelled('column', f'{name}={inferred}')}"
                 )
-            for doubt in () if self._declared_kind(at) else finder.doubts():
+            for doubt in () if self._declared_kind(place) else finder.doubts():
                 typed = spelled("column", f"{name}={doubt.looks_like}")
                 if doubt.option:
                     advice = f"to read it as a {doubt.looks_like}, give {spelled(*doubt.option)}"
@@ -173,21 +195,23 @@ class CsvKinds:
                     advice = f"with {typed}, such a row is a bad row"
                 line, cell = doubt.place
                 yield (
-                    f"line {line}: {shown_cell(table, at, cell)} {doubt.reason}, so the"
+                    f"line {line}: {shown_cell(table, place, cell)} {doubt.reason}, so the"
                     f" column is text; {advice}"
                 )
 
 
 def _takes_times_as_text(field: DataField) -> bool:
     """Whether it is a `str`, or a union such as `str | int`."""
-    kinds = {one.kind for one in (field.type.items if field.type.kind == "union" else [field.type])}
+    kinds = {
+        member.kind for member in (field.type.items if field.type.kind == "union" else [field.type])
+    }
     return "text" in kinds and kinds.isdisjoint((*_DATES, "time"))
 
 
-def _line_and_cell(block: CsvBlock, at: int, alike: TextColumn, text: str) -> tuple[int, str]:
-    """Of the first cell for which the text stands."""
+def _line_and_cell(block: CsvBlock, place: int, alike: TextColumn, text: str) -> tuple[int, str]:
+    """The line and the content of the first cell for which the text stands."""
     index = alike.texts().index(text)
-    return block.lines[index], block.columns[at].texts()[index]
+    return block.lines[index], block.columns[place].texts()[index]
 
 
 def _all_fit(parse: Callable[[str], object], cells: Iterable[str]) -> bool:

@@ -23,17 +23,17 @@ def is_value(cell: str) -> bool:
 
 def names_periods(row: Cells, below: Sequence[Cells]) -> bool:
     """Whether its only values are years or dates, above columns of something else."""
-    places = [at for at, cell in enumerate(row) if is_value(cell)]
-    if not below or not all(_period(row[at]) for at in places):
+    places = [place for place, cell in enumerate(row) if is_value(cell)]
+    if not below or not all(_period(row[place]) for place in places):
         return False
     if is_run_of_years(row) and len(places) > 2 and not is_run_of_years(below[0]):
         return True
-    columns = {at: list(map(_period, _column(below, at))) for at in places}
+    columns = {place: list(map(_period, _column(below, place))) for place in places}
     return any(columns.values()) and not any(
         "date" in periods
-        if _period(row[at]) == "date"
+        if _period(row[place]) == "date"
         else periods.count("year") * 2 > len(periods)
-        for at, periods in columns.items()
+        for place, periods in columns.items()
     )
 
 
@@ -49,8 +49,8 @@ def is_run_of_years(row: Cells) -> bool:
 def is_like_data(row: Cells, below: Sequence[Cells]) -> bool:
     """Whether it has numbers and dates where the next row has."""
     shapes = [
-        [(bool(number_readings(cell)), bool(date_readings(cell))) for cell in one]
-        for one in (row, *below[:1])
+        [(bool(number_readings(cell)), bool(date_readings(cell))) for cell in cells]
+        for cells in (row, *below[:1])
     ]
     values = [cell.strip() for cell in row if is_value(cell)]
     is_numbering = values[1:] and values == list(map(str, range(len(values))))  # as pandas writes
@@ -64,9 +64,9 @@ def has_words_above_values(row: Cells, below: Sequence[Cells]) -> bool:
     def is_typed(cell: str) -> bool:
         return bool(_OTHER_VALUE.fullmatch(cell.strip())) or is_value(cell)
 
-    for at, name in enumerate(row):
+    for place, name in enumerate(row):
         if name.strip() not in MISSING and any(map(str.isalpha, name)) and not is_typed(name):
-            cells = _column(below, at)
+            cells = _column(below, place)
             if sum(map(is_typed, cells)) * 2 > len(cells):
                 return True
     return False
@@ -100,14 +100,18 @@ def has_row_names(rows: Sequence[CsvRow], separator: str) -> bool:
 
 def unique_names(names: Cells) -> list[str]:
     """The second `price` is `price_2`. A column without a name keeps "", and reserves `column_N`."""
-    unique, taken = [], {f"column_{at + 1}" for at, name in enumerate(names) if not name}
+    unique, taken = [], {f"column_{place + 1}" for place, name in enumerate(names) if not name}
     written = set(names)
     next_numbers: dict[str, Iterator[int]] = {}
     for name in names:
         if name and name in taken:
             numbers = next_numbers.setdefault(name, count(2))
             numbered = (f"{name}_{number}" for number in numbers)
-            name = next(one for one in numbered if one not in taken and one not in written)
+            name = next(
+                candidate
+                for candidate in numbered
+                if candidate not in taken and candidate not in written
+            )
         taken.add(name)
         unique.append(name)
     return unique
@@ -119,5 +123,5 @@ def _period(cell: str) -> str:
     return "date" if date_readings(cell) and not number_readings(cell) else ""
 
 
-def _column(rows: Sequence[Cells], at: int) -> list[str]:
-    return [row[at] for row in rows if at < len(row) and row[at].strip() not in MISSING]
+def _column(rows: Sequence[Cells], place: int) -> list[str]:
+    return [row[place] for row in rows if place < len(row) and row[place].strip() not in MISSING]

@@ -59,15 +59,15 @@ class CsvColumn(NamedTuple):
     has_empty_text: bool = False
 
 
-def declared_column(at: int, field: DataField) -> CsvColumn:
+def declared_column(place: int, field: DataField) -> CsvColumn:
     """The column for a field of a class. A field without a type gets the text."""
     kind: str = "text" if field.type.annotation is Any else field.type.column_kind
     if kind == "float" and field.type.kind == "union":
         kind = "number"
     if not field.type.is_optional and not field.is_required:
-        return CsvColumn(at, field.stored_name, kind, None)
+        return CsvColumn(place, field.stored_name, kind, None)
     is_text = kind in ("text", "bytes") and not field.type.is_optional
-    return CsvColumn(at, field.stored_name, kind, '""' if is_text else "null")
+    return CsvColumn(place, field.stored_name, kind, '""' if is_text else "null")
 
 
 def named_columns(
@@ -78,23 +78,25 @@ def named_columns(
     The fields in `declared` say what an empty cell is.
     """
     columns = []
-    for at, name in enumerate(table.names):
-        kind = kinds.get(at, "text")
+    for place, name in enumerate(table.names):
+        kind = kinds.get(place, "text")
         if_empty = None if not name else '""' if kind == "text" else "null"
         has_empty_text = False
-        if (field := declared.get(at)) and field.type.kind not in ("json", "union"):
+        if (field := declared.get(place)) and field.type.kind not in ("json", "union"):
             is_text = field.type.kind in ("text", "bytes")
             has_empty_text = is_text and field.type.is_optional
             if_empty = (
-                '""' if is_text and not has_empty_text else declared_column(at, field).if_empty
+                '""' if is_text and not has_empty_text else declared_column(place, field).if_empty
             )
-        columns.append(CsvColumn(at, name or f"column_{at + 1}", kind, if_empty, has_empty_text))
+        columns.append(
+            CsvColumn(place, name or f"column_{place + 1}", kind, if_empty, has_empty_text)
+        )
     return columns
 
 
-def shown_cell(table: CsvTable, at: int, text: str) -> str:
+def shown_cell(table: CsvTable, place: int, text: str) -> str:
     """A cell and its column, for a message."""
-    return f"{shortened(text, _SHOWN_CHARACTERS)!r} in column {table.names[at] or at + 1!r}"
+    return f"{shortened(text, _SHOWN_CHARACTERS)!r} in column {table.names[place] or place + 1!r}"
 
 
 class CsvConverter:
@@ -102,12 +104,16 @@ class CsvConverter:
 
     def __init__(self, table: CsvTable, columns: Sequence[CsvColumn]) -> None:
         self._table = table
-        self._writers = [_CellWriter(table, one, not at) for at, one in enumerate(columns)]
+        self._writers = [
+            _CellWriter(table, column, not place) for place, column in enumerate(columns)
+        ]
 
     def rows(self, block: CsvBlock) -> RowBlock:
-        """Its `to_json` raises CsvError for a cell with two meanings."""
+        """The block as rows. Its `to_json` raises CsvError for a cell with two meanings."""
         to_json = partial(self._to_json, block)
-        return RowBlock(block.lines, block.raws, to_json, lambda at: block.columns[at].texts())
+        return RowBlock(
+            block.lines, block.raws, to_json, lambda place: block.columns[place].texts()
+        )
 
     def warnings(self, guessed: Collection[int] = ()) -> Iterator[str]:
         """What was assumed so far. `guessed`: the places of the columns whose kind is a guess."""
@@ -118,10 +124,12 @@ class CsvConverter:
                     " flowlog has added that for spreadsheets, export again with --keep-formulas"
                 )
             if writer.rewrite and writer.column.at in guessed:
-                (text, value), at, kind = writer.rewrite, writer.column.at, writer.column.kind
-                keep = self._table.options.spelled("column", f"{self._table.names[at] or '*'}=text")
+                (text, value), place, kind = writer.rewrite, writer.column.at, writer.column.kind
+                keep = self._table.options.spelled(
+                    "column", f"{self._table.names[place] or '*'}=text"
+                )
                 yield (
-                    f"{shown_cell(self._table, at, text)} is taken for a {kind}, and written as"
+                    f"{shown_cell(self._table, place, text)} is taken for a {kind}, and written as"
                     f" {value}; {keep} keeps the text"
                 )
             if short := writer.reader.short_year:
@@ -131,24 +139,29 @@ class CsvConverter:
                 )
 
     def _to_json(self, block: CsvBlock) -> tuple[list[bytes], RowErrors]:
-        errors: RowErrors = {at: ValueError(problem) for at, problem in block.problems.items()}
+        errors: RowErrors = {
+            index: ValueError(problem) for index, problem in block.problems.items()
+        }
         if not self._writers:
             return [b"{}"] * len(block.lines), errors
         pieces = [piece for writer in self._writers for piece in writer.pieces(block, errors)]
         values = block.columns[0].join(["{", *pieces, "}"])
         if self._writers[0].column.if_empty is None:
-            values = [b"{" + one[2:] if one.startswith(b"{,") else one for one in values]
-        if columns := [one.column for one in self._writers if one.column.has_empty_text]:
-            for at, raw in enumerate(block.raws()):
-                if b'""' in raw and at not in errors:
-                    values[at] = self._with_empty_texts(values[at], raw.decode(), columns)
+            values = [b"{" + value[2:] if value.startswith(b"{,") else value for value in values]
+        if columns := [writer.column for writer in self._writers if writer.column.has_empty_text]:
+            for index, raw in enumerate(block.raws()):
+                if b'""' in raw and index not in errors:
+                    values[index] = self._with_empty_texts(values[index], raw.decode(), columns)
         return values, errors
 
     def _with_empty_texts(self, value: bytes, row: str, columns: Sequence[CsvColumn]) -> bytes:
-        """The CSV parsers do not say whether an empty cell had quotes."""
+        """Set the fields whose cell is two quotes to empty text.
+
+        The CSV parsers do not say whether an empty cell had quotes.
+        """
         mark = re.escape(self._table.separator)
         cells = re.findall(rf'( *"(?:[^"]|"")*+"|[^{mark}]*)(?:{mark}|$)', row)
-        empty = {one.field: "" for one in columns if cells[one.at].strip() == '""'}
+        empty = {column.field: "" for column in columns if cells[column.at].strip() == '""'}
         return msgspec.json.encode({**members_of(value), **empty}) if empty else value
 
 
@@ -172,7 +185,7 @@ class _CellWriter:
         self._times: IsoTimes | None = None
 
     def pieces(self, block: CsvBlock, errors: RowErrors) -> list[Any]:
-        """See `TextColumn.pieces`. It adds the bad rows to `errors`."""
+        """This column's pieces of the rows; see `TextColumn.pieces`. Bad rows go to `errors`."""
         cells, form = block.columns[self.column.at], self._plain_form()
         cells = self._with_iso_times(cells, form)
         members, problems = {}, {}
@@ -187,9 +200,9 @@ class _CellWriter:
                 place = f"{self._table.name}, line {block.line_of(self.column.at, text)}"
                 cell = shown_cell(self._table, self.column.at, text)
                 raise CsvError(f"{place}: {cell} {error}", hint=error.hint) from None
-        for at, text in enumerate(cells.texts() if problems else ()):
+        for index, text in enumerate(cells.texts() if problems else ()):
             if text in problems:
-                errors.setdefault(at, ValueError(problems[text]))
+                errors.setdefault(index, ValueError(problems[text]))
         return cells.pieces(self._start, form, members)
 
     def _with_iso_times(self, cells: TextColumn, form: PlainForm) -> TextColumn:
@@ -261,14 +274,17 @@ class _CellWriter:
         return text.strip() if is_value else _json(text)
 
     def _fitting(self, option: Option) -> set[str]:
-        """A second reading of the file, so that no value depends on where a worker has restarted."""
+        """The conventions that fit the first cells of the column.
+
+        The file is read a second time, so that no value depends on where a worker has restarted.
+        """
         is_date = option == "dates"
         readings_of = spellings.date_readings if is_date else spellings.number_readings
         fitting, left = set(DATE_ORDERS if is_date else ".,"), EVIDENCE_ROWS
         for block in self._table.blocks():
             cells = block.columns[self.column.at]
             texts = set((without_clocks(cells) if is_date else cells).texts()[:left])
-            for text in texts if is_date else {one.translate(_ALIKE_DIGITS) for one in texts}:
+            for text in texts if is_date else {text.translate(_ALIKE_DIGITS) for text in texts}:
                 if (readings := readings_of(text)) and ANY not in readings:
                     fitting &= readings.keys()
             if (left := left - len(block.lines)) <= 0:

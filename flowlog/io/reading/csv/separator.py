@@ -16,21 +16,26 @@ Parsed = dict[str, list[CsvRow]]
 
 
 def parse_each_way(sample: list[str], given: str | None) -> Parsed:
-    """With the given separator, else the one of a first line `sep=;`, else with all the usual ones."""
+    """Parse the sample with each possible separator.
+
+    That is the given one, else that of a first line `sep=;`, else all the usual ones.
+    """
     stated = _SEPARATOR_LINE.fullmatch(sample[0]) if sample else None
     separators = given or (stated[1] if stated else _SEPARATORS)
-    return {one: list(parse(sample, one, False))[bool(stated) :] for one in separators}
+    return {
+        separator: list(parse(sample, separator, False))[bool(stated) :] for separator in separators
+    }
 
 
 def likely_separator(parsed: Parsed, file: str, options: CsvOptions) -> str:
-    """The one that gives most rows the same number of cells."""
+    """The separator that gives most rows the same number of cells."""
     scores = {}
     for separator, rows in parsed.items():
         width, count = usual_width(rows)
         scores[separator] = (count, width) if width > 1 else (0, int(separator == ","))
         if count == 1 and width > LONE_ROW_CELLS_MAX:
             scores[separator] = (0, width)  # It wins only if no other separator splits a row.
-    best = [one for one, score in scores.items() if score == max(scores.values())]
+    best = [separator for separator, score in scores.items() if score == max(scores.values())]
     if len(best) > 1:
         raise _unclear(best, file, options)
     return best[0]

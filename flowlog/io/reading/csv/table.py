@@ -42,14 +42,14 @@ class CsvBlock(NamedTuple):
     raws: Callable[[], list[bytes]]
     problems: Mapping[int, str]
 
-    def line_of(self, at: int, cell: str) -> int:
+    def line_of(self, place: int, cell: str) -> int:
         """The first line that has the cell in the column at this place."""
-        return self.lines[self.columns[at].texts().index(cell)]
+        return self.lines[self.columns[place].texts().index(cell)]
 
 
 def places_of(name: str, names: Sequence[str]) -> list[int]:
     """The columns with this name, or else those whose name differs only in case and spacing."""
-    exact = [at for at, column in enumerate(names) if column == name]
+    exact = [place for place, column in enumerate(names) if column == name]
     return exact or column_finder(names)(name)
 
 
@@ -57,9 +57,9 @@ def column_finder(names: Sequence[str]) -> Callable[[str], list[int]]:
     """`places_of` for many searches among the same columns."""
     exact: dict[str, list[int]] = {}
     alike: dict[str, list[int]] = {}
-    for at, name in enumerate(names):
-        exact.setdefault(name, []).append(at)
-        alike.setdefault(_folded(name), []).append(at)
+    for place, name in enumerate(names):
+        exact.setdefault(name, []).append(place)
+        alike.setdefault(_folded(name), []).append(place)
     return lambda name: exact.get(name) or alike.get(_folded(name), [])
 
 
@@ -82,7 +82,10 @@ class CsvTable:
         options: CsvOptions,
         expected: Sequence[str] = (),
     ) -> None:
-        """`read` gives the bytes from the start. The header is the row with most `expected` names."""
+        """Find the separator and the header.
+
+        `read` gives the bytes from the start. The header is the row with most `expected` names.
+        """
         self.name = name
         self.options = options
         self._read = read
@@ -106,11 +109,14 @@ class CsvTable:
             header = next(parse([header.text], self.separator, True))
         self._header = header.cells
         self.written_names = [cell.strip() for cell in header.cells]
-        """Empty for a file without text. A column without a name has ""."""
+        """The names as the header has them.
+
+        Empty for a file without text. A column without a name has "".
+        """
         if self.lacks_header and header.line:
             width = usual_width(parsed[self.separator])[0]
             given = options.header if isinstance(options.header, tuple) else ()
-            self.written_names = list(given) or [f"column_{at + 1}" for at in range(width)]
+            self.written_names = list(given) or [f"column_{place + 1}" for place in range(width)]
             self._header, self.header_line = self.written_names, header.line - 1
         self.names = csv_header.unique_names(self.written_names)
 
@@ -128,9 +134,9 @@ class CsvTable:
                 f" give {self._no_header}, and otherwise"
                 f" {self.options.spelled('header_line', self.header_line)}"
             )
-        for at, (written, name) in enumerate(zip(self.written_names, self.names, strict=True)):
+        for place, (written, name) in enumerate(zip(self.written_names, self.names, strict=True)):
             if name != written:
-                yield f"the name {written!r} is repeated, so column {at + 1} is named {name!r}"
+                yield f"the name {written!r} is repeated, so column {place + 1} is named {name!r}"
 
     @property
     def _no_header(self) -> str:
@@ -145,7 +151,9 @@ class CsvTable:
                 line += line_count
                 continue
             parser, size = RowParser(self.separator, self._skips_spaces, line), 0
-            for row in parser.rows(lines_of(text), (lines_of(one) for one, _ in texts)):
+            for row in parser.rows(
+                lines_of(text), (lines_of(later_text) for later_text, _ in texts)
+            ):
                 # Files that were joined with `cat` repeat their header.
                 if row.line <= self.header_line or (row.cells == self._header and row.cells[1:]):
                     continue
@@ -189,7 +197,7 @@ class CsvTable:
             [row.line for row in rows],
             list(map(TextColumn, columns)),
             lambda: [row.text.rstrip("\r\n").encode() for row in rows],
-            {at: row.problem for at, row in enumerate(rows) if row.problem},
+            {place: row.problem for place, row in enumerate(rows) if row.problem},
         )
 
     def _texts(self) -> Iterator[tuple[bytes, int]]:
@@ -211,7 +219,10 @@ class CsvTable:
         return lines
 
     def _fitted(self, row: CsvRow) -> CsvRow:
-        """Separators at the end of the header or of a row make no column."""
+        """Fit a row to the header's width, or give it a problem.
+
+        Separators at the end of the header or of a row make no column.
+        """
         width, count = len(self.names), len(row.cells)
         if any(self.names[count:]) or any(map(str.strip, row.cells[width:])):
             return row._replace(problem=f"the row has {count} cells, and the header has {width}")
@@ -259,13 +270,14 @@ class CsvTable:
             return separator, parsed[separator][0]
         if line := self.options.header_line:
             parsed = {
-                one: [row for row in rows if row.line >= line] for one, rows in parsed.items()
+                separator: [row for row in rows if row.line >= line]
+                for separator, rows in parsed.items()
             }
             if not any(rows and rows[0].line == line for rows in parsed.values()):
                 raise CsvError(f"{self.name} has no header in line {line}")
         matches = [
-            (_count_of_names(row, names), one, row)
-            for one, rows in parsed.items()
+            (_count_of_names(row, names), separator, row)
+            for separator, rows in parsed.items()
             for row in (rows[:1] if line else rows)
         ]
         count, separator, header = max(matches, key=lambda match: match[0])
@@ -292,7 +304,7 @@ class CsvTable:
                 break
             if count * 2 > full:
                 raise self._unclear_header(row, "may be the header, but does not name all columns")
-        below = [one.cells for one in rows if one.line > row.line]
+        below = [other.cells for other in rows if other.line > row.line]
         value = next(filter(csv_header.is_value, row.cells), None)
         if value is None or csv_header.names_periods(row.cells, below):
             self._may_be_data = not (
@@ -326,7 +338,7 @@ def _count_of_names(row: CsvRow, folded_names: set[str]) -> int:
 
 
 def _is_total(cells: list[str]) -> bool:
-    """A word such as Total, then only numbers, and some empty cell."""
+    """Whether a row has a word such as Total, then only numbers, and some empty cell."""
     label, *others = [cell.strip() for cell in cells if cell.strip()] or [""]
     has_gaps = 0 < len(others) < len(cells) - 1
     return has_gaps and bool(_TOTAL.fullmatch(label)) and all(map(number_readings, others))

@@ -30,7 +30,10 @@ class Part(NamedTuple):
 
 
 class TextColumn:
-    """Its patterns match whole cells, and mean the same in Python and in RE2."""
+    """The cells of one column of a block.
+
+    Its patterns match whole cells, and mean the same in Python and in RE2.
+    """
 
     def __init__(self, cells: Any) -> None:
         self._cells = cells
@@ -57,14 +60,14 @@ class TextColumn:
 
     def rewritten(self, pattern: str, parts: Sequence[Part], unless: str) -> TextColumn:
         """Each cell that matches the pattern, but not `unless`, is replaced with its parts."""
-        found = list(filter(None, map(re.compile(pattern).fullmatch, self.unmatched(unless))))
+        matches = list(filter(None, map(re.compile(pattern).fullmatch, self.unmatched(unless))))
         columns = []
         for part in parts:
-            groups = (map(itemgetter(name), found) for name in part.groups)
+            groups = (map(itemgetter(name), matches) for name in part.groups)
             texts = list(map("".join, zip(*groups, strict=True)))
-            new = {one: part.convert(one) for one in TextColumn(texts).unmatched(part.unless)}
+            new = {text: part.convert(text) for text in TextColumn(texts).unmatched(part.unless)}
             columns.append(map(new.get, texts, texts))
-        rows: Any = zip(found, zip(*columns, strict=True), strict=True)
+        rows: Any = zip(matches, zip(*columns, strict=True), strict=True)
         cells = {match.string: "".join(row) for match, row in rows if None not in row}
         return TextColumn(list(map(cells.get, self._cells, self._cells)))
 
@@ -76,11 +79,11 @@ class TextColumn:
         if not others:
             return [start + quote, cells, quote]
         return [
-            list(map(others.get, self._cells, (f"{start}{quote}{one}{quote}" for one in cells)))
+            list(map(others.get, self._cells, (f"{start}{quote}{cell}{quote}" for cell in cells)))
         ]
 
     @staticmethod
     def join(pieces: Sequence[Any]) -> list[bytes]:
         """For each row, its pieces as UTF-8. A piece is a column, or a text that all rows share."""
-        columns = [repeat(one) if isinstance(one, str) else one for one in pieces]
+        columns = [repeat(piece) if isinstance(piece, str) else piece for piece in pieces]
         return list(map(str.encode, map("".join, zip(*columns, strict=False))))

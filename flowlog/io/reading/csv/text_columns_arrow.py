@@ -16,13 +16,13 @@ from flowlog.schema.spellings import NO_FORM, PlainForm
 from .text_columns import Part, TextColumn
 
 _BLANK: Final = r"[\x00-\x20\x{85}\pZ]*"
-"""It includes all that `str.strip` removes."""
+"""A blank cell. It includes all that `str.strip` removes."""
 _NO_TEXT: Final = "\0"
 """Stands for null in `_array`."""
 
 
 class ArrowTextColumn(TextColumn):
-    """See `TextColumn`."""
+    """A `TextColumn` whose cells are an Arrow array."""
 
     def __init__(self, cells: Any) -> None:
         super().__init__(cells)
@@ -41,15 +41,15 @@ class ArrowTextColumn(TextColumn):
 
     def rewritten(self, pattern: str, parts: Sequence[Part], unless: str) -> TextColumn:
         if pattern not in self._groups:
-            found = pc.extract_regex(self._cells, f"^(?:{pattern})$")
-            self._groups[pattern] = dict(zip(found.type.names, found.flatten(), strict=True))
+            groups = pc.extract_regex(self._cells, f"^(?:{pattern})$")
+            self._groups[pattern] = dict(zip(groups.type.names, groups.flatten(), strict=True))
         columns = []
         for part in parts:
             texts = _joined([self._groups[pattern][name] for name in part.groups])
             others = texts.unique().drop_null()
             others = others.filter(pc.invert(_matches(others, part.unless)))
             converted = list(map(part.convert, others.to_pylist()))
-            new = _array([_NO_TEXT if one is None else one for one in converted])
+            new = _array([_NO_TEXT if text is None else text for text in converted])
             is_refused = pc.equal(new, _array([_NO_TEXT])[0])
             new = pc.if_else(is_refused, pa.nulls(len(new), pa.string()), new)
             places = pc.index_in(texts, others)
@@ -81,7 +81,7 @@ def split_block(block: bytes, separator: str, header: Sequence[str]) -> list[Tex
     cell = rf'(?:[^"{mark}\r\n]*|"(?:[^"\r\n]|"")*")'
     if b'"' in block and _matches(_binary([block]), rf"(?:{cell}[{mark}\r\n])*{cell}").false_count:
         return None
-    names = [str(at) for at in range(len(header))]
+    names = [str(place) for place in range(len(header))]
     try:
         table = pyarrow.csv.read_csv(
             pa.BufferReader(block),
@@ -96,12 +96,14 @@ def split_block(block: bytes, separator: str, header: Sequence[str]) -> list[Tex
     except pa.ArrowInvalid:
         return None
     columns = [
-        one.chunk(0) if one.num_chunks == 1 else one.combine_chunks() for one in table.columns
+        column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
+        for column in table.columns
     ]
-    if all(_matches(one, _BLANK).true_count for one in columns):
+    if all(_matches(column, _BLANK).true_count for column in columns):
         return None
     if all(
-        pc.equal(one, name).true_count for one, name in zip(columns, _array(header), strict=True)
+        pc.equal(column, name).true_count
+        for column, name in zip(columns, _array(header), strict=True)
     ):
         return None
     return list(map(ArrowTextColumn, columns))
@@ -118,12 +120,15 @@ def _joined(pieces: Sequence[Any]) -> Any:
             merged[-1] += piece
         else:
             merged.append(piece)
-    parts = [_array([one])[0] if isinstance(one, str) else one for one in (*merged, "")]
+    parts = [_array([piece])[0] if isinstance(piece, str) else piece for piece in (*merged, "")]
     return pc.binary_join_element_wise(*parts)
 
 
 def _array(texts: Sequence[str]) -> Any:
-    """`pa.array` would import pandas, which takes as long as loading 200,000 rows."""
+    """An Arrow array of the texts.
+
+    `pa.array` would import pandas, which takes as long as loading 200,000 rows.
+    """
     return _binary(list(map(str.encode, texts))).view(pa.string())
 
 

@@ -26,7 +26,7 @@ _HOUR: Final = "hour", "end"
 
 
 def without_clocks(cells: TextColumn, unless: str = spellings.NO_FORM.pattern) -> TextColumn:
-    """Each time at midnight, which has the same type and fits the same orders of day and month."""
+    """Move each time to midnight, which has the same type and fits the same orders of day and month."""
     return cells.rewritten(IN_PARTS, [Part(("day",), _valid_day), Part(_HOUR, _midnight)], unless)
 
 
@@ -58,7 +58,7 @@ class IsoTimes:
         return None if clock is None or (self._zone and clock.tzinfo) else f"T{clock.hour:02}"
 
     def _day_offset(self, text: str) -> str | None:
-        """None on a day on which the clocks change."""
+        """The zone's offset on a day. None on a day on which the clocks change."""
         if (day := self._day(text)) is None:
             return None
         start = datetime.fromisoformat(day).replace(tzinfo=self._zone)
@@ -96,6 +96,6 @@ def _own_offset(hour_and_end: str) -> str | None:
 
 
 def _offset(moment: datetime) -> str:
-    """As in JSON, for a time without a fraction of a second."""
+    """The offset as JSON spells it, for a time without a fraction of a second."""
     text: str = msgspec.to_builtins(moment)
     return text[len("2026-03-25T13:05:00") :]
