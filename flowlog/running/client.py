@@ -45,7 +45,7 @@ Readable = Topic[Any, Any] | Table[Any, Any] | WindowedTable[Any, Any]
 
 
 class Client:
-    """What `with app.connect() as client:` gives. Any thread may use it."""
+    """The blocking calls of `with app.connect() as client:`. Any thread may use it."""
 
     def __init__(self, app: RunnableApp, connection: Connection) -> None:
         self._app = app
@@ -60,7 +60,7 @@ class Client:
         timestamp: int | datetime | None = None,
         headers: Headers | None = None,
     ) -> Sent:
-        """See `Topic.send`."""
+        """Send one record; see `Topic.send`."""
         if isinstance(topic, Table):
             raise ConfigError(
                 f"{topic!r} is not a topic of {self._app.name}",
@@ -78,11 +78,11 @@ class Client:
         dry_run: bool = False,
         timeout: Duration = "5m",
     ) -> list[ForgetStep]:
-        """See `App.forget`."""
+        """Erase a key for good; see `App.forget`."""
         return forget(self._connection, key, tables, timeout, dry_run=dry_run)
 
     def caught_up(self, *, timeout: Duration = "1m", sinks: bool = True) -> None:
-        """See `App.caught_up`."""
+        """Wait until the app has processed its input so far; see `App.caught_up`."""
         self._connection.check_open()
         timeout_s = to_ms(timeout) / 1000
         if isinstance(self._connection, KafkaConnection):
@@ -108,7 +108,7 @@ class Client:
         at: Time | None = None,
         version: int | None = None,
     ) -> V | None:
-        """See `Table.get` and `Aggregate.get`."""
+        """Read a key's row or state; see `Table.get` and `Aggregate.get`."""
         self._check(table, Table | Aggregate, "an aggregate, or a table without windows,")
         if isinstance(table, Aggregate):
             calls = commands_of(self._connection, table._node)
@@ -138,7 +138,7 @@ class Client:
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> list[V | None] | list[V]:
-        """See `Table.get_many` and `Aggregate.get_many`."""
+        """Read several keys at once; see `Table.get_many` and `Aggregate.get_many`."""
         self._check(table, Table | Aggregate, "an aggregate, or a table without windows,")
         if isinstance(table, Aggregate):
             calls = commands_of(self._connection, table._node)
@@ -159,7 +159,7 @@ class Client:
         stale_ok: bool = False,
         wait: Duration = WAIT,
     ) -> list[tuple[K, V]]:
-        """See `Ranking.get`."""
+        """Read the top rows; see `Ranking.get`."""
         self._check(ranking, Ranking, "a ranking")
         bound = ranking._through(self._queries)
         return bound._items(bound._rows(group, at, read_options(wait, stale_ok)))
@@ -174,7 +174,7 @@ class Client:
         expected_version: int | None = None,
         timeout: Duration = TIMEOUT,
     ) -> Outcome[V]:
-        """See `Aggregate.execute`."""
+        """Run a command on an aggregate; see `Aggregate.execute`."""
         self._check(aggregate, Aggregate, "an aggregate")
         calls = commands_of(self._connection, aggregate._node)
         request = calls.request(key, command, id, expected_version)
@@ -183,7 +183,7 @@ class Client:
     def history(
         self, aggregate: Aggregate[K, Any], key: K, *, after: int = 0, limit: int | None = None
     ) -> Iterator[HistoryEntry]:
-        """See `Aggregate.history`."""
+        """Read a key's events; see `Aggregate.history`."""
         self._check(aggregate, Aggregate, "an aggregate")
         calls = commands_of(self._connection, aggregate._node)
         return calls.history(key, self._queries(), after, limit)
@@ -191,7 +191,10 @@ class Client:
     def subscribe(
         self, topic: Topic[K, V], *, start: Time = "now", timeout: Duration | None = None
     ) -> BlockingFeed[Record[K, V]]:
-        """See `Topic.subscribe`. After `timeout` without a record, `next` raises TimeoutError."""
+        """Follow a topic's records; see `Topic.subscribe`.
+
+        After `timeout` without a record, `next` raises TimeoutError.
+        """
         self._check(topic, Topic, "a topic")
         source = TopicRecords(topic, start, self._connection.now_ms())
         return BlockingFeed(self._connection, source, source.decode, timeout)
@@ -220,7 +223,9 @@ class Client:
         snapshot: bool = False,
         timeout: Duration | None = None,
     ) -> BlockingFeed[Any] | RankingFeed[Any]:
-        """See `Table.changes` and `Ranking.changes`; `timeout` is as in `subscribe`."""
+        """Follow the changes; see `Table.changes` and `Ranking.changes`; `timeout` is as in
+        `subscribe`.
+        """
         self._check(table, Table | WindowedTable | Ranking, "a table")
         if isinstance(table, Ranking):
             return table._through(self._queries)._feed(group, at, timeout, self._connection)
@@ -266,7 +271,7 @@ class Client:
         until: Time | None = None,
         skip_invalid: bool = False,
     ) -> polars.DataFrame:
-        """Like `to_arrow`."""
+        """Like `to_arrow`, as a Polars DataFrame."""
         return as_polars(
             lambda: self.to_arrow(source, since=since, until=until, skip_invalid=skip_invalid)
         )
@@ -285,7 +290,10 @@ class Client:
         )
 
     def _queries(self) -> QueryService:
-        """A worker in this process may be the only way to its tables, if it uses the same cluster."""
+        """The service that answers queries.
+
+        A worker in this process may be the only way to its tables, if it uses the same cluster.
+        """
         self._connection.check_open()
         own = self._connection.queries
         local: QueryService = getattr(self._app, "_query_service", None) or own
@@ -300,7 +308,7 @@ class Client:
 
 
 def as_polars(to_arrow: Callable[[], Any]) -> polars.DataFrame:
-    """A missing extra is reported before anything is read."""
+    """Read a table into Polars. A missing extra is reported before anything is read."""
     for module in "polars", "pyarrow":
         require(module, extra="polars", needed_by="to_polars")
     import polars
@@ -309,7 +317,7 @@ def as_polars(to_arrow: Callable[[], Any]) -> polars.DataFrame:
 
 
 def as_pandas(to_arrow: Callable[[], Any]) -> Any:
-    """Like `as_polars`."""
+    """Read a table into pandas. A missing extra is reported before anything is read."""
     pandas = require("pandas", extra="pandas", needed_by="to_pandas")
     require("pyarrow", extra="pandas", needed_by="to_pandas")
     return to_arrow().to_pandas(types_mapper=pandas.ArrowDtype)

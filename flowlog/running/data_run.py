@@ -30,14 +30,17 @@ _AFTER_RUNS: Final = WeakKeyDictionary[RunnableApp, tuple[StepDigests, StepDiges
 
 @dataclass(frozen=True, slots=True)
 class Consent:
-    """`--yes` and `--keep-state`. `command` repeats the run; "" if Python has called it."""
+    """What the user allows with `--yes` and `--keep-state`.
+
+    `command` repeats the run; "" if Python has called it.
+    """
 
     yes: bool = False
     keep_state: bool = False
     command: str = ""
 
     def option(self, name: str) -> str:
-        """As the user writes it."""
+        """An option as the user writes it."""
         return f"--{name.replace('_', '-')}" if self.command else f"{name}=True"
 
     @property
@@ -107,7 +110,11 @@ class DataRun:
         self._folder.unfinished_run.touch()
         recompute.apply(decision)
         self._files.remember(as_current=True)
-        notes = [kept_records(one) for one in edit.edited_connectors if one.kind == "source"]
+        notes = [
+            kept_records(connector)
+            for connector in edit.edited_connectors
+            if connector.kind == "source"
+        ]
         if decision.action == "recompute" and decision.plan is not None:
             self.recomputed = self.recomputed or decision.reason
             notes += decision.plan.notes
@@ -120,7 +127,7 @@ class DataRun:
         return following, decision
 
     def note_finished(self) -> None:
-        """The sinks' targets have all results."""
+        """Record that the sinks' targets have all results."""
         if self.record.replacing:
             self.record_file.update(replacing={})
         note_recompute(self._admin, self._topology.app, is_done=True)
@@ -132,12 +139,12 @@ class DataRun:
             _AFTER_RUNS[self._app] = self._digests, StepDigests(self._topology)
 
     def _explain(self, recompute: Recompute, decision: Decision) -> None:
-        """Raises StateError unless a worker would go on."""
+        """Say why the results are not recomputed. Raises StateError unless a worker would go on."""
         assert decision.plan is not None, "the plan has the risks"
         consent, edit = self._consent, recompute.edit
         problem = f"{decision.reason}, and recomputing would {'; '.join(decision.plan.risks)}"
         hint = f"to recompute anyway, run again with {consent.option('yes')}"
-        if any(one.gone for one in (decision.rereads or {}).values()):
+        if any(reread.gone for reread in (decision.rereads or {}).values()):
             hint = f"put those files back; or, {hint}"
         if edit.change.can_start and edit.inputs.can_keep_state:
             goal = (

@@ -58,7 +58,7 @@ class DevTargets:
             self._warning = f"cannot tell whether the sinks' targets already have rows: {error}"
 
     def note_incomplete_tables(self) -> None:
-        """Call it before a recompute deletes the state."""
+        """Mark the tables as incomplete, before a recompute deletes the state."""
         self._unfinished.touch()
 
     def _agrees(self, risks: Sequence[str]) -> bool:
@@ -68,7 +68,7 @@ class DevTargets:
 
     @contextmanager
     def beside(self, worker: Worker, backlog: Backlog) -> Iterator[None]:
-        """Run the worker within this."""
+        """A block to run the worker in. Meanwhile, threads replace the earlier results."""
         if self._warning:
             log.warning("%s", self._warning)
         ended = threading.Event()
@@ -120,7 +120,10 @@ class DevTargets:
     def _wait_for_steps(
         self, worker: Worker, ended: threading.Event, *, closes_windows: bool
     ) -> None:
-        """Sinks and queries wait meanwhile, so this does not wait for an endless loop."""
+        """Wait until the steps have caught up.
+
+        Sinks and queries wait meanwhile, so this does not wait for an endless loop.
+        """
         from flowlog.streams.connection.catching_up import CatchUp
         from flowlog.streams.connection.kafka import KafkaConnection
 
@@ -140,7 +143,10 @@ class DevTargets:
             wait.run()
 
     def _wait_for_windows(self, worker: Worker, ended: threading.Event) -> None:
-        """Windows close when their input is silent. The sinks do not sit out a long `wait` for that."""
+        """Wait for the windows to close.
+
+        Windows close when their input is silent. The sinks do not sit out a long `wait` for that.
+        """
         topology = self._app.topology()
         if (topology.time_rules.wait_ms or 0) > 1000 * TIMING.wait_s:
             inputs = set(topology.source_topics()) - topology.own_topics()
@@ -178,7 +184,7 @@ class DevTargets:
         return True
 
     def _remember(self, ended: threading.Event) -> None:
-        """Also while the worker runs, because it may be killed."""
+        """Keep noting what the sinks write while the worker runs, because it may be killed."""
         pause_s, is_last = POLL_S, False
         while not is_last:
             is_last = ended.wait(pause_s)
@@ -187,7 +193,7 @@ class DevTargets:
 
 
 def _wait_until(is_reached: Callable[[], bool], ended: threading.Event) -> bool:
-    """False if the worker has ended."""
+    """Wait for a condition. False if the worker has ended."""
     while not (is_reached() or ended.is_set()):
         ended.wait(WAIT_POLL_S)
     return not ended.is_set()

@@ -18,6 +18,8 @@ from .whole_input import whole_input_run
 
 @dataclass(frozen=True, slots=True)
 class _DraftSink:
+    """A sink that writes to a draft, under a given id."""
+
     info: SinkInfo
     draft: Draft
     id: str
@@ -36,17 +38,17 @@ class Drafts:
 
     def begin(self, replaced_ids: Mapping[str, Collection[str]]) -> dict[str, Sink]:
         """Return what the sinks are to write to. `replaced_ids`: by sink; see `ClearableSink.draft`."""
-        found, shared = dict[str, Sink](), dict[Any, Any]()
-        for one in self._sinks:
-            if isinstance(one.sink, ClearableSink):
-                run = replace(outside_run(self._admin, one)[1], counts_rows=True)
-                run = replace(run, id=whole_input_run(one).id) if self._is_whole else run
-                with outside_errors(one):
-                    begin = one.sink.draft(run, replaced_ids.get(one.name), shared)
+        draft_sinks, shared = dict[str, Sink](), dict[Any, Any]()
+        for declared in self._sinks:
+            if isinstance(declared.sink, ClearableSink):
+                run = replace(outside_run(self._admin, declared)[1], counts_rows=True)
+                run = replace(run, id=whole_input_run(declared).id) if self._is_whole else run
+                with outside_errors(declared):
+                    begin = declared.sink.draft(run, replaced_ids.get(declared.name), shared)
                     draft = self._stack.enter_context(begin)
-                self._begun.append((one, draft))
-                found[one.name] = _DraftSink(one.info, draft, run.id)
-        return found
+                self._begun.append((declared, draft))
+                draft_sinks[declared.name] = _DraftSink(declared.info, draft, run.id)
+        return draft_sinks
 
     def publish(self) -> None:
         for sink, draft in self._begun:

@@ -48,7 +48,9 @@ _NEW_TARGET: Final = (
 
 
 class EarlierRows:
-    """Call one of the `plan` methods first.
+    """The plan for the earlier rows in an app's targets.
+
+    Call one of the `plan` methods first.
 
     ids: of the sinks whose rows are to be replaced.
     sinks: those whose targets have these rows.
@@ -62,8 +64,10 @@ class EarlierRows:
         self.sinks: list[DeclaredSink] = []
         self._admin, self._topology, self._is_whole = admin, topology, is_whole
         self._all_sinks = sinks_of(topology)
-        self._sources = [one for one in topology.connectors if isinstance(one, DeclaredSource)]
-        self._records = WriterRecords(next((one.app for one in self._all_sinks), topology.app))
+        self._sources = [
+            connector for connector in topology.connectors if isinstance(connector, DeclaredSource)
+        ]
+        self._records = WriterRecords(next((sink.app for sink in self._all_sinks), topology.app))
         self._others = self._records.read()
         self._own = WriterRecord(WHOLE_INPUT) if is_whole else None
         self._waiting_file = record_dir and record_dir / f"{topology.app}.replacing"
@@ -71,7 +75,7 @@ class EarlierRows:
             blank = blank_record(record_dir)
             known = self._others.pop(blank.data_id, blank)
             self._own = structs.replace(known, id_file=blank.id_file)
-        self._whole_ids = tuple(whole_input_run(one).id for one in self._all_sinks)
+        self._whole_ids = tuple(whole_input_run(sink).id for sink in self._all_sinks)
         self._own_ids = set[str]()
         if not is_whole:
             self._own_ids = {*self._current_ids(), *(self._own.sink_ids if self._own else ())}
@@ -83,15 +87,19 @@ class EarlierRows:
         self._written: WriterRecord | None = None
 
     def plan_run(self, consent: Consent) -> None:
-        """Raises StateError if a target could get rows twice or lose some; ConnectorError if one is away."""
+        """Choose the rows that `flowlog run` replaces.
+
+        Raises StateError if a target could get rows twice or lose some; ConnectorError if one is
+        away.
+        """
         self._find_unwritten()
         ids, risks = {*self._whole_ids}, list[str]()
         for record, sinks in self._earlier_writers():
-            found = [] if record.data_id == WHOLE_INPUT else list(self._risks(record, sinks))
-            if any(self._facts(one, ()).is_shared for one in sinks):
+            writer_risks = [] if record.data_id == WHOLE_INPUT else list(self._risks(record, sinks))
+            if any(self._facts(sink, ()).is_shared for sink in sinks):
                 continue
-            if found and not consent.yes:
-                risks += found
+            if writer_risks and not consent.yes:
+                risks += writer_risks
             else:
                 ids.update(record.sink_ids)
         why = f". Replacing them would {risks[0]}" if risks else ""
@@ -127,19 +135,25 @@ class EarlierRows:
         return ""
 
     def plan_dev(self, agrees: Callable[[Sequence[str]], bool]) -> str:
-        """Return a warning if earlier rows stay, or else "". Raises ConnectorError.
+        """Choose the rows that `flowlog dev` replaces.
+
+        Return a warning if earlier rows stay, or else "". Raises ConnectorError.
 
         `agrees`: gets what replacing the rows would do, if that is more than taking back old results.
         """
         self._find_unwritten()
         ids, risks, sinks = set[str](), list[str](), list[DeclaredSink]()
         for record, written in self._earlier_writers():
-            if written := [one for one in written if not self._facts(one, ()).is_shared]:
+            if written := [sink for sink in written if not self._facts(sink, ()).is_shared]:
                 ids.update(record.sink_ids)
                 risks += self._risks(record, written)
-                sinks += [one for one in written if one not in sinks]
-        risks += (_lost_rows(one) for one in sinks if self._facts(one, ids).loses_other_rows)
-        risks += (added_rows(x, count) for x in sinks if (count := self._facts(x, ids).added_count))
+                sinks += [sink for sink in written if sink not in sinks]
+        risks += (_lost_rows(sink) for sink in sinks if self._facts(sink, ids).loses_other_rows)
+        risks += (
+            added_rows(sink, count)
+            for sink in sinks
+            if (count := self._facts(sink, ids).added_count)
+        )
         risks = list(dict.fromkeys(risks))
         if not risks or agrees(risks):
             self.ids, self.sinks, risks = ids, sinks, []
@@ -149,9 +163,13 @@ class EarlierRows:
         return f"the rows of an earlier run stay, because replacing them would {'; '.join(risks)}"
 
     def replaced_ids(self, record: CodeRecord) -> dict[str, Collection[str]]:
-        """For the sinks whose rows the next drafts replace, also after a recompute; see `Drafts.begin`."""
-        found: dict[str, Collection[str]] = {sink.name: self.ids for sink in self.sinks}
-        return found | dict.fromkeys(record.replacing, frozenset({*record.sink_ids, *self.ids}))
+        """By sink, the ids whose rows the next drafts replace, also after a recompute; see
+        `Drafts.begin`.
+        """
+        ids_by_sink: dict[str, Collection[str]] = {sink.name: self.ids for sink in self.sinks}
+        return ids_by_sink | dict.fromkeys(
+            record.replacing, frozenset({*record.sink_ids, *self.ids})
+        )
 
     def instruct(self, connectors: Connectors) -> None:
         """Tell a worker's sinks, before it starts, which rows are their own, and to count them."""
@@ -161,8 +179,8 @@ class EarlierRows:
             orders.known_ids = self._whole_ids if self._is_whole else self._own_ids
 
     def note_replaced(self) -> None:
-        """The targets of `sinks` have only the rows of this data now."""
-        self._targets |= dict.fromkeys((one.info.description for one in self.sinks), True)
+        """Record that the targets of `sinks` have only the rows of this data now."""
+        self._targets |= dict.fromkeys((sink.info.description for sink in self.sinks), True)
         self.sinks = []
         self._mark_waiting()
 
@@ -173,14 +191,19 @@ class EarlierRows:
         own, topology = self._own, self._topology
         ids = self._whole_ids if self._is_whole else self._current_ids()
         files = dict(own.files)
-        for one in self._sources:
-            read = files.get(one.info.description, [])
-            if one.info.can_reread and one.positions_topic in self._admin.partition_counts():
-                read = sorted({*read, *own_positions(stored_positions(self._admin, one))})
-            files[one.info.description] = read
-        read_topics = {*topology.source_topics(), *(x.topic.name for x in topology.global_tables)}
-        read_topics |= {one.topic.name for one in self._all_sinks if not one.owns_topic}
-        read_topics -= topology.own_topics() | {x.name for x in self._sources if x.info.can_reread}
+        for source in self._sources:
+            read = files.get(source.info.description, [])
+            if source.info.can_reread and source.positions_topic in self._admin.partition_counts():
+                read = sorted({*read, *own_positions(stored_positions(self._admin, source))})
+            files[source.info.description] = read
+        read_topics = {
+            *topology.source_topics(),
+            *(table.topic.name for table in topology.global_tables),
+        }
+        read_topics |= {sink.topic.name for sink in self._all_sinks if not sink.owns_topic}
+        read_topics -= topology.own_topics() | {
+            source.name for source in self._sources if source.info.can_reread
+        }
         self._own = structs.replace(
             own,
             sink_ids=tuple(sorted({*own.sink_ids, *ids})),
@@ -194,32 +217,40 @@ class EarlierRows:
         return len(ids) == len(self._all_sinks)
 
     def _find_unwritten(self) -> None:
-        clearable = (one for one in self._all_sinks if isinstance(one.sink, ClearableSink))
+        clearable = (sink for sink in self._all_sinks if isinstance(sink.sink, ClearableSink))
         self._unwritten = [
-            x for x in clearable if not self._facts(x, self._own_ids).has_own_offsets
+            sink for sink in clearable if not self._facts(sink, self._own_ids).has_own_offsets
         ]
 
     def _earlier_writers(self) -> Iterator[tuple[WriterRecord, list[DeclaredSink]]]:
-        """A sink that is added to old data may not get the old results, so it replaces none."""
+        """The writers whose data is gone, each with the sinks that have its rows.
+
+        A sink that is added to old data may not get the old results, so it replaces none.
+        """
         was_waiting = self._waiting_file is not None and self._waiting_file.exists()
-        has_run = any(one.offset > 0 for one in self._admin.commits(self._topology.app))
+        has_run = any(commit.offset > 0 for commit in self._admin.commits(self._topology.app))
         if self._own is None or (has_run and not was_waiting):
             return
         unknown = WriterRecord(WHOLE_INPUT, sink_ids=self._whole_ids)
         for record in {WHOLE_INPUT: unknown, **self._others}.values():
             sinks = self._unwritten if record.is_data_gone() else []
-            if sinks := [x for x in sinks if self._facts(x, record.sink_ids).has_own_offsets]:
+            if sinks := [
+                sink for sink in sinks if self._facts(sink, record.sink_ids).has_own_offsets
+            ]:
                 yield record, sinks
 
     def _risks(self, record: WriterRecord, sinks: Sequence[DeclaredSink]) -> Iterator[str]:
-        """Each completes the sentence "Replacing them would"."""
-        sources = {one.info.description: one.source for one in self._sources}
+        """The risks of replacing a writer's rows.
+
+        Each completes the sentence "Replacing them would".
+        """
+        sources = {declared.info.description: declared.source for declared in self._sources}
         if record.has_other_input or record.files.keys() - sources.keys():
             yield "lose the rows of input that is not read again"
         for description, names in record.files.items():
             source = sources.get(description)
-            found = source.unread({}) if names and isinstance(source, ListedSource) else ()
-            if source is not None and (gone := sorted({*names} - {*found})):
+            present = source.unread({}) if names and isinstance(source, ListedSource) else ()
+            if source is not None and (gone := sorted({*names} - {*present})):
                 yield f"lose the rows of {listed(gone)}, which the source no longer finds"
         for sink in sinks:
             target = self._facts(sink, record.sink_ids)
@@ -229,23 +260,25 @@ class EarlierRows:
                 yield _lost_rows(sink)
 
     def _note_plan(self) -> None:
-        """Only before a sink writes can it be told whether its target has rows from elsewhere."""
-        for one in self._unwritten:
-            self._targets[one.info.description] = not self._facts(one, ()).loses_other_rows
+        """Note which targets have rows from elsewhere. That shows only before a sink writes."""
+        for sink in self._unwritten:
+            self._targets[sink.info.description] = not self._facts(sink, ()).loses_other_rows
         self._mark_waiting()
 
     def _mark_waiting(self) -> None:
-        """Data whose code has failed halfway still has to replace the rows."""
+        """Record in a file that rows wait to be replaced, in case the code fails halfway."""
         if self._waiting_file is not None and self.sinks:
             self._waiting_file.touch()
         elif self._waiting_file is not None:
             self._waiting_file.unlink(missing_ok=True)
 
     def _current_ids(self) -> list[str]:
-        topics = {one.topic.name for one in self._all_sinks} & self._admin.partition_counts().keys()
+        topics = {
+            sink.topic.name for sink in self._all_sinks
+        } & self._admin.partition_counts().keys()
         ids = ids_of(self._admin, topics)
-        sinks = (one for one in self._all_sinks if one.topic.name in ids)
-        return [sink_id(one.app, one.name, ids[one.topic.name]) for one in sinks]
+        sinks = (sink for sink in self._all_sinks if sink.topic.name in ids)
+        return [sink_id(sink.app, sink.name, ids[sink.topic.name]) for sink in sinks]
 
     def _facts(self, sink: DeclaredSink, own_ids: Collection[str]) -> TargetFacts:
         assert isinstance(sink.sink, ClearableSink), sink.name
@@ -258,7 +291,10 @@ def _lost_rows(sink: DeclaredSink) -> str:
 
 
 def _refusal(sink: DeclaredSink, reason: str, consent: Consent | None) -> StateError:
-    """`consent`: if it would let the run replace the rows."""
+    """The error for a target that could get rows twice.
+
+    Pass `consent` only if `--yes` would let the run replace the rows.
+    """
     anyway = consent and f". To delete those rows, run again with {consent.option('yes')}"
     return StateError(
         f"sink {sink.name} could write rows twice: {sink.info.description} {reason}",

@@ -39,7 +39,9 @@ _STILL_COUNTED: Final = (
 
 
 class Following:
-    """For one worker. Make it after `Recompute.apply`, and give the worker its `backlog`.
+    """Decides which changes of files one worker may read.
+
+    Make it after `Recompute.apply`, and give the worker its `backlog`.
 
     deferred_count: how many changes the sources have left unread so far.
     has_files_back: the missing files are back for whose sake the state was kept.
@@ -57,8 +59,12 @@ class Following:
         self._withdrawn_at_start = self._withdrawals.read()
         record = self.record_file.read() or CodeRecord()
         self._inputs, self._keeps_state = FileInputs(topology), keeps_state
-        self._accepted = {(source, x) for source, names in record.accepted.items() for x in names}
-        self._is_fresh = not any(one.offset > 0 for one in admin.positions(topology.app).values())
+        self._accepted = {
+            (source, name) for source, names in record.accepted.items() for name in names
+        }
+        self._is_fresh = not any(
+            position.offset > 0 for position in admin.positions(topology.app).values()
+        )
         self.deferred_count = 0
         self.has_files_back = False
         self._lacking_files = record.lacking_files
@@ -71,7 +77,7 @@ class Following:
         )
 
     def follow(self, worker: Worker) -> None:
-        """Call it before the worker starts."""
+        """Give the worker's sources their orders, before it starts."""
         if self._keeps_state:
             return
         for name in self._inputs.sources:

@@ -34,7 +34,7 @@ READY_CHECK_S: Final = 0.02
 
 
 class Connecting:
-    """For `async with`, or for `with`, which gives a blocking `Client`.
+    """A connection to open. It is for `async with`, or for `with`, which gives a blocking `Client`.
 
     Inside `with app.test():` it opens nothing, and uses the test's topics.
     """
@@ -90,13 +90,12 @@ class Connecting:
             await result_of(in_background(block.close, "flowlog-close"))
         if block.failure is not None and (was_cancelled or _may_replace(error)):
             if was_cancelled and self._ends_server and callable(signal.getsignal(signal.SIGTERM)):
-                signal.raise_signal(
-                    signal.SIGTERM
-                )  # A server goes on after its lifespan has failed.
+                # A server goes on after its lifespan has failed.
+                signal.raise_signal(signal.SIGTERM)
             raise block.failure
 
     def _check_same_cluster(self, settings: ClientSettings) -> None:
-        """The async calls do not name their connection."""
+        """Refuse a second cluster, because the async calls do not name their connection."""
         other = find_connection(self._app)
         if isinstance(other, KafkaConnection):
             bootstrap = other.cluster.settings.bootstrap
@@ -133,7 +132,10 @@ class Connecting:
 
 
 def _may_replace(error: BaseException | None) -> bool:
-    """The worker's error says more than its consequences. Other errors are not masked."""
+    """Whether the worker's failure may replace a block's error.
+
+    The worker's error says more than its consequences. Other errors are not masked.
+    """
     return error is None or (isinstance(error, FlowlogError) and error.code == "WORKER_FAILED")
 
 
@@ -176,7 +178,7 @@ class _Block:
         self._opened.close()
 
     def cancel_on_failure(self) -> None:
-        """As in a task group, the block's task does not go on without the worker."""
+        """Cancel the block's task if the worker fails, as a task group would."""
         with suppress(RuntimeError):  # trio
             self._task = asyncio.current_task()
         if self._task is not None and self._working is not None:

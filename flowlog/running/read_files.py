@@ -55,7 +55,7 @@ class ReadFiles:
 
     @contextmanager
     def importing(self) -> Iterator[None]:
-        """Import the app within this."""
+        """A block to import the app in, so that the files which the import reads are known."""
         self.watch()
         self._is_importing = True
         try:
@@ -64,7 +64,7 @@ class ReadFiles:
             self._is_importing = False
 
     def watch(self) -> None:
-        """From now on, until `close`."""
+        """Note the files that are opened, from now until `close`."""
         _add_hook()
         if self not in _WATCHING:
             _WATCHING.append(self)
@@ -77,16 +77,19 @@ class ReadFiles:
         self._record = record_dir / f"{app}.files"
 
     def paths(self) -> list[str]:
-        """Those that this process or an earlier one has read."""
+        """The files that this process or an earlier one has read."""
         stored = self._stored()
-        return sorted(x for x in self._known(stored) if not self._is_output(x, stored))
+        return sorted(path for path in self._known(stored) if not self._is_output(path, stored))
 
     def changed(self, is_edited: bool) -> list[str]:
-        """Since the state was computed. What the import reads shows in the digests, if any differs."""
+        """The files that have changed since the state was computed.
+
+        What the import reads shows in the digests, if any differs.
+        """
         stored = self._stored()
         read = (path for path in stored if not self._is_output(path, stored))
-        found = (path for path in read if _digest(path) not in ("", stored[path]))
-        return [path for path in found if not (is_edited and self._paths.get(path))]
+        differing = (path for path in read if _digest(path) not in ("", stored[path]))
+        return [path for path in differing if not (is_edited and self._paths.get(path))]
 
     def remember(self, *, as_current: bool = False) -> None:
         """Add the files that are new. `as_current`: the state counts as computed from today's files."""
@@ -141,7 +144,10 @@ class ReadFiles:
 
 @cache
 def _add_hook() -> None:
-    """Python cannot remove a hook, so there is one for all runs of a process."""
+    """Install the audit hook.
+
+    Python cannot remove a hook, so there is one for all runs of a process.
+    """
     sys.addaudithook(_on_event)
 
 
@@ -154,7 +160,8 @@ def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
 
 
 def _folder_of_caller(frame: FrameType | None, is_called: bool) -> str | None:
-    """That of the user's innermost code; None if flowlog opens the file, or a source or a sink does.
+    """The folder of the user's innermost code; None if flowlog opens the file, or a source or a
+    sink does.
 
     It is None too if flowlog has not called that code, unless `is_called` says so.
     """
@@ -187,7 +194,7 @@ def _is_library(path: str) -> bool:
 
 
 def _digest(path: str) -> str:
-    """It is "" for a file that is gone."""
+    """A digest of a file's content; "" for a file that is gone."""
     try:
         if (status := os.stat(path)).st_size > HASHED_BYTES_MAX:
             return f"{status.st_size} bytes at {status.st_mtime_ns}"

@@ -25,38 +25,46 @@ _LACKS_LATE_ROWS = "rows that came late are missing from the results"
 
 
 class RunCounts:
-    """A run has several workers if it finds out only on its way that it has to recompute."""
+    """The counts of all workers of a run.
+
+    A run has several workers if it finds out only on its way that it has to recompute.
+    """
 
     def __init__(self, topology: Topology) -> None:
-        self._own = {one.name for one in topology.internal_topics}
+        self._own = {topic.name for topic in topology.internal_topics}
         self._of_steps = defaultdict[str, Counter[str]](Counter)
         self._of_sources = defaultdict[str, Counter[str]](Counter)
 
     def add(self, worker: Worker, losses: Counter[str]) -> None:
-        """Call it when the worker has stopped."""
+        """Add the counts of a worker that has stopped."""
         self._of_steps["losses"] += losses
         for task in worker.counters.snapshot().values():
             self._of_steps["read"].update(task.topics)
             for name, step in task.steps.items():
                 for outcome, line in _OUTCOMES.items():
                     self._of_steps[line][name] += getattr(step, outcome)
-        for one in (one for one in worker.connectors.statuses() if one.kind == "source"):
-            self._of_sources["read"][one.name] += one.records
-            self._of_sources["failed"][one.name] += one.skipped + one.dead_letters
-            self._of_sources["repeated"][one.name] += worker.connectors.orders[
-                one.name
+        for status in (
+            status for status in worker.connectors.statuses() if status.kind == "source"
+        ):
+            self._of_sources["read"][status.name] += status.records
+            self._of_sources["failed"][status.name] += status.skipped + status.dead_letters
+            self._of_sources["repeated"][status.name] += worker.connectors.orders[
+                status.name
             ].repeated_count
 
     def start_over(self, sources: Collection[str]) -> None:
-        """The steps get all records again, and these sources read all rows again."""
+        """Drop the counts that a recompute repeats.
+
+        The steps get all records again, and these sources read all rows again.
+        """
         self._of_steps.clear()
         for counts, name in product(self._of_sources.values(), sources):
             del counts[name]
 
     def summary(self, last: Worker, *, lacks_late_rows: bool) -> RunSummary:
         steps, sources, statuses = self._of_steps, self._of_sources, last.connectors.statuses()
-        sinks = [one for one in statuses if one.kind == "sink"]
-        of_sinks = Counter({one.name: one.skipped + one.dead_letters for one in sinks})
+        sinks = [status for status in statuses if status.kind == "sink"]
+        of_sinks = Counter({sink.name: sink.skipped + sink.dead_letters for sink in sinks})
         late = +steps["late"]
         # Offsets are usually moved on purpose, so that does not fail a run.
         kinds = [kind for kind in steps["losses"] if kind != "offsets"]
@@ -64,10 +72,10 @@ class RunCounts:
         read = {name: count for name, count in steps["read"].items() if name not in self._own}
         return RunSummary(
             read=read | sources["read"],
-            written={one.name: one.records for one in sinks},
+            written={sink.name: sink.records for sink in sinks},
             late=dict(late),
             failed=dict(steps["failed"] + sources["failed"] + of_sinks),
-            unreadable={one.name: one.unreadable for one in statuses if one.unreadable},
+            unreadable={status.name: status.unreadable for status in statuses if status.unreadable},
             dropped=dict(+steps["dropped"]),
             unmatched=dict(+steps["unmatched"]),
             repeated_keys=dict(+sources["repeated"]),

@@ -18,7 +18,7 @@ from .run_watch import RunWatch
 
 
 class RunPass:
-    """`following`: on a data folder."""
+    """Runs one worker until the drafts have all results. Only a data folder has `following`."""
 
     def __init__(
         self,
@@ -94,7 +94,10 @@ class RunPass:
         return not (following and following.backlog.has_late)
 
     def _stop_clock(self, watch: RunWatch) -> None:
-        """Views that read the clock show one moment, so that they agree and come to rest."""
+        """Stop the clock of views.
+
+        Views that read the clock show one moment, so that they agree and come to rest.
+        """
         worker, end = self._worker, self._worker.input_end
         if any(node.time.shows_present for _, node in self._app.topology().stores()):
             end.stops_clock = True

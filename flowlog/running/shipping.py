@@ -75,6 +75,8 @@ def unpack_with_properties(packed: bytes) -> tuple[RunnableApp, dict[str, Any]]:
 
 
 class _Packer(cloudpickle.Pickler):  # type: ignore[misc]
+    """A pickler that also takes msgspec's codecs, and local structs and typed dicts."""
+
     def reducer_override(self, obj: Any) -> Any:
         names = _CODECS.get(type(obj))
         if names is not None:
@@ -93,33 +95,33 @@ class _Packer(cloudpickle.Pickler):  # type: ignore[misc]
         return super().reducer_override(obj)
 
 
-def _can_be_imported(found: type) -> bool:
-    module = sys.modules.get(found.__module__)
-    if module is None or found.__module__ == "__main__":
+def _can_be_imported(cls: type) -> bool:
+    module = sys.modules.get(cls.__module__)
+    if module is None or cls.__module__ == "__main__":
         return False
     here: Any = module
-    for name in found.__qualname__.split("."):
+    for name in cls.__qualname__.split("."):
         here = getattr(here, name, None)
-    return here is found
+    return here is cls
 
 
-def _struct_parts(found: type[msgspec.Struct]) -> tuple[Any, ...]:
+def _struct_parts(cls: type[msgspec.Struct]) -> tuple[Any, ...]:
     """The fields, methods and options from which `_struct` recreates the class."""
     fields = [
         (field.name, field.type, field.default, field.default_factory, field.encode_name)
-        for field in msgspec.structs.fields(found)
+        for field in msgspec.structs.fields(cls)
     ]
     recreated = {
         "__slots__",
         "__annotations__",
         "__dict__",
         "__weakref__",
-        *found.__struct_fields__,
+        *cls.__struct_fields__,
     }
-    namespace = {name: value for name, value in vars(found).items() if name not in recreated}
-    config = found.__struct_config__
+    namespace = {name: value for name, value in vars(cls).items() if name not in recreated}
+    config = cls.__struct_config__
     options = {name: getattr(config, name) for name in _STRUCT_OPTIONS}
-    return found.__name__, fields, found.__bases__, namespace, options
+    return cls.__name__, fields, cls.__bases__, namespace, options
 
 
 def _struct(

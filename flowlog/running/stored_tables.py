@@ -64,12 +64,19 @@ from .table_records import (
 )
 
 _NUMBERS: Final = serdes.INT, serdes.FLOAT, serdes.int32, serdes.int64, serdes.float64
-_BASIC: Final[Mapping[str, Serde[Any]]] = {x.format: x for x in (STR, serdes.BYTES, *_NUMBERS)}
+_BASIC: Final[Mapping[str, Serde[Any]]] = {
+    serde.format: serde for serde in (STR, serdes.BYTES, *_NUMBERS)
+}
 _UNTYPED_VALUES_MAX: Final = 16
 """A function without annotations may give an index a tuple of any length."""
 _WINDOWS: Final[Mapping[str, Callable[..., kinds.WindowKind]]] = {
-    one.__name__: one
-    for one in (kinds.TumblingWindow, kinds.HoppingWindow, kinds.SlidingWindow, kinds.SessionWindow)
+    kind.__name__: kind
+    for kind in (
+        kinds.TumblingWindow,
+        kinds.HoppingWindow,
+        kinds.SlidingWindow,
+        kinds.SessionWindow,
+    )
 }
 
 
@@ -81,8 +88,8 @@ class StoredTables:
 
     def __init__(self, opened: OpenFolder, stack: ExitStack) -> None:
         admin, folder = admin_of(Cluster(opened.settings)), opened.folder
-        records = {one.app: one for one in read_records(folder)}
-        with_stores = {one.name for one in folder.state_dir.glob("*") if one.is_dir()}
+        records = {record.app: record for record in read_records(folder)}
+        with_stores = {path.name for path in folder.state_dir.glob("*") if path.is_dir()}
         live = live_names(admin, {*records, *with_stores})
         self.unrecorded = sorted(live[app] for app in live.keys() - records.keys())
         self.tables: list[StoredTable] = []
@@ -101,7 +108,10 @@ class StoredTables:
 
 
 class _StoredApp:
-    """A `TaskHost`, and what the routes of tables need of a worker. Each table has tasks of its own."""
+    """Stands in for a worker, as a `TaskHost` and for the routes of tables.
+
+    Each table has tasks of its own.
+    """
 
     global_rows: Any = None
 
@@ -109,22 +119,24 @@ class _StoredApp:
         self._folder, self._admin = folder, admin
         self._stack = stack.enter_context(ExitStack())
         counts = admin.partition_counts()
-        changelogs = {one.name: changelog_topic(app.app, one.name) for one in app.tables}
+        changelogs = {table.name: changelog_topic(app.app, table.name) for table in app.tables}
         self._counts = {
             name: counts[topic] for name, topic in changelogs.items() if topic in counts
         }
-        self._records = {one.name: one for one in app.tables if one.name in self._counts}
+        self._records = {table.name: table for table in app.tables if table.name in self._counts}
         self.names = list(self._records)
         self._ends: dict[str, dict[int, int]] = {name: {} for name in self.names}
-        nodes = (_node_of(one, self._ends[name]) for name, one in self._records.items())
-        parts = tuple(SubTopology(n, (), (Stage(one, None),)) for n, one in enumerate(nodes))
+        nodes = (_node_of(record, self._ends[name]) for name, record in self._records.items())
+        parts = tuple(
+            SubTopology(number, (), (Stage(node, None),)) for number, node in enumerate(nodes)
+        )
         self.topology = Topology(app.app, STOP, parts, (), ())
         self._tasks = {
             TaskId(part.number, partition): _StoredTask(self, part, partition)
             for part in parts
             for partition in range(self.partition_count(part))
         }
-        neighbors = [one.stores for one in app.tables]
+        neighbors = [table.stores for table in app.tables]
         self._folders = StoreFolders(folder.state_dir / app.app, StateMemory(), neighbors)
         self._stores: dict[str, list[Store]] = {}
         self._opening = threading.Lock()
@@ -148,12 +160,15 @@ class _StoredApp:
         return None
 
     def stores_of(self, table: str) -> list[Store]:
-        """By partition. They are opened when they are first needed. Raises as `StoredTables.check`."""
+        """A table's stores, by partition.
+
+        They are opened when they are first needed. Raises as `StoredTables.check`.
+        """
         with self._opening:
             if table not in self._stores:
                 with ExitStack() as stack:
                     numbers = range(self._counts[table])
-                    self._stores[table] = [self._open(table, one, stack) for one in numbers]
+                    self._stores[table] = [self._open(table, number, stack) for number in numbers]
                     self._stack.enter_context(stack.pop_all())
             return self._stores[table]
 
@@ -185,16 +200,18 @@ class _StoredApp:
             return True
         rest = OffsetRange(max(held.start, position.changelog_offset), held.end)
         is_last = True
-        for one in changelog_messages(self._admin, {changelog: rest}):
+        for message in changelog_messages(self._admin, {changelog: rest}):
             if not position.logged_number:
                 return False
-            is_last = one.key() == INPUTS_KEY and link_in(one).number == position.logged_number
+            is_last = (
+                message.key() == INPUTS_KEY and link_in(message).number == position.logged_number
+            )
         return is_last
 
 
 @dataclass(slots=True)
 class _StoredTask:
-    """A `QueriedTask`."""
+    """Stands in for the task of one partition of a table, as a `QueriedTask`."""
 
     app: _StoredApp
     sub_topology: SubTopology
@@ -242,6 +259,8 @@ class _ShownStore:
 
 @dataclass(eq=False, kw_only=True)
 class _RecordedNode(StoreNode):
+    """Stands in for a table's node, as its `TableRecord` describes it."""
+
     prefix: bytes
 
     def declare_rows(self) -> StoreLayout:
@@ -250,6 +269,8 @@ class _RecordedNode(StoreNode):
 
 @dataclass(frozen=True, eq=False)
 class _RecordedSerde(Serde[Any]):
+    """A serde that reports the recorded type of the app's own serde."""
+
     recorded: DataType = field(kw_only=True)
 
     def data_type(self) -> DataType:
@@ -267,7 +288,7 @@ def _node_of(record: TableRecord, ends: Mapping[int, int]) -> StoreNode:
         state_key_serde=_serde_of(record.key_name, key),
         state_serde=values,
         window=_window_of(record, ends),
-        indexes={one.listed.name: _index_of(one) for one in record.indexes},
+        indexes={index.listed.name: _index_of(index) for index in record.indexes},
         prefix=record.prefix,
     )
     node.window_bytes = record.window_bytes
@@ -275,7 +296,7 @@ def _node_of(record: TableRecord, ends: Mapping[int, int]) -> StoreNode:
 
 
 def _serde_of(name: str, part: PartType) -> Serde[Any]:
-    """It reads plain Python values, and has the name and the type of the app's own serde."""
+    """A serde that reads plain Python values, and has the name and the type of the app's own serde."""
     form, _, inner = part.format.partition(":")
     if form in ("windowed", "session"):
         keys, size_ms = _plain_serde(inner), part.options.get("size_ms")
@@ -295,7 +316,7 @@ def _plain_serde(form: str) -> Serde[Any]:
 
 
 def _decode_json(data: bytes) -> Any:
-    """A key that is a list in JSON is a tuple in the app."""
+    """Decode JSON. A key that is a list in JSON is a tuple in the app."""
     value = msgspec.json.decode(data)
     return tuple(value) if type(value) is list else value
 
@@ -305,7 +326,10 @@ def _needs_code(value: Any) -> Any:
 
 
 def _window_of(record: TableRecord, ends: Mapping[int, int]) -> kinds.WindowKind | None:
-    """`ends` has the bounds of custom windows by the time that they are read."""
+    """The recorded kind of window.
+
+    `ends` has the bounds of custom windows by the time that they are read.
+    """
     if record.window_kind != kinds.CustomWindow.__name__:
         return _WINDOWS[record.window_kind](**record.window) if record.window_kind else None
 
@@ -313,16 +337,19 @@ def _window_of(record: TableRecord, ends: Mapping[int, int]) -> kinds.WindowKind
         if time_ms in ends:
             return time_ms, ends[time_ms]
         starts = sorted(ends)
-        at = bisect_right(starts, time_ms) - 1
-        if at < 0 or ends[starts[at]] <= time_ms:
+        index = bisect_right(starts, time_ms) - 1
+        if index < 0 or ends[starts[index]] <= time_ms:
             raise ValueError("no stored window has this time")
-        return starts[at], ends[starts[at]]
+        return starts[index], ends[starts[index]]
 
     return kinds.CustomWindow(bounds, "custom", **record.window)
 
 
 def _index_of(record: IndexRecord) -> TableIndex:
-    """Its parts name no field, so SQL does not use it: a class may change the fields that it reads."""
+    """A stand-in for a recorded index.
+
+    Its parts name no field, so SQL does not use it: a class may change the fields that it reads.
+    """
     parts = []
     for field_name, stored in zip(record.listed.fields, record.types, strict=True):
         types = tuple(map(type_from_json, stored))

@@ -11,7 +11,10 @@ if TYPE_CHECKING:
 
 
 class _WithTables:
-    """The tables are no field of the summary, so they are not compared, copied or pickled with it."""
+    """Gives a summary its tables.
+
+    The tables are no field of the summary, so they are not compared, copied or pickled with it.
+    """
 
     __slots__ = ("_tables",)
     _tables: RunTables

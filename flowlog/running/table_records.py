@@ -51,14 +51,17 @@ _BATCH_ROWS: Final = 5_000
 
 
 class IndexRecord(msgspec.Struct, frozen=True):
-    """`types`: for each of the index's fields, those of its values, as `type_to_json` gives them."""
+    """The description of one index.
+
+    `types` has, for each of its fields, the types of the values, as `type_to_json` gives them.
+    """
 
     listed: ListedIndex
     types: list[list[Any]]
 
 
 class TableRecord(msgspec.Struct, frozen=True):
-    """One table.
+    """The description of one table.
 
     key, value: `PartType`s as JSON. `key_name` and `value_name` are those of the serdes.
     stores: all stores of its tasks, which share a database.
@@ -82,7 +85,7 @@ class TableRecord(msgspec.Struct, frozen=True):
 
 
 class AppRecord(msgspec.Struct, frozen=True):
-    """`app` is the application id."""
+    """The content of `tables/APP.json`. `app` is the application id."""
 
     format: int
     app: str
@@ -90,7 +93,8 @@ class AppRecord(msgspec.Struct, frozen=True):
 
 
 class ShownMark(msgspec.Struct, frozen=True):
-    """The shown rows are those of the store at `position`, as the code with this checksum makes them.
+    """Says that the shown rows are those of the store at `position`, as the code with this checksum
+    makes them.
 
     ends: by its start, the end of each custom window.
     """
@@ -106,7 +110,11 @@ def read_mark(store: Store) -> ShownMark | None:
 
 
 def read_records(folder: DataFolder) -> list[AppRecord]:
-    """Raises FlowlogError: NEWER_FORMAT. A damaged file counts as missing; the next worker writes it again."""
+    """Read the descriptions of all apps.
+
+    Raises FlowlogError: NEWER_FORMAT. A damaged file counts as missing; the next worker writes it
+    again.
+    """
     records = []
     for path in sorted(folder.tables_dir.glob("*.json")):
         try:
@@ -125,13 +133,19 @@ class TableRecorder:
 
     def __init__(self, folder: DataFolder, topology: Topology) -> None:
         self._folder, self._topology = folder, topology
-        self._nodes = {x.name: x for _, x in topology.tables() if x.name == x.public_name}
+        self._nodes = {
+            node.name: node for _, node in topology.tables() if node.name == node.public_name
+        }
         self._is_written = False
         if not self._nodes:
             self._write()
 
     def on_open(self, name: str, partition: int, store: Store) -> None:
-        """A worker opens no store if its code does not fit the state, which then keeps its description."""
+        """Describe the tables when the first store opens, and watch the store if need be.
+
+        A worker opens no store if its code does not fit the state, which then keeps its
+        description.
+        """
         if (node := self._nodes.get(name)) is None:
             return
         if not self._is_written:
@@ -142,7 +156,7 @@ class TableRecorder:
 
     def _write(self) -> None:
         tables = [
-            _record_of(node, [one.name for one in part.stores])
+            _record_of(node, [store.name for store in part.stores])
             for part, node in self._topology.tables()
             if node.name in self._nodes
         ]
@@ -155,8 +169,8 @@ class TableRecorder:
 
 def _record_of(node: StoreNode, stores: list[str]) -> TableRecord:
     indexes = [
-        IndexRecord(one.listed(), [list(map(type_to_json, part.types)) for part in one.parts])
-        for one in node.indexes.values()
+        IndexRecord(index.listed(), [list(map(type_to_json, part.types)) for part in index.parts])
+        for index in node.indexes.values()
     ]
     return TableRecord(
         name=node.name,
@@ -211,7 +225,7 @@ class _ShownRows:
                 self._changed = None
 
     def before_close(self) -> None:
-        """After a failure the mark is outdated, which readers notice."""
+        """Write the shown rows. After a failure the mark is outdated, which readers notice."""
         try:
             self._write()
         except Exception as error:  # The app's classes may raise anything on a stored state.
@@ -219,7 +233,10 @@ class _ShownRows:
             log.warning(text, self._node.name, error)
 
     def _last_mark(self) -> ShownMark | None:
-        """None unless the shown rows were complete when the store was opened, and are still there."""
+        """The store's mark.
+
+        None unless the shown rows were complete when the store was opened, and are still there.
+        """
         mark = read_mark(self._store)
         is_valid = mark and (mark.position, mark.checksum) == (self._first, self._checksum)
         return mark if is_valid else None
@@ -238,10 +255,10 @@ class _ShownRows:
 
     def _changed_rows(self, keys: Iterable[bytes]) -> Iterator[tuple[bytes, Row | None]]:
         node = self._node
-        for at in keys:
-            if at < WINDOWS_END if node.window else at.startswith(node.stored_key(b"")):
-                stored = self._store.get(at)
-                yield at, None if stored is None else stored_row(node, at, stored, -1, place=at)
+        for key in keys:
+            if key < WINDOWS_END if node.window else key.startswith(node.stored_key(b"")):
+                stored = self._store.get(key)
+                yield key, None if stored is None else stored_row(node, key, stored, -1, place=key)
 
     def _write_rows(
         self, rows: Iterator[tuple[bytes, Row | None]], ends: dict[int, int]
@@ -258,11 +275,11 @@ class _ShownRows:
         while batch := list(islice(rows, _BATCH_ROWS)):
             if isinstance(self._node.window, CustomWindow):
                 ends |= {row.start_ms: row.end_ms for _, row in batch if row}
-            self._store.write_index([(SHOWN_ROWS + at, stored(row)) for at, row in batch])
+            self._store.write_index([(SHOWN_ROWS + key, stored(row)) for key, row in batch])
         return ends
 
 
 def _as_json(serde: Serde[Any], value: bytes) -> bytes:
-    """A value that does not decode stays as it is."""
+    """A stored value as JSON. A value that does not decode stays as it is."""
     field = value_field("value", serde, value)
     return msgspec.json.encode(field["value"], enc_hook=str) if "value" in field else value

@@ -23,9 +23,10 @@ from flowlog.streams.topology.upkeep.build_scope import steps_left_out
 
 
 class Trial:
-    """`rows`: the records of further topics, in place of those that the cluster has.
+    """One trial run of an app.
 
-    `left_out`: see `KeptResults.steps`.
+    rows: the records of further topics, in place of those that the cluster has.
+    left_out: see `KeptResults.steps`.
     """
 
     def __init__(
@@ -44,7 +45,11 @@ class Trial:
         """How many records `on_error` has skipped, or made dead letters."""
 
     def run(self) -> None:
-        """Raises what would stop a worker, such as `ProcessingError`; also if a step fails on every record."""
+        """Run the app.
+
+        Raises what would stop a worker, such as `ProcessingError`; also if a step fails on every
+        record.
+        """
         topology = self._app.topology()
         if self._left_out:
             topology = without_steps(topology, steps_left_out(topology, self._left_out), {})
@@ -66,7 +71,10 @@ class Trial:
                 self._app.set_query_service(None)
 
     def _check_failures(self, counters: Counters) -> None:
-        """`on_error` is for bad records, and would hide a typo."""
+        """Raise if a step has failed on every record.
+
+        `on_error` is for bad records, and would hide a typo.
+        """
         got, failed = Counter[str](), Counter[str]()
         for task in counters.snapshot().values():
             for name, step in task.steps.items():
@@ -86,8 +94,16 @@ class Trial:
             worker.maybe_add_topic(part.topic)
             logs = worker.logs(part.topic)
             append = logs[part.number % len(logs)].append
-            for one in BoundedReader(self._admin, {part: held}, on_deleted=skip_deleted):
-                append((one.key(), one.value(), one.timestamp()[1], one.headers(), None))
+            for message in BoundedReader(self._admin, {part: held}, on_deleted=skip_deleted):
+                append(
+                    (
+                        message.key(),
+                        message.value(),
+                        message.timestamp()[1],
+                        message.headers(),
+                        None,
+                    )
+                )
                 self.record_count += 1
         for topic, rows in self._rows.items():
             for row in rows:
@@ -97,7 +113,7 @@ class Trial:
 
 @contextmanager
 def _silence() -> Iterator[None]:
-    """The worker that follows prints and logs the same."""
+    """Discard prints and logs, because the worker that follows repeats them."""
     before = logging.root.manager.disable
     logging.disable()
     try:

@@ -38,7 +38,7 @@ _KEEP_STATE: Final = "give the run a data folder (--data DIR), so that it writes
 
 
 class WholeInputApp:
-    """A `RunnableApp`."""
+    """A `RunnableApp` whose sources are histories, and whose sinks have fixed ids."""
 
     def __init__(self, app: RunnableApp) -> None:
         """Raises ConfigError if the app would have no input."""
@@ -57,6 +57,8 @@ class WholeInputApp:
 
 @dataclass(frozen=True, slots=True)
 class _FixedIdSink:
+    """A sink that stores its offsets under a fixed id, whatever its topic's id is."""
+
     sink: Sink
     id: str
 
@@ -70,18 +72,18 @@ class _FixedIdSink:
 
 def _with_fixed_ids(topology: Topology) -> Topology:
     connectors = (
-        replace(one, sink=_FixedIdSink(one.sink, whole_input_run(one).id))
-        if isinstance(one, DeclaredSink)
-        else one
-        for one in topology.connectors
+        replace(connector, sink=_FixedIdSink(connector.sink, whole_input_run(connector).id))
+        if isinstance(connector, DeclaredSink)
+        else connector
+        for connector in topology.connectors
     )
     return replace(topology, connectors=tuple(connectors))
 
 
 def _with_histories(topology: Topology) -> Topology:
     connectors = (
-        replace(one, is_history=True) if isinstance(one, DeclaredSource) else one
-        for one in topology.connectors
+        replace(connector, is_history=True) if isinstance(connector, DeclaredSource) else connector
+        for connector in topology.connectors
     )
     held = replace(topology, connectors=tuple(connectors))
     try:
@@ -93,24 +95,31 @@ def _with_histories(topology: Topology) -> Topology:
 
 
 def _check_input(topology: Topology) -> None:
-    sources = [one for one in topology.connectors if isinstance(one, DeclaredSource)]
+    sources = [
+        connector for connector in topology.connectors if isinstance(connector, DeclaredSource)
+    ]
     if not sources:
         raise ConfigError(
             f"{topology.app} has no source, and the topics of a new broker are empty",
             hint="read files with app.source(NAME, fl.io.files(...)), or name a cluster (-b)",
         )
-    for one in sources:
-        if isinstance(one.source, ListedSource) and not one.source.unread({}):
+    for source in sources:
+        if isinstance(source.source, ListedSource) and not source.source.unread({}):
             raise ConfigError(
-                f"source {one.name} finds nothing to read in {one.info.description}",
+                f"source {source.name} finds nothing to read in {source.info.description}",
                 hint="check the path; a relative one starts at the current folder",
             )
 
 
 def check_targets(sinks: Sequence[DeclaredSink], partition_count: int) -> None:
     """Raises StateError if a sink that cannot replace its rows could write them twice."""
-    for one in (one for one in sinks if not isinstance(one.sink, ClearableSink)):
-        with outside_errors(one), one.sink.open(whole_input_run(one, partition_count)) as writer:
+    for declared in (
+        declared for declared in sinks if not isinstance(declared.sink, ClearableSink)
+    ):
+        with (
+            outside_errors(declared),
+            declared.sink.open(whole_input_run(declared, partition_count)) as writer,
+        ):
             offsets = writer.stored_offsets()
         if offsets is None:
             reason, hint = "cannot tell what an earlier run has written", _KEEP_STATE
@@ -120,7 +129,7 @@ def check_targets(sinks: Sequence[DeclaredSink], partition_count: int) -> None:
         else:
             continue
         raise StateError(
-            f"sink {one.name} could write rows twice: {one.info.description} {reason}",
+            f"sink {declared.name} could write rows twice: {declared.info.description} {reason}",
             code="TARGET_NOT_EMPTY",
             hint=hint,
         )

@@ -108,6 +108,8 @@ class Workers:
 
 
 class _Child(ChildProcess):
+    """One worker process, as its parent sees it."""
+
     def __init__(self, name: str, order: ChildSettings, packed_app: bytes) -> None:
         self.name, self._last_line, self._ready = name, "no output", threading.Event()
         command, parts = python_command("-c", CHILD), (msgspec.msgpack.encode(order), packed_app)

@@ -77,7 +77,10 @@ def new_worker(
 
 
 def run_until_stopped(worker: Worker, stop: threading.Event | None) -> None:
-    """See `App.run`. Logging and signals are set up only if the worker is the whole program."""
+    """Run a worker in this thread, for `App.run`.
+
+    Logging and signals are set up only if the worker is the whole program.
+    """
     if stop is not None or threading.current_thread() is not threading.main_thread():
         worker.run(stop or threading.Event(), owns_process=False)
         return
