@@ -167,8 +167,8 @@ class DeclaredApp(TableMethods, JoinMethods):
             within=within,
         )
         sources = (source, *more)
-        for one in sources:
-            self._check_source(one, "@app.stream(topic)")
+        for given in sources:
+            self._check_source(given, "@app.stream(topic)")
         return StreamDecorator(self, sources, to, name, on_error, options, ttl=ttl)
 
     def resource(self, function: F) -> F:

@@ -26,7 +26,7 @@ W = TypeVar("W")
 
 
 class JoinMethods(AppCore):
-    """A part of `DeclaredApp`."""
+    """The part of `DeclaredApp` that declares joins."""
 
     # A table is also a stream, so order matters: the first matching overload wins.
     @overload

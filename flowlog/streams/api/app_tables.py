@@ -36,7 +36,7 @@ S = TypeVar("S")
 
 
 class TableMethods(AppCore):
-    """A part of `DeclaredApp`."""
+    """The part of `DeclaredApp` that declares tables and aggregates."""
 
     @overload
     def table(self, source: str) -> TopicTable[Any, Any]: ...

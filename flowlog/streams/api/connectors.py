@@ -47,7 +47,7 @@ _WORKER_PATHS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class SourceDecorator:
-    """`@app.source(name)`; see `App.source` for the options."""
+    """The decorator that `app.source(name)` returns; see `App.source` for the options."""
 
     app: AppCore
     name: str

@@ -43,7 +43,7 @@ R = TypeVar("R")
 
 
 class CronDecorator:
-    """`@app.cron(expression)`."""
+    """The decorator of `app.cron(expression)`, which makes a function a scheduled step."""
 
     def __init__(
         self,
@@ -136,8 +136,8 @@ def _taking_tick(read: Function, annotations: dict[str, Any]) -> Callable[..., A
 
     annotations = {"_tick": int, **annotations}
     parameters = [
-        inspect.Parameter(one, inspect.Parameter.POSITIONAL_ONLY, annotation=annotations[one])
-        for one in ("_tick", *names)
+        inspect.Parameter(name, inspect.Parameter.POSITIONAL_ONLY, annotation=annotations[name])
+        for name in ("_tick", *names)
     ]
     step.__annotations__ = annotations
     step.__dict__["__signature__"] = inspect.Signature(parameters)

@@ -92,7 +92,7 @@ S = TypeVar("S")
 
 
 class StreamDecorator(Generic[K, V]):
-    """`@app.stream(source)`."""
+    """The decorator of `app.stream(source)`, which makes a function a step."""
 
     def __init__(
         self,
@@ -197,7 +197,10 @@ class StreamDecorator(Generic[K, V]):
                 options=self._options,
                 state_key_serde=parent.key_serde or STR,
                 state_serde=BYTES if read.state_type is UNSET else serde_for(read.state_type),
-                maps={one: _state_map(name, read, one, parent) for one in read.map_types},
+                maps={
+                    parameter: _state_map(name, read, parameter, parent)
+                    for parameter in read.map_types
+                },
             )
         return MapNode(
             name=name,
@@ -365,7 +368,7 @@ class TableDecoratorBase(Generic[V]):
 
 
 class TableDecorator(TableDecoratorBase[V], Generic[K, V]):
-    """`@app.table(source)` without a window."""
+    """The decorator of `app.table(source)`, which makes a function a fold without windows."""
 
     def __call__(
         self, function: Callable[Concatenate[S, V, P], S]
@@ -415,7 +418,7 @@ class TopicTable(Table[K, V]):
 
 
 class WindowedTableDecorator(TableDecoratorBase[V], Generic[K, V]):
-    """`@app.table(source, window=...)`."""
+    """The decorator of `app.table(source, window=...)`, which makes a function a windowed fold."""
 
     def __call__(
         self, function: Callable[Concatenate[S, V, P], S]
@@ -515,7 +518,10 @@ def add_window_rows(
 
 
 def serde_of_row(row: Callable[..., Any], given: list[Given], example: str) -> Serde[Any]:
-    """For the results of a `to_table(row=...)`. `example` is the hint if the function does not fit."""
+    """The serde for the results of a `to_table(row=...)`.
+
+    `example` is the hint if the function does not fit.
+    """
     read = read_function(row)
     check_arguments(read, given, injectable=())
     serde = result_serde(read)
@@ -646,7 +652,10 @@ def _rows_with_identities(parent: Node, name: str, options: TableOptions) -> Nod
 
 
 def _check_window_over_rows(name: str, table: Node, window: WindowKind, late: object) -> None:
-    """A row must be subtracted from the window that it was added to, so it must be that window."""
+    """Refuse a window over rows, unless the rows are windows with the same bounds.
+
+    Otherwise a row could not be subtracted from the window that it was added to.
+    """
     own = table.window_of_rows
     if own is None:
         raise ConfigError(
@@ -747,7 +756,9 @@ def late_topic(
             hint='for a file, add app.topic("late", ...).to(sink)',
         )
     known = app._topics.get(late) if isinstance(late, str) else late
-    if known and any(isinstance(one, Converted) for one in (known.key_serde, known.value_serde)):
+    if known and any(
+        isinstance(serde, Converted) for serde in (known.key_serde, known.value_serde)
+    ):
         raise ConfigError(
             f"late={known.name}: late records are written in their plain form, not in a format",
             hint="declare that topic with plain types, or give only its name",

@@ -112,7 +112,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
                 hint='leave out processing="at_least_once"',
             )
         self._app, self.name = app, checked_name(name, "aggregate")
-        topics = AggregateTopics(*(f"{app.name}-{name}-{one}" for one in AggregateTopics._fields))
+        topics = AggregateTopics(*(f"{app.name}-{name}-{role}" for role in AggregateTopics._fields))
         secrets_topic = f"{app.name}-{name}-secrets" if erasable else ""
         if taken := sorted(app._topics.keys() & {*topics, secrets_topic}):
             raise ConfigError(
@@ -165,7 +165,7 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
     def _add_topics(
         self, partitions: int | None, events_config: Mapping[str, str]
     ) -> Topic[K, Any]:
-        """Returns the topic of commands."""
+        """Declare the aggregate's topics. Return that of its commands."""
         app, node, model = self._app, self._node, self._node.model
         kept_ms = max(KEPT_MIN_MS, model.remember_ms)
         commands = {
@@ -323,8 +323,8 @@ class Aggregate(Indexable[K, S, S], Generic[K, S]):
         def some() -> list[HistoryEntry]:
             return list(islice(entries, ENTRIES_AT_A_TIME))
 
-        while found := await result_of(in_background(some, "flowlog-history")):
-            for entry in found:
+        while page := await result_of(in_background(some, "flowlog-history")):
+            for entry in page:
                 yield entry
 
     def _get(self, key: K, at: Time | None, version: int | None) -> S:
@@ -376,7 +376,7 @@ def states_of(aggregate: Node) -> StoreNode:
 
 
 class _StatesNode(KeyedFoldNode):
-    """Like its aggregate, it takes a rebuild and no migration."""
+    """The table of an aggregate's states. Like its aggregate, it takes a rebuild and no migration."""
 
     can_migrate = False
 

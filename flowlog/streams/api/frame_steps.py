@@ -48,7 +48,7 @@ class Frame(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class _Notes:
-    """What an `Annotated` says."""
+    """The types and extra columns that the `Annotated` of a frame names."""
 
     row_type: Any = UNSET
     key_type: Any = UNSET
@@ -56,7 +56,7 @@ class _Notes:
 
 
 def _class_name(annotation: Any) -> tuple[str, str]:
-    """It imports neither library."""
+    """The package and the name of a class. This imports neither Polars nor Arrow."""
     module = getattr(annotation, "__module__", None) or ""
     return module.partition(".")[0], getattr(annotation, "__name__", "")
 
@@ -83,7 +83,9 @@ def frame_step(
     to: Output | None,
     on_error: OnError | None,
 ) -> tuple[Node, FrameNode]:
-    """The step before it, and the step. `names`: of the place where the function is defined.
+    """Make the step, and return it with its parent.
+
+    `names` are the local names of the place where the function is defined.
 
     Raises:
         ConfigError: the function cannot be such a step, or a library is missing.
@@ -130,15 +132,15 @@ def _check_function(read: Function, *, wants_result: bool) -> None:
 
 
 def _notes_of(read: Function, names: Mapping[str, Any]) -> tuple[_Notes, _Notes]:
-    """Those of the first parameter, and of the result."""
+    """The notes of the first parameter, and of the result."""
     assert read.parameters, "it takes a frame"
     hints: Mapping[str, Any] = {}
     with suppress(NameError):  # From Python 3.14 the other annotations may be undefined.
         function = inspect.unwrap(read.call)
         hints = typing.get_type_hints(function, localns=dict(names), include_extras=True)
     given = _notes(hints.get(read.parameters[0].name))
-    wanted = [one for one in given.columns if one not in ("_key", "_timestamp")]
-    if unknown := [one for one in wanted if one not in _EXTRAS]:
+    wanted = [name for name in given.columns if name not in ("_key", "_timestamp")]
+    if unknown := [name for name in wanted if name not in _EXTRAS]:
         raise ConfigError(
             f"{read.name} asks for {unknown[0]!r}, which is not a column of the record",
             hint=f"beside _key and _timestamp, those are {', '.join(_EXTRAS)}",
@@ -148,10 +150,12 @@ def _notes_of(read: Function, names: Mapping[str, Any]) -> tuple[_Notes, _Notes]
 
 def _notes(annotation: Any) -> _Notes:
     if typing.get_origin(annotation) in (typing.Union, UnionType):
-        annotation = next(one for one in typing.get_args(annotation) if one is not NoneType)
+        annotation = next(
+            member for member in typing.get_args(annotation) if member is not NoneType
+        )
     notes = getattr(annotation, "__metadata__", ())
-    columns = tuple(one for one in notes if isinstance(one, str))
-    row_type = next((one for one in notes if not isinstance(one, str)), UNSET)
+    columns = tuple(note for note in notes if isinstance(note, str))
+    row_type = next((note for note in notes if not isinstance(note, str)), UNSET)
     if typing.get_origin(row_type) is Rec:
         key_type, row_type = typing.get_args(row_type)
         return _Notes(row_type, key_type, columns)

@@ -112,7 +112,7 @@ class Indexable(Generic[K, V, R]):
 
 def _declare(node: StoreNode, name: str, by: Sequence[IndexedBy], **ranking: Any) -> TableIndex:
     row = declared_type(node.state_serde if node.events else node.result_serde)
-    parts = tuple(index_part(node.name, row, one) for one in by)
+    parts = tuple(index_part(node.name, row, selector) for selector in by)
     index = TableIndex(checked_name(name, "index"), parts, is_of_state=bool(node.events), **ranking)
     if node.indexes.setdefault(name, index) != index:
         raise ConfigError(
@@ -123,13 +123,18 @@ def _declare(node: StoreNode, name: str, by: Sequence[IndexedBy], **ranking: Any
 
 
 def _name_of(by: Sequence[IndexedBy]) -> str:
-    names = [getattr(x, "__name__", "<lambda>") if callable(x) else str(x) or "value" for x in by]
+    names = [
+        getattr(part, "__name__", "<lambda>") if callable(part) else str(part) or "value"
+        for part in by
+    ]
     if "<lambda>" in names:
         raise ConfigError("an index or a ranking by a lambda needs a name", hint="pass name=")
     return re.sub(r"[^\w.-]", "_", "-".join(names), flags=re.ASCII)
 
 
 class _DeclaredIndex(Generic[K, R]):
+    """What `Index` and `Ranking` share: a table's index, and the way to query it."""
+
     def __init__(self, app: AppCore, node: StoreNode, index: TableIndex) -> None:
         self._app, self._node, self._index = app, node, index
         self._queries: Callable[[], QueryService] = app._queries

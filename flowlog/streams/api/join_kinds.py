@@ -25,20 +25,23 @@ _HINTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class JoinKind:
-    """`name` completes "a join of". Every kind also takes `to=`, `name=` and `on_error=`."""
+    """A kind of join, with the options that it takes.
+
+    `name` completes "a join of". Every kind also takes `to=`, `name=` and `on_error=`.
+    """
 
     name: str
     hows: tuple[str, ...]
     options: tuple[str, ...]
 
     def check(self, how: str, given: Collection[str]) -> None:
-        """Raises ConfigError unless it takes these."""
+        """Raises ConfigError unless this kind takes `how` and the given options."""
         if how not in self.hows:
-            hows = ", ".join(f'"{one}"' for one in self.hows)
+            hows = ", ".join(f'"{allowed}"' for allowed in self.hows)
             raise ConfigError(
                 f"there is no {how} join of {self.name}", hint=f"how= is one of {hows}"
             )
-        for option in (one for one in given if one not in self.options):
+        for option in (name for name in given if name not in self.options):
             raise ConfigError(f"a join of {self.name} has no {option}=", hint=_HINTS[option])
 
 

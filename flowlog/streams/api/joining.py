@@ -92,10 +92,10 @@ class JoinOptions:
 
     @property
     def given(self) -> list[str]:
-        """Those that only some kinds of join take."""
+        """The names of the given options that only some kinds of join take."""
         optional = "fk", "on", "within", "history", "late", "idle_close"
-        names = [one for one in optional if getattr(self, one) is not None]
-        return names + [one for one in ("grace", "backfill") if getattr(self, one)]
+        names = [name for name in optional if getattr(self, name) is not None]
+        return names + [name for name in ("grace", "backfill") if getattr(self, name)]
 
     @property
     def left_key(self) -> Selector | None:
@@ -109,7 +109,10 @@ def join_decorator(
     right: StreamLike[Any, Any] | GlobalTable[Any, Any],
     options: JoinOptions,
 ) -> JoinDecorator[Any, Any, Any] | TableJoinDecorator[Any, Any, Any]:
-    """Raises ConfigError for operands and options that do not go together."""
+    """The decorator for this kind of join.
+
+    Raises ConfigError for operands and options that do not go together.
+    """
     _check_windows(left._as_node(), right._as_node(), options.within)
     kind = _kind_of(left, right, options)
     kind.check(options.how, options.given)
@@ -165,7 +168,10 @@ def _check_global(left: StreamLike[Any, Any], options: JoinOptions) -> None:
 
 
 def _check_windows(left: Node, right: Node, within: Within | None) -> None:
-    """Windows are joined like streams: by their start, and the time of their last record."""
+    """Refuse a join of windows that would not match.
+
+    Windows are joined like streams: by their start, and the time of their last record.
+    """
     if not (
         isinstance(left, FoldNode) and isinstance(right, FoldNode) and left.window and right.window
     ):
@@ -185,12 +191,15 @@ def _check_windows(left: Node, right: Node, within: Within | None) -> None:
 
 
 def _check_window_rows(left: Node, right: Node, options: JoinOptions) -> None:
-    """Rows that are windows expire without a delete, so their partners must expire with them."""
-    one, other = left.window_of_rows, right.window_of_rows
+    """Refuse a join of window rows with other rows.
+
+    Rows that are windows expire without a delete, so their partners must expire with them.
+    """
+    left_window, right_window = left.window_of_rows, right.window_of_rows
     is_by_key = options.within is None and options.left_key is None
-    if (one or other) and not (one == other and is_by_key):
+    if (left_window or right_window) and not (left_window == right_window and is_by_key):
         raise ConfigError(
-            f"the rows of {(left if one else right).name} are windows: they can only be joined by"
+            f"the rows of {(left if left_window else right).name} are windows: they can only be joined by"
             " key, with rows of the same windows",
             hint='give both tables the same window=, grace and retention, and call .to_table(name="...")'
             " on both. To join other tables, pass the windows through @app.stream before to_table: that"
@@ -232,7 +241,7 @@ def _why_no_versions(table: StoreNode) -> str:
 
 
 class JoinDecorator(Generic[K, A, B]):
-    """`@app.join(stream, table)` and `@app.join(stream, stream, within=...)`."""
+    """The decorator of `@app.join(stream, table)` and `@app.join(stream, stream, within=...)`."""
 
     def __init__(
         self,
@@ -369,7 +378,7 @@ class JoinDecorator(Generic[K, A, B]):
 
 
 class TableJoinDecorator(Generic[K, A, B]):
-    """`@app.join(table, table)`."""
+    """The decorator of `@app.join(table, table)`, by key or by a foreign key."""
 
     def __init__(
         self, app: AppCore, left: Table[K, Any], right: Table[K, Any], options: JoinOptions
@@ -504,7 +513,10 @@ class TableJoinDecorator(Generic[K, A, B]):
 
 
 def _refusing_none(key_of: Callable[[Any], Any], join: str) -> Callable[[Any], Any]:
-    """`by` drops a record whose key is None, which a left join must not do in silence."""
+    """Make a key function raise for None.
+
+    `by` drops a record whose key is None, which a left join must not do in silence.
+    """
 
     def checked_key(value: Any) -> Any:
         if (key := key_of(value)) is None:
@@ -557,18 +569,19 @@ def _check_function(
 
 
 def _check_keys(left: Node, right: Node) -> None:
-    """Records are joined by the bytes of their keys.
+    """Check that both sides have keys of one type, because a join compares their bytes.
 
     Raises:
         TopologyError: the keys are of different types.
     """
-    one, other = left.key_serde, right.key_serde
-    if one is not None and other is not None and one != other:
+    left_keys, right_keys = left.key_serde, right.key_serde
+    if left_keys is not None and right_keys is not None and left_keys != right_keys:
         first, second = (
-            s.name if one.type == other.type else type_name(s.type) for s in (one, other)
+            serde.name if left_keys.type == right_keys.type else type_name(serde.type)
+            for serde in (left_keys, right_keys)
         )
-        if Any in (one.type, other.type):
-            vague = left if one.type is Any else right
+        if Any in (left_keys.type, right_keys.type):
+            vague = left if left_keys.type is Any else right
             raise TopologyError(
                 f"the type of the keys of {vague.name} is not known, and a join compares their bytes",
                 code="TYPE_MISMATCH",

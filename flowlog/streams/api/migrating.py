@@ -12,7 +12,10 @@ from flowlog.streams.topology.graph.nodes import Node, UserStateNode
 
 
 def add_migration(node: Node, function: Function) -> None:
-    """Raises ConfigError if the step has no such state, or the function does not name both types."""
+    """Give a step a migration of its state.
+
+    Raises ConfigError if the step has no such state, or the function does not name both types.
+    """
     if not (isinstance(node, UserStateNode) and node.can_migrate):
         raise ConfigError(
             f"{node.name} has no state of its own type to migrate",

@@ -129,7 +129,7 @@ class Ordered:
         return known_value_serde(self.parent)
 
     def _aggregation(self, agg: Aggregation[Any] | Column) -> tuple[ReadyAggregation, Serde[Any]]:
-        """Also the serde that stores its states."""
+        """The aggregation for the stream's values, and the serde that stores its states."""
         ready = aggregation_of(agg).for_values(self._serde.type, row_type=self._serde.row_type)
         return ready, with_round_trips(ready.state_serde, "state", self.name)
 
@@ -247,7 +247,7 @@ def _check_count(option: str, count: object) -> int:
 
 
 def _pair_serde(first: Any, second: Any, rows: tuple[Any, Any] | None) -> Serde[Any] | None:
-    """None if JSON cannot hold such pairs. A function can still take them.
+    """The serde of a pair; None if JSON cannot hold such pairs. A function can still take them.
 
     `rows`: the two `Serde.row_type`s, if they say more.
     """

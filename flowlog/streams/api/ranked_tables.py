@@ -35,7 +35,10 @@ def add_ranked_table(
     row: Callable[[int, Any], Any] | None,
     backfill: bool,
 ) -> StoreNode:
-    """The rows go to the task of their group, and the first of each group back to that of their key."""
+    """Add the steps that make a ranking a table.
+
+    The rows go to the task of their group, and the first of each group back to that of their key.
+    """
     _check_ranked(checked_name(name, "table"), table, backfill=backfill)
     row_serde = None if row is None else _row_serde(table, row)
     *groups, score = (part.read for part in index.parts)
@@ -58,13 +61,20 @@ def add_ranked_table(
     rules = TopRules(index.top, ties_descend=not is_lowest, is_numbered=row is not None)
     top = row_steps.top_rows(grouped, order_of, rules, name=f"{name}-rows")
     top.order_functions, top.expires_with, top.backfill = tuple(index.functions), window, backfill
-    fields = ", ".join("a function" if one is None else repr(one) for one in index.listed().fields)
+    fields = ", ".join(
+        "a function" if field is None else repr(field) for field in index.listed().fields
+    )
     top.own_wiring = (wiring.RankingBy(fields),)
     ranked: ChangesNode = top
     if row is not None and row_serde is not None:
-        ranked = row_steps.map_rows(top, lambda one: row(*one), row_serde, name=f"{name}-result")
+        ranked = row_steps.map_rows(
+            top, lambda rank_and_row: row(*rank_and_row), row_serde, name=f"{name}-result"
+        )
     keyed = row_steps.key_rows(
-        ranked, key_serde, name=name, key_of_identity=lambda one: ranked_identity(one)[:end]
+        ranked,
+        key_serde,
+        name=name,
+        key_of_identity=lambda identity: ranked_identity(identity)[:end],
     )
     return row_steps.rows_table(
         keyed, name=name, key_serde=table.state_key_serde, expires_with=window

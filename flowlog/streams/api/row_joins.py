@@ -37,8 +37,8 @@ R = TypeVar("R")
 
 
 def joins_rows(left: object, right: object, how: str) -> bool:
-    """Whether the join is one of this module."""
-    nodes = (one._as_node() for one in (left, right) if isinstance(one, StreamLike))
+    """Whether the join matches the rows of two tables by any fields."""
+    nodes = (side._as_node() for side in (left, right) if isinstance(side, StreamLike))
     is_regrouped = any(isinstance(node, TableKeyNode) for node in nodes)
     return how in ("semi", "anti") or (is_regrouped and all(map(_has_rows, (left, right))))
 
@@ -50,7 +50,10 @@ def _has_rows(side: object) -> bool:
 
 
 class RowJoinDecorator(Generic[K, P]):
-    """`@app.join(table.by(...), table.by(...))`. One side may be a table, by its own keys."""
+    """The decorator of `@app.join(table.by(...), table.by(...))`.
+
+    One side may be a table, by its own keys.
+    """
 
     def __init__(
         self, app: AppCore, left: Any, right: Any, how: RowHow, options: JoinOptions
@@ -84,7 +87,7 @@ class RowJoinDecorator(Generic[K, P]):
         rules, serde = JoinRules(self._how), self._checked_result(name, read)
         _check_keys(*self._sides)
         key_serde, key_of = _result_keys(
-            rules, *(_table_of(x).state_key_serde for x in self._sides)
+            rules, *(_table_of(side).state_key_serde for side in self._sides)
         )
 
         call: Callable[..., Any] = function
@@ -149,11 +152,11 @@ def _result_keys(
     serde = key_serde_for(pair if rules.how == "inner" else Annotated[pair, "one column"])
 
     def key_of(identity: bytes) -> bytes:
-        one, other = joined_identities(identity)
+        left_key, right_key = joined_identities(identity)
         return serde.encode(
             (
-                None if one is None else left.decode(one),
-                None if other is None else right.decode(other),
+                None if left_key is None else left.decode(left_key),
+                None if right_key is None else right.decode(right_key),
             )
         )
 

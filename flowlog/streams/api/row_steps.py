@@ -27,6 +27,12 @@ A `map_rows` that leads only to `rows_table`, with keys that do not come from th
 
 **Backfills.** Set `backfill` on the first stores behind the tables; the later ones follow. The steps between
 a table and such a store must serve no other store.
+
+For example, the table's row with the key 7 moves from Rome to Oslo, and `table_rows` groups by
+city:
+
+    key Rome    identity 7    the old row, with the weight -1
+    key Oslo    identity 7    the new row, with the weight +1
 """
 
 from __future__ import annotations
@@ -171,7 +177,7 @@ def key_rows(
 def merge_rows(inputs: Sequence[ChangesNode], *, name: str) -> RowMergeNode:
     """All rows of several steps with one serde, as in UNION ALL. Give them a key before a store."""
     first = inputs[0]
-    assert all(one.row_serde == first.row_serde for one in inputs), name
+    assert all(rows.row_serde == first.row_serde for rows in inputs), name
     node = RowMergeNode(
         name=checked_name(name, "step"), key_serde=first.key_serde, row_serde=first.row_serde
     )
@@ -180,7 +186,7 @@ def merge_rows(inputs: Sequence[ChangesNode], *, name: str) -> RowMergeNode:
             name=f"{name}-{number}", key_serde=rows.key_serde, row_serde=rows.row_serde, tag=number
         )
         tagged.own_wiring = tuple(
-            wiring.MergeInput(x.name, number, name) for x in rows.tables_of_rows
+            wiring.MergeInput(table.name, number, name) for table in rows.tables_of_rows
         )
         rows.add(tagged)
         tagged.add(node)
@@ -226,9 +232,11 @@ def join_rows(
         if isinstance(rows, RowKeyNode):
             assert not rows.children, f"{rows.name} serves only {name}"
             rows.has_sql_nulls, rows.keeps_keyless = True, rules.shows_alone(side) and how != "semi"
-        one = RowSideNode(name=name, key_serde=rows.key_serde, row_serde=rows.row_serde, side=side)
-        rows.add(one)
-        one.add(node)
+        side_node = RowSideNode(
+            name=name, key_serde=rows.key_serde, row_serde=rows.row_serde, side=side
+        )
+        rows.add(side_node)
+        side_node.add(node)
     return node
 
 

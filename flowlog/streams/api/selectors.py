@@ -63,7 +63,7 @@ def check_field(name: str, serde: Serde[Any]) -> None:
     else:
         is_known = name in fields or hasattr(serde.type, name)
     if not is_known:
-        own = ", ".join(sorted(one for one in fields if one.isidentifier()))
+        own = ", ".join(sorted(field for field in fields if field.isidentifier()))
         raise ConfigError(
             f"{type_name(serde.type)} has no field {name!r}",
             hint=f"name one of {own}, or pass a function" if own else "pass a function",
@@ -71,7 +71,7 @@ def check_field(name: str, serde: Serde[Any]) -> None:
 
 
 def name_by(parent: str, selector: Selector) -> str:
-    """For a step that gets no name, as "orders-by-customer". Raises ConfigError for a lambda."""
+    """The default name of a step, as "orders-by-customer". Raises ConfigError for a lambda."""
     if getattr(selector, "__name__", "") == "<lambda>":
         raise ConfigError(
             "by() with a lambda needs a name, which becomes part of a topic's name",
@@ -83,7 +83,7 @@ def name_by(parent: str, selector: Selector) -> str:
 
 def _names(selector: object) -> list[str]:
     names = [selector] if isinstance(selector, str) else selector
-    if not (isinstance(names, tuple | list) and names and all(type(x) is str for x in names)):
+    if not (isinstance(names, tuple | list) and names and all(type(name) is str for name in names)):
         raise ConfigError(
             f"{selector!r} is not a field's name, several names, or a function of the value",
             hint='as in "page", ("page", "day") or lambda click: click.page.lower()',
@@ -94,7 +94,7 @@ def _names(selector: object) -> list[str]:
 def _read(name: str, *, by_key: bool) -> str:
     if by_key:
         return f"value[{name!r}]"
-    is_plain = all(one.isidentifier() and not keyword.iskeyword(one) for one in name.split("."))
+    is_plain = all(part.isidentifier() and not keyword.iskeyword(part) for part in name.split("."))
     return f"value.{name}" if is_plain else f"getattr(value, {name!r})"
 
 

@@ -148,7 +148,7 @@ class StreamLike(Generic[K, V]):
         return self._app._results_of(self).to_pandas()
 
     def to_polars(self) -> polars.DataFrame:
-        """Like `to_arrow`."""
+        """Like `to_arrow`, as a Polars DataFrame."""
         frame: polars.DataFrame = self._app._results_of(self).to_polars()
         return frame
 
@@ -318,8 +318,8 @@ class Mergeable(StreamLike[K, V]):
 
             all_orders = orders.merge(app.topic("phone-orders", value=Order))
         """
-        streams = [self._app._stream(one, "stream.merge(other)") for one in (self, *others)]
-        return Stream(self._app, add_merge([one._as_node() for one in streams], name))
+        streams = [self._app._stream(source, "stream.merge(other)") for source in (self, *others)]
+        return Stream(self._app, add_merge([stream._as_node() for stream in streams], name))
 
     def to_table(
         self, *, name: str, by_time: bool = False, ties: Fields | Callable[[V], Any] | None = None

@@ -113,7 +113,7 @@ def default_name(function: Callable[..., Any], parent: Node, what: str) -> str:
 
 
 def add_timer(step: Node, name: str, handler: Function, *, wall_clock: bool) -> None:
-    """See `StreamFunction.on_timer`."""
+    """Check a timer's function, and add it to the step; see `StreamFunction.on_timer`."""
     if not isinstance(step, StatefulNode):
         raise ConfigError(
             f"{step.name} has no state, so it cannot have timers",
@@ -189,10 +189,10 @@ def _same(
         serde: parent for parent in parents if (serde := plain_of(serde_of(parent))) is not None
     }
     if len(known) > 1:
-        (one, first), (other, second) = list(known.items())[:2]
+        (first_serde, first), (second_serde, second) = list(known.items())[:2]
         raise TopologyError(
-            f"{first.name} has {what} of type {type_name(one.type)}, {second.name} of type"
-            f" {type_name(other.type)}: they cannot be merged",
+            f"{first.name} has {what} of type {type_name(first_serde.type)}, {second.name} of type"
+            f" {type_name(second_serde.type)}: they cannot be merged",
             code="TYPE_MISMATCH",
             hint="convert one of them to the type of the other with map() first",
         )
@@ -230,7 +230,10 @@ def add_sink(parent: Node, topic: DeclaredTopic[Any, Any]) -> SinkNode:
 
 
 def _check_value(parent: Node, topic: DeclaredTopic[Any, Any]) -> None:
-    """A dictionary and a class with fields are the same JSON: either may stand for the other."""
+    """Check that a topic takes a step's values.
+
+    A dictionary and a class with fields are the same JSON: either may stand for the other.
+    """
     source, given = given_by(parent)
     wanted = topic.value_serde.type
     if not fits(given, wanted) and dict not in (class_of(given), class_of(wanted)):
@@ -266,16 +269,19 @@ def _add_keying(
     key_type: Any,
     partitions: int | None,
 ) -> Node:
-    """Without a name, the same grouping gives the same step, and so shares its repartition topic."""
+    """Add the step that `make` builds.
+
+    Without a name, the same grouping gives the same step, and so shares its repartition topic.
+    """
     key_of = function_of(selector, parent.value_serde)
     own = checked_name(name_by(parent.name, selector) if name is None else name, "step")
     key_serde = _key_serde(parent, key_of, own, key_type)
-    for one in parent.children if name is None else ():
-        if isinstance(one, KeyNode | TableKeyNode) and (
-            (one.name, one.key_of, one.key_serde, one.partitions)
+    for child in parent.children if name is None else ():
+        if isinstance(child, KeyNode | TableKeyNode) and (
+            (child.name, child.key_of, child.key_serde, child.partitions)
             == (own, key_of, key_serde, partitions)
         ):
-            return one
+            return child
     node = make(name=own, key_serde=key_serde, key_of=key_of, partitions=partitions)
     parent.add(node)
     return node

@@ -59,6 +59,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class _TableBase(StreamLike[K, V]):
+    """What `Table` and `WindowedTable` share: the store, its changes and its migrations."""
+
     _is_table = True
 
     def __init__(self, app: AppCore, node: StoreNode) -> None:
@@ -429,8 +431,8 @@ class WindowedTable(_TableBase[Windowed[K], V], Indexable[K, V, Window[V]], Gene
         """Like `windows`, but also report where they come from, and if any may be missing."""
         reader = self._reader()
         query = reader.query(key, since, until)
-        found, page, since_ms = await reader.find(query, read_options(wait, stale_ok), limit)
-        windows = list(map(reader.window, found))
+        rows, page, since_ms = await reader.find(query, read_options(wait, stale_ok), limit)
+        windows = list(map(reader.window, rows))
         return Answer(windows, page.partition, page.position, page.lag, since_ms)
 
     def scan(
@@ -552,10 +554,10 @@ class GlobalTable(Generic[K, V]):
         key_serde, value_serde = self._node.key_serde, self._node.value_serde
         assert key_serde is not None
         assert value_serde is not None
-        found = self._rows().get(encoded := key_serde.encode(key))
-        if found is None:
+        stored = self._rows().get(encoded := key_serde.encode(key))
+        if stored is None:
             self._missed.add(encoded, self._rows())
-        return None if found is None else value_serde.decode(found)
+        return None if stored is None else value_serde.decode(stored)
 
     def get_many(self, keys: Iterable[K]) -> list[V | None]:
         """The value of each key, or None, in the order of the keys."""
