@@ -19,7 +19,10 @@ InactiveState = Literal["building", "held", "kept", "replaced"]
 
 
 class InactiveVersion(Struct, frozen=True):
-    """`app` and `live` are application ids. `text` tells the user what the version is."""
+    """A version that is not live.
+
+    `app` and `live` are application ids. `text` tells the user what the version is.
+    """
 
     app: str
     live: str
@@ -28,16 +31,18 @@ class InactiveVersion(Struct, frozen=True):
 
 
 def inactive_versions(name: str, versions: Versions, now_ms: int) -> dict[str, InactiveVersion]:
-    """By application id."""
-    found, live = {}, application_id(name, versions.live)
+    """The versions that are not live, by application id."""
+    inactive, live = {}, application_id(name, versions.live)
     for version, state, text in _states(versions, now_ms):
         app = application_id(name, version)
-        found[app] = InactiveVersion(app, live, state, f"version {version} of {name} {text}")
-    return found
+        inactive[app] = InactiveVersion(app, live, state, f"version {version} of {name} {text}")
+    return inactive
 
 
 def read_inactive(admin: Admin, app: str) -> dict[str, InactiveVersion]:
-    """Those of the app that has this application id; none if the ACLs hide its versions."""
+    """The inactive versions of the app that has this application id; none if the ACLs hide its
+    versions.
+    """
     name = name_and_version(app)[0]
     try:
         return inactive_versions(name, VersionLog(admin, name).refresh(), admin.clock.now_ms())
@@ -48,12 +53,15 @@ def read_inactive(admin: Admin, app: str) -> dict[str, InactiveVersion]:
 
 
 def inactive_among(admin: Admin, groups: Collection[str]) -> dict[str, InactiveVersion]:
-    """It asks only about the apps that have several of these groups."""
-    found: dict[str, InactiveVersion] = {}
+    """The inactive versions among these groups.
+
+    It asks only about the apps that have several of these groups.
+    """
+    inactive: dict[str, InactiveVersion] = {}
     for name, count in Counter(name_and_version(group)[0] for group in groups).items():
         if count > 1:
-            found |= read_inactive(admin, name)
-    return found
+            inactive |= read_inactive(admin, name)
+    return inactive
 
 
 def _states(versions: Versions, now_ms: int) -> Iterator[tuple[int, InactiveState, str]]:

@@ -49,7 +49,10 @@ class OperationProgress(Struct, frozen=True):
 
 
 def read_operations(admin: Admin, name: str, build: BuildProgress) -> list[OperationProgress]:
-    """`name`: without a version. Raises ClientError if the cluster refuses or does not respond."""
+    """The unfinished operations of an app, whose `name` has no version.
+
+    Raises ClientError if the cluster refuses or does not respond.
+    """
     app = application_id(name, build.versions.live)
     positions = _current(admin.positions(app))
     if moving := list(_repartitioning(admin, app, positions)):
@@ -64,14 +67,18 @@ def read_operations(admin: Admin, name: str, build: BuildProgress) -> list[Opera
 
 
 def _current(positions: Positions) -> Positions:
-    """A group keeps the commits of topics that the code has stopped reading. This leaves them out."""
-    last = max(positions.values(), key=lambda one: one.at_ms, default=TaskPosition())
-    topics = {topic for (topic, _), one in positions.items() if one.definition == last.definition}
-    return {part: one for part, one in positions.items() if part[0] in topics}
+    """The positions without those of topics that the code has stopped reading."""
+    last = max(positions.values(), key=lambda position: position.at_ms, default=TaskPosition())
+    topics = {
+        topic
+        for (topic, _), position in positions.items()
+        if position.definition == last.definition
+    }
+    return {part: position for part, position in positions.items() if part[0] in topics}
 
 
 def _task_count(positions: Positions, table: str) -> int:
-    return len({number for (_, number), one in positions.items() if table in one.stores})
+    return len({number for (_, number), position in positions.items() if table in position.stores})
 
 
 def _build(build: BuildProgress, positions: Positions) -> Iterator[OperationProgress]:
@@ -85,7 +92,11 @@ def _build(build: BuildProgress, positions: Positions) -> Iterator[OperationProg
         "rollback" if versions.is_rollback else "rebuild",
         f"version {versions.next}",
         build.records_left,
-        sum(one.offset for (topic, _), one in positions.items() if topic in versions.followed),
+        sum(
+            position.offset
+            for (topic, _), position in positions.items()
+            if topic in versions.followed
+        ),
         "record",
         note,
     )
@@ -106,19 +117,33 @@ def _walks(positions: Positions) -> Iterator[OperationProgress]:
 
 
 def _backfills(positions: Positions) -> Iterator[OperationProgress]:
-    """A task repeats its backfills in the commit of each of its topics; the sets count them once."""
+    """The backfills from topics.
+
+    A task repeats its backfills in the commit of each of its topics; the sets count them once.
+    """
     pending = defaultdict[tuple[str, ...], set[tuple[int, Backfill]]](set)
     for (_, number), position in positions.items():
-        for one in position.backfills:
-            pending[one.targets].add((number, one))
-    ranges = {(number, x) for (_, number), one in positions.items() for x in one.backfilled}
+        for backfill in position.backfills:
+            pending[backfill.targets].add((number, backfill))
+    ranges = {
+        (number, backfill)
+        for (_, number), position in positions.items()
+        for backfill in position.backfilled
+    }
     for targets, own in sorted(pending.items()):
-        subject, note = ", ".join(targets), f"from {', '.join(sorted({x.topic for _, x in own}))}"
-        if any(one.end_offset == END_UNKNOWN for _, one in own):
+        subject, note = (
+            ", ".join(targets),
+            f"from {', '.join(sorted({backfill.topic for _, backfill in own}))}",
+        )
+        if any(backfill.end_offset == END_UNKNOWN for _, backfill in own):
             yield OperationProgress("backfill", subject, len(dict(own)), 0, note=note)
             continue
-        left = sum(one.end_offset - one.offset for _, one in own)
-        total = sum(one.end_offset - one.offset for _, one in ranges if one.targets == targets)
+        left = sum(backfill.end_offset - backfill.offset for _, backfill in own)
+        total = sum(
+            backfill.end_offset - backfill.offset
+            for _, backfill in ranges
+            if backfill.targets == targets
+        )
         total = total if left <= total < NO_END else 0
         yield OperationProgress("backfill", subject, left, total, "record", note)
 
@@ -137,7 +162,9 @@ def _repartitioning(admin: Admin, app: str, positions: Positions) -> Iterator[Op
     if not attempts or (move := attempts[-1].move) is None:
         return
     goal, splits = move.placement, PlacementLog(admin, app).read().splits
-    changelogs = {changelog_topic(app, name) for one in positions.values() for name in one.stores}
+    changelogs = {
+        changelog_topic(app, name) for position in positions.values() for name in position.stores
+    }
     parts = [
         Partition(topic, number)
         for topic, count in move.counts.items()
@@ -151,7 +178,10 @@ def _repartitioning(admin: Admin, app: str, positions: Positions) -> Iterator[Op
 
 
 def _erasures(admin: Admin, app: str, positions: Positions) -> Iterator[OperationProgress]:
-    """The key is left out: it may name the person who has asked to be forgotten."""
+    """The unfinished erasures.
+
+    The key is left out: it may name the person who has asked to be forgotten.
+    """
     parts = [Partition(*part) for part in positions]
     for request in ErasureLog(admin, app).read().unfinished:
         left = len(partitions_behind(parts, positions, ErasureProgress(request.number)))
