@@ -63,10 +63,13 @@ class Draft(Protocol):
 
 @runtime_checkable
 class ClearableSink(Protocol):
-    """`own_ids`: each `SinkRun.id` that the app's sinks have had. The columns need not fit the code."""
+    """A sink that can replace its rows through a draft.
+
+    `own_ids`: each `SinkRun.id` that the app's sinks have had. The columns need not fit the code.
+    """
 
     def describe_target(self, run: SinkRun, own_ids: Collection[str]) -> TargetFacts:
-        """Change nothing."""
+        """Report who has written the target, without changing anything."""
         ...
 
     def draft(

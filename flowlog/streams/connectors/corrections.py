@@ -36,7 +36,7 @@ class CorrectedSource(Protocol):
     """A source that heeds `SourceRun.defers` and `SourceRun.table`."""
 
     def changes(self, run: SourceRun) -> Sequence[SourceChange]:
-        """Those that `read` would find now. It does not wait for files to settle."""
+        """The changes that `read` would find now. It does not wait for files to settle."""
         ...
 
 

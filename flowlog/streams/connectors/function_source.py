@@ -26,7 +26,10 @@ _EXAMPLE: Final = "def prices(position: int | None) -> Iterator[tuple[Price, int
 
 
 class FunctionSource:
-    """See `Source`. The function runs in a thread of its own, so it may wait as long as it likes."""
+    """A `Source` made of a generator function.
+
+    The function runs in a thread of its own, so it may wait as long as it likes.
+    """
 
     def __init__(self, function: Callable[[Any], Any], locals_: Mapping[str, Any]) -> None:
         """Raises ConfigError unless it is a generator function with the right annotations."""
@@ -128,7 +131,10 @@ class _Feeder:
 
 
 def _snapshot(item: Any) -> tuple[Any, Any]:
-    """The function runs ahead of the commits, and may go on changing the object that is its position."""
+    """A yielded pair, with a copy of its position.
+
+    The function runs ahead of the commits, and may go on changing the object that is its position.
+    """
     if type(item) is not tuple or len(item) != 2:
         raise TypeError(f"a source yields (value, position), not {type(item).__name__}")
     return item[0], msgspec.to_builtins(item[1])

@@ -20,7 +20,8 @@ class RowConflictError(BadRowError):
 
 @runtime_checkable
 class PostponingWriter(Protocol):
-    """It keeps the records of postponed rows in its target, where all workers find them.
+    """An open sink that keeps the records of postponed rows in its target, where all workers find
+    them.
 
     A record is opaque to the writer. Any later change of its key discards it.
     """

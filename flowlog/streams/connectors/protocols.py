@@ -187,7 +187,7 @@ class Source(Protocol[K, V]):
 
     @property
     def info(self) -> SourceInfo:
-        """What it is."""
+        """The source's description, types and guarantee."""
         ...
 
     def read(self, run: SourceRun) -> Generator[Chunk[K, V], None, None]:
@@ -346,7 +346,7 @@ class Sink(Protocol):
 
     @property
     def info(self) -> SinkInfo:
-        """What it is."""
+        """The sink's description, guarantee and batch limits."""
         ...
 
     def open(self, run: SinkRun) -> AbstractContextManager[SinkWriter]:
