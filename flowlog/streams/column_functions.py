@@ -44,14 +44,17 @@ _FIND_LOCALS: Final = {"breakpoint", "eval", "exec", "f_locals", "locals", "supe
 
 @dataclass(frozen=True, slots=True)
 class ColumnFunction:
-    """`call` takes the columns of `fields` and the number of rows. It raises if the function does."""
+    """A function of a value, made to run on columns.
+
+    `call` takes the columns of `fields` and the number of rows. It raises if the function does.
+    """
 
     fields: tuple[str, ...]
     call: Callable[[Fields, int], list[Any]]
 
 
 def column_function(function: Any, value_type: Any) -> ColumnFunction | None:
-    """For a function or the name of a field; None unless it is simple."""
+    """The form on columns of a function or the name of a field; None unless it is simple."""
     if isinstance(function, attrgetter) and len(names := function.__reduce__()[1]) == 1:
         function = names[0]
     if isinstance(function, str):

@@ -31,6 +31,6 @@ def to_ms(duration: Duration) -> int:
 def to_text(duration_ms: int) -> str:
     """Format the duration in the largest unit that divides it: 90000 as "90s"."""
     unit = next(
-        u for u, size_ms in reversed(DURATION_UNITS_MS.items()) if duration_ms % size_ms == 0
+        name for name, size_ms in reversed(DURATION_UNITS_MS.items()) if duration_ms % size_ms == 0
     )
     return f"{duration_ms // DURATION_UNITS_MS[unit]}{unit}"

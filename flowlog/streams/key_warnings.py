@@ -53,7 +53,9 @@ class KeySpellings:
         self._joins: dict[str, list[tuple[JoinKeys, int]]] = {}
         for sub_topology in topology.sub_topologies:
             for join, *sides in join_sides(sub_topology):
-                left, right = (" and ".join(s.node.name for s in sources) for sources in sides)
+                left, right = (
+                    " and ".join(source.node.name for source in sources) for sources in sides
+                )
                 keys = JoinKeys(join.name, left, right)
                 for side, sources in enumerate(sides):
                     for source in sources:
@@ -64,7 +66,7 @@ class KeySpellings:
         return any(keys.wants(side) for keys, side in self._joins.get(topic, ()))
 
     def sample(self, topic: str, keys: Sequence[bytes]) -> None:
-        """Some keys of a topic."""
+        """Give some keys of a topic to its checks."""
         if check := self._topics.get(topic):
             check.sample(keys)
         for join, side in self._joins.get(topic, ()):
@@ -82,7 +84,7 @@ class SpellingCheck:
         )
 
     def sample(self, keys: Iterable[bytes]) -> None:
-        """Warn at most once."""
+        """Check some keys, and warn at most once."""
         for key in islice(keys, self._left):
             self._left -= 1
             if problem := self._problem(key):
@@ -130,7 +132,7 @@ class EqualKeys:
         self._has_reported = False
 
     def sample(self, messages: Sequence[Any]) -> None:
-        """Report at most once."""
+        """Check the keys of a batch, and report at most once."""
         if len(self._spellings) > 10 * KEYS_MAX:
             self._spellings.clear()
         for message in messages[: max(1, KEYS_MAX - self._sampled_count)]:
@@ -171,7 +173,7 @@ class JoinKeys:
         return not self._is_done and len(self._keys[side]) < KEYS_MAX
 
     def add(self, side: int, keys: Iterable[bytes]) -> None:
-        """Some keys of one side."""
+        """Compare some keys of one side with those of the other."""
         if not self.wants(side):
             return
         known, meanings = self._keys[side], []
@@ -186,9 +188,9 @@ class JoinKeys:
             self._is_done = not known.isdisjoint(self._keys[1 - side]) or self._warn(meanings)
 
     def _warn(self, meanings: Iterable[str]) -> bool:
-        """Return whether there was a reason to."""
+        """Warn if the sides spell their keys differently. Return whether they do."""
         left, right = self._by_meaning
-        same = next((one for one in meanings if one in left and one in right), None)
+        same = next((meaning for meaning in meanings if meaning in left and meaning in right), None)
         if same is not None:
             keys, reason = (left[same], right[same]), "they are spelled differently"
             if _is_surely_one_key(*keys):
@@ -197,8 +199,13 @@ class JoinKeys:
             self._by_form[1]
         ):
             # The samples of large topics rarely have a key in common.
-            (form, one), (other_form, other) = (min(forms.items()) for forms in self._by_form)
-            keys, reason = (one, other), f"one side has {form}, the other {other_form}"
+            (left_form, left_key), (right_form, right_key) = (
+                min(forms.items()) for forms in self._by_form
+            )
+            keys, reason = (
+                (left_key, right_key),
+                f"one side has {left_form}, the other {right_form}",
+            )
         else:
             return False
         left_name, right_name = self._names
@@ -216,7 +223,7 @@ class MissedKeys:
         self._left = KEYS_MAX
 
     def add(self, key: bytes, rows: Mapping[bytes, bytes]) -> None:
-        """A key was not found among these rows."""
+        """Note that a key was not found among these rows."""
         if self._left and rows:
             if self._left % (KEYS_MAX // 10) == 0:  # The table may have grown.
                 self._keys.add(RIGHT, list(islice(rows, KEYS_MAX)))

@@ -42,7 +42,7 @@ MEANINGS: Final[Mapping[str, str]] = {
 }
 
 _counts: Final = Counter[str](dict.fromkeys(MEANINGS, 0))
-"""It has all its keys from the start, so that any thread can copy it."""
+"""The losses by kind. It has all its keys from the start, so that any thread can copy it."""
 
 
 def note_loss(kind: Kind) -> None:

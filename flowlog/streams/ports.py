@@ -94,7 +94,10 @@ class GroupTerms:
 
 @dataclass(frozen=True, slots=True)
 class ClusterShape:
-    """`cluster_id` is "" if the cluster does not tell. A topic counts its least replicated partition."""
+    """A cluster's id, brokers and replicas.
+
+    `cluster_id` is "" if the cluster does not tell. A topic counts its least replicated partition.
+    """
 
     cluster_id: str
     broker_count: int
@@ -306,27 +309,31 @@ class Admin(LogAccess, Protocol):
     # Topics
 
     def partition_counts(self) -> dict[str, int]:
-        """Of all topics that the ACLs show."""
+        """The partition counts of all topics that the ACLs show."""
 
     def partitions(self, topics: Iterable[str]) -> list[Partition]:
-        """Of those of these topics that exist."""
+        """The partitions of those of these topics that exist."""
         counts = self.partition_counts()
-        return [Partition(name, n) for name in sorted(topics) for n in range(counts.get(name, 0))]
+        return [
+            Partition(name, number)
+            for name in sorted(topics)
+            for number in range(counts.get(name, 0))
+        ]
 
     def describe_topics(self, names: Collection[str]) -> Mapping[str, TopicIdentity]:
-        """Those of these topics that exist."""
+        """Describe those of these topics that exist."""
 
     def refuse_hidden(self, names: Collection[str]) -> None:
         """Raises NOT_ALLOWED if one of these unlisted topics may be hidden, and not absent."""
 
     def topic_settings(self, name: str) -> Mapping[str, str]:
-        """Empty if the topic is missing or may not be described."""
+        """A topic's settings. Empty if the topic is missing or may not be described."""
 
     def has_own_setting(self, name: str, setting: str) -> bool:
         """Whether it is set on the topic, which otherwise has the brokers' value."""
 
     def alter_topic(self, name: str, settings: Mapping[str, str]) -> None:
-        """The topic keeps its other settings."""
+        """Change these settings. The topic keeps its other settings."""
 
     def create_topic(self, topic: NewTopic, *, validate_only: bool = False) -> None: ...
 
@@ -366,8 +373,8 @@ class Admin(LogAccess, Protocol):
     def describe_group(self, group: str) -> GroupDetail | None: ...
 
     def members(self, group: str) -> tuple[GroupMember, ...]:
-        found = self.describe_group(group)
-        return () if found is None else found.members
+        detail = self.describe_group(group)
+        return () if detail is None else detail.members
 
     def commits(
         self, group: str, parts: Collection[TopicPart] | None = None
@@ -376,24 +383,33 @@ class Admin(LogAccess, Protocol):
 
     def positions(self, group: str) -> dict[TopicPart, TaskPosition]:
         """What an app's tasks have committed."""
-        found = ((one, decode_position(one.metadata, one.offset)) for one in self.commits(group))
-        return {(one.topic, one.partition): at for one, at in found if at is not None}
+        decoded = (
+            (commit, decode_position(commit.metadata, commit.offset))
+            for commit in self.commits(group)
+        )
+        return {
+            (commit.topic, commit.partition): position
+            for commit, position in decoded
+            if position is not None
+        }
 
     def set_offsets(
         self, group: str, offsets: Mapping[Partition, int], metadata: Mapping[Partition, str]
     ) -> None:
-        """Raises GROUP_NOT_EMPTY if the group has members."""
+        """Set a group's offsets. Raises GROUP_NOT_EMPTY if the group has members."""
 
     def delete_group(self, group: str) -> None:
-        """Raises GROUP_NOT_EMPTY or GROUP_NOT_FOUND."""
+        """Delete a group. Raises GROUP_NOT_EMPTY or GROUP_NOT_FOUND."""
 
     def end_transaction_of(self, transactional_id: str) -> None:
-        """See `Output.end_transaction_of`."""
+        """End a worker's open transaction; see `Output.end_transaction_of`."""
 
     def transaction(
         self, group: str, *, is_bulk: bool = False
     ) -> AbstractContextManager[AdminTransaction]:
-        """It aborts the group's earlier one, whose user gets the code `INTERRUPTED`.
+        """Begin a transaction.
+
+        It aborts the group's earlier one, whose user gets the code `INTERRUPTED`.
 
         `is_bulk`: write whole batches if the transport can.
         """
@@ -414,12 +430,14 @@ class Transport(Protocol):
         """Run work beside the tasks."""
 
     def open_admin(self, *, is_quick: bool = False) -> Admin:
-        """`is_quick`: it times out soon, for requests that hold up the tasks."""
+        """Open an admin. A quick one times out soon, for requests that hold up the tasks."""
 
     def open_output(
         self, app: str, *, is_transactional: bool, stop: threading.Event, fixed_id: str = ""
     ) -> Output:
-        """A broker that is away is waited for until `stop` is set.
+        """Open an output.
+
+        A broker that is away is waited for until `stop` is set.
 
         `fixed_id`: the transactional id, which fences its last user; a new one if empty.
         """

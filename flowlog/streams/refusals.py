@@ -12,7 +12,7 @@ from .topology.identity.definition import MIGRATED_AWAY
 
 UNDO: Final = "undo the change"
 RESET: Final = "stop the workers and reset the app, which writes all results again"
-"""It loses the most, so it ends a hint."""
+"""The remedy of a reset. It loses the most, so it ends a hint."""
 
 
 def rebuild_command(tables: Iterable[str] = ()) -> str:
@@ -88,7 +88,10 @@ def replaced(app: str, topic: str, option: str) -> StateError:
 
 
 def cannot_backfill(table: str, reason: str, topics: Sequence[str] = ()) -> StateError:
-    """For a table that would not get each record once. Without `topics` it could start afresh."""
+    """The error for a table that would not get each record once.
+
+    Without `topics` it could start afresh.
+    """
     afresh = f"; or stop the app and delete {' and '.join(topics)}" if topics else ""
     return StateError(
         f"{table} cannot be backfilled: {reason}",
@@ -100,7 +103,9 @@ def cannot_backfill(table: str, reason: str, topics: Sequence[str] = ()) -> Stat
 
 
 def missed_erasure(app: str, table: str, changelog: str) -> StateError:
-    """For a table that was removed, and comes back with its rows in an app that has erased keys."""
+    """The error for a table that was removed, and comes back with its rows in an app that has
+    erased keys.
+    """
     return StateError(
         f"the app has run without {table}, whose stored rows may include erased keys",
         code="TABLE_ADDED",
@@ -110,7 +115,7 @@ def missed_erasure(app: str, table: str, changelog: str) -> StateError:
 
 
 def sink_was_removed(topic: str) -> StateError:
-    """For a sink with `backfill=True` that comes back."""
+    """The error for a sink with `backfill=True` that comes back."""
     return StateError(
         f"{topic} lacks results: the app has run without this sink since its backfill began",
         code="CANNOT_BACKFILL",
@@ -119,7 +124,7 @@ def sink_was_removed(topic: str) -> StateError:
 
 
 def state_type_changed(app: str, table: str, change: str) -> StateError:
-    """`change`: see `definition.state_change`."""
+    """The error for stored state of another type. `change`: see `definition.state_change`."""
     if change == MIGRATED_AWAY:
         hint = "run the newer code; to go back, add a migration from its type to this one"
         return StateError(f"table {table}: its {change}", code="STATE_TYPE_CHANGED", hint=hint)
@@ -132,7 +137,10 @@ def state_type_changed(app: str, table: str, change: str) -> StateError:
 
 
 def unknown_migration(table: str) -> StateError:
-    """Only a task's commit says which type its rows have."""
+    """The error for a table that may or may not be migrated.
+
+    Only a task's commit says which type its rows have.
+    """
     return StateError(
         f"it is unknown whether {table} is migrated: the app's commits or its definition are lost,"
         " or the app has run without it",
@@ -144,7 +152,7 @@ def unknown_migration(table: str) -> StateError:
 
 
 def unfinished_walk(table: str) -> StateError:
-    """For code whose types do not fit a walk that a task has begun."""
+    """The error for code whose types do not fit a walk that a task has begun."""
     return StateError(
         f"a migration of {table}, or a backfill from it, is not complete",
         code="CANNOT_MIGRATE",
@@ -154,7 +162,9 @@ def unfinished_walk(table: str) -> StateError:
 
 
 def unfinished_results(step: str) -> StateError:
-    """For code that would read a table's rows while some of its closed windows are not emitted."""
+    """The error for code that would read a table's rows while some of its closed windows are not
+    emitted.
+    """
     return StateError(
         f"{step} was stopped while it emitted many results that fell due together",
         code="CANNOT_MIGRATE",
@@ -177,7 +187,9 @@ def kept_table_queried(table: str) -> StateError:
 
 
 def trimmed_changelog(topic: str, reason: str) -> StateError:
-    """For a worker that would restore a table from a changelog that has lost its first records."""
+    """The error for a worker that would restore a table from a changelog that has lost its first
+    records.
+    """
     return StateError(
         reason,
         code="INPUT_MISSING",
@@ -187,7 +199,7 @@ def trimmed_changelog(topic: str, reason: str) -> StateError:
 
 
 def input_missing(topic: str, reason: str, remedy: str) -> StateError:
-    """For a worker that would compute results from a topic that has lost records."""
+    """The error for a worker that would compute results from a topic that has lost records."""
     return StateError(
         reason,
         code="INPUT_MISSING",

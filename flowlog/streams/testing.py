@@ -63,6 +63,8 @@ START_MS = 1_767_225_600_000  # 2026-01-01T00:00:00Z
 
 
 class _KeyedTable(Protocol[K, V]):
+    """A table whose rows in this process can be read by key."""
+
     @property
     def local(self) -> LocalView[K, V]: ...
 
@@ -259,19 +261,19 @@ class TopologyTestDriver:
         """
         topic, sink = self._read_by(topic)
         key_of, value_of = topic.key_serde_or_text.decode, topic.value_serde.decode
-        migrate, found = sink_decoder(sink.table if sink else None), []
-        for one in self._read_new(topic.name, sink.group if sink else topic.name):
-            value: Any = one.value
+        migrate, records = sink_decoder(sink.table if sink else None), []
+        for raw in self._read_new(topic.name, sink.group if sink else topic.name):
+            value: Any = raw.value
             try:
                 if value is not None:
-                    value = migrate(value, one.headers) if migrate else value_of(value)
+                    value = migrate(value, raw.headers) if migrate else value_of(value)
             except SupersededRowError:
                 continue
-            key = cast(K, None if one.key is None else key_of(one.key))
-            time_ms = sink.time_of(value, one.timestamp) if sink else one.timestamp
-            headers = [] if migrate else one.headers
-            found.append(Record(key, value, time_ms, headers, one.partition, one.offset))
-        return found
+            key = cast(K, None if raw.key is None else key_of(raw.key))
+            time_ms = sink.time_of(value, raw.timestamp) if sink else raw.timestamp
+            headers = [] if migrate else raw.headers
+            records.append(Record(key, value, time_ms, headers, raw.partition, raw.offset))
+        return records
 
     def read_raw(self, topic: str | Topic[Any, Any]) -> list[Record[bytes | None, bytes | None]]:
         """Like `read`, with keys and values as bytes; also works for internal topics."""
@@ -284,10 +286,10 @@ class TopologyTestDriver:
         """The topic, and the sink if one is meant."""
         if isinstance(given, Topic):
             return given, None
-        for one in self._app.topology().connectors:
-            is_named = given == one.name and one.name not in self._app.topics
-            if isinstance(one, DeclaredSink) and (given is one.sink or is_named):
-                return one.topic, one
+        for connector in self._app.topology().connectors:
+            is_named = given == connector.name and connector.name not in self._app.topics
+            if isinstance(connector, DeclaredSink) and (given is connector.sink or is_named):
+                return connector.topic, connector
         if not isinstance(given, str):
             raise ConfigError(f"{given!r} is not a topic or a sink of the app")
         return self._named(given), None
@@ -296,10 +298,10 @@ class TopologyTestDriver:
         logs = self._worker.logs(name)
         positions = self._read.setdefault(reader, [])
         positions += [0] * (len(logs) - len(positions))
-        found: list[Record[bytes | None, bytes | None]] = []
+        records: list[Record[bytes | None, bytes | None]] = []
         for partition, log in enumerate(logs):
             messages, positions[partition] = log.read(positions[partition])
-            found.extend(
+            records.extend(
                 Record(
                     message.key(),
                     message.value(),
@@ -310,7 +312,7 @@ class TopologyTestDriver:
                 )
                 for message in messages
             )
-        return found
+        return records
 
     # Dead letters
 
@@ -500,7 +502,7 @@ class TopologyTestDriver:
             )
         if tables and version <= live_version:
             raise ConfigError("tables= is for a rebuild", hint="raise the app's version=")
-        if isinstance(tables, str) or not all(isinstance(one, str) for one in tables):
+        if isinstance(tables, str) or not all(isinstance(table, str) for table in tables):
             raise ConfigError("tables= takes a list of names", hint='tables=["spent"]')
         if partitions is not None and partitions < 1:
             raise ConfigError(f"partitions={partitions} is less than 1")
@@ -574,7 +576,7 @@ class TopologyTestDriver:
         return BY_KEY
 
     def _write(self, topic: str, row: OutRow, partition: int) -> int:
-        """Returns the record's partition."""
+        """Write a record, and return its partition."""
         if self._worker.input_end.is_requested:
             raise ConfigError("the input has ended", hint="send all records before t.finish()")
         self._sent_count += 1
@@ -587,7 +589,10 @@ class TopologyTestDriver:
         return self._worker.logs(topic)[partition].read(offset)[0]
 
     def _load_tables(self) -> None:
-        """Before the first record is sent, a topic's table answers no query."""
+        """Run the worker if a table is not loaded yet.
+
+        Before the first record is sent, a topic's table answers no query.
+        """
         if not all(task.is_loaded for task in self._worker.running().values()):
             self._work()
 
