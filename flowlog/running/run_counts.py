@@ -43,9 +43,9 @@ class RunCounts:
             for name, step in task.steps.items():
                 for outcome, line in _OUTCOMES.items():
                     self._of_steps[line][name] += getattr(step, outcome)
-        for status in (
-            status for status in worker.connectors.statuses() if status.kind == "source"
-        ):
+        for status in worker.connectors.statuses():
+            if status.kind != "source":
+                continue
             self._of_sources["read"][status.name] += status.records
             self._of_sources["failed"][status.name] += status.skipped + status.dead_letters
             self._of_sources["repeated"][status.name] += worker.connectors.orders[
@@ -69,6 +69,8 @@ class RunCounts:
         # Offsets are usually moved on purpose, so that does not fail a run.
         kinds = [kind for kind in steps["losses"] if kind != "offsets"]
         losses = [MEANINGS[kind] for kind in kinds if not (late and kind == "late")]
+        if lacks_late_rows and not late and not losses:
+            losses.append(_LACKS_LATE_ROWS)
         read = {name: count for name, count in steps["read"].items() if name not in self._own}
         return RunSummary(
             read=read | sources["read"],
@@ -79,6 +81,6 @@ class RunCounts:
             dropped=dict(+steps["dropped"]),
             unmatched=dict(+steps["unmatched"]),
             repeated_keys=dict(+sources["repeated"]),
-            losses=tuple(losses or [_LACKS_LATE_ROWS] * (lacks_late_rows and not late)),
+            losses=tuple(losses),
             has_closed_windows=False,
         )

@@ -184,7 +184,8 @@ class _StoredApp:
         if record.has_shown_rows and store.position() != StorePosition():
             mark = read_mark(store)
             is_current &= mark is not None and mark.position == store.position()
-            self._ends[table] |= mark.ends if mark else {}
+            if mark:
+                self._ends[table] |= mark.ends
             store = cast(Store, _ShownStore(store.snapshot()))
         if not is_current and not self._folder.unfinished_run.exists():  # That gets a warning.
             raise StateError(

@@ -113,9 +113,9 @@ def _check_input(topology: Topology) -> None:
 
 def check_targets(sinks: Sequence[DeclaredSink], partition_count: int) -> None:
     """Raises StateError if a sink that cannot replace its rows could write them twice."""
-    for declared in (
-        declared for declared in sinks if not isinstance(declared.sink, ClearableSink)
-    ):
+    for declared in sinks:
+        if isinstance(declared.sink, ClearableSink):
+            continue
         with (
             outside_errors(declared),
             declared.sink.open(whole_input_run(declared, partition_count)) as writer,

@@ -78,14 +78,15 @@ class RowReader:
         self._fields: list[tuple[DataField, list[str]]] = []
         """Each field, with the names that its column may have."""
         unknown = set(headers)
-        for field in self._type.fields if self._type.form != "root" else ():
-            names = [*field.read_names, field.name]
-            given = [headers[name] for name in names if name in headers]
-            unknown -= set(names)
-            if None not in given:
-                self._fields.append(
-                    (field, [header for header in given if header is not None] or names)
-                )
+        if self._type.form != "root":
+            for field in self._type.fields:
+                names = [*field.read_names, field.name]
+                given = [headers[name] for name in names if name in headers]
+                unknown -= set(names)
+                if None not in given:
+                    self._fields.append(
+                        (field, [header for header in given if header is not None] or names)
+                    )
         if unknown:
             raise ConfigError(f"columns=: {type_name(value_type)} has no field {min(unknown)!r}")
         self._expected = tuple(names[0] for _, names in self._fields)
@@ -155,10 +156,11 @@ class RowReader:
         is_numbered = all(places_of(name, self._expected) for name in numbered)
         names = table.names if is_numbered else table.written_names
         columns = [declared_column(*place) for place in self._places(names, path)]
-        for warning in table.warnings() if table.has_row_names or not self._fields else ():
-            if warning not in self._warned:
-                self._warned.add(warning)
-                log.warning("%s: %s", path, warning)
+        if table.has_row_names or not self._fields:
+            for warning in table.warnings():
+                if warning not in self._warned:
+                    self._warned.add(warning)
+                    log.warning("%s: %s", path, warning)
         converter = CsvConverter(table, columns if self._fields else named_columns(table, {}))
         for number, block in enumerate(table.blocks()):
             if not number and not self._fields:
@@ -214,7 +216,8 @@ class RowReader:
             if len(indexes) > 1:
                 raise ConnectorError(f"{path} has {len(indexes)} columns for {headers[0]!r}")
             places += [(index, field) for index in indexes]
-            missing += [] if indexes else [(field, headers[0])]
+            if not indexes:
+                missing.append((field, headers[0]))
         used = {index for index, _ in places}
         unused = [name for index, name in enumerate(names) if name and index not in used]
         for field, header in missing:

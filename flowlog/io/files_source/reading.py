@@ -171,7 +171,8 @@ class FolderReader:
         except ConnectorError as error:
             yield Diagnosis("failed", str(error), error.hint)
         else:
-            for bad in bad_rows[:1]:
+            if bad_rows:
+                bad = bad_rows[0]
                 yield Diagnosis("warning", f"{bad.place}: {bad.error}", "such rows follow on_error")
 
     # What the folder has
@@ -295,8 +296,9 @@ class FolderReader:
                 self._backlog = set(self._found)
                 return False
             left_out[path_text(os.path.abspath(self._reading.pattern.text))] = "no file matches"
-        for name, reason in sorted(left_out.items()) if self._run.is_awaited else ():
-            log.warning(_LEFT_OUT, self._run.name, name, reason)
+        if self._run.is_awaited:
+            for name, reason in sorted(left_out.items()):
+                log.warning(_LEFT_OUT, self._run.name, name, reason)
         self._has_ended_backlog, self._backlog = True, set()
         return True
 
@@ -500,11 +502,12 @@ class FolderReader:
                     break
             if start is None:
                 start = yield from self._skip_forgotten(file)
-            changes |= self._forgotten(known) if known is not None else {}
+            if known is not None:
+                changes |= self._forgotten(known)
         if start is None and self._is_deferred(file, start):
             return
         if known is not None and start is None:
-            advice = ". If it was corrected, leave out on_change" * (known.gone_ms is None)
+            advice = ". If it was corrected, leave out on_change" if known.gone_ms is None else ""
             self._warn(_READ_AGAIN, name, advice)
         yield from self._read_rest(file, start, changes)
 

@@ -305,7 +305,9 @@ class MySql(Dialect):
         return True
 
     def diagnose(self, connection: sa.Connection) -> Iterator[Diagnosis]:
-        for place in self._loose_places() if self._target.is_keyed else ():
+        if not self._target.is_keyed:
+            return
+        for place in self._loose_places():
             yield Diagnosis(
                 "warning",
                 f"column {self._target.names[place]!r} may ignore case or trailing spaces; of two"
@@ -354,7 +356,9 @@ class MySql(Dialect):
 
     def _update(self, session: MySqlSession, rows: Sequence[Row]) -> None:
         table, keys, names = self._target.quoted, self._target.key_names, self._target.value_names
-        for row in rows if names else ():
+        if not names:
+            return
+        for row in rows:
             changes = _pairs(session, names, row[len(keys) :], ", ")
             match = _pairs(session, keys, row[: len(keys)], " AND ")
             if not session.query(f"UPDATE {table} SET {changes} WHERE {match}"):

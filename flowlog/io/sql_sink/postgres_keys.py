@@ -86,7 +86,9 @@ class LooseKeys:
 
     def check_upserted(self, driver: psycopg.Connection[Any], staged: str) -> None:
         """Raises RowConflictError if a staged row has overwritten the row of another key."""
-        for index in self._indexes if self._exact else ():
+        if not self._exact:
+            return
+        for index in self._indexes:
             equal = " AND ".join(
                 f"t.{quoted(name)} = s.{quoted(name)} {index[name]}" for name in index
             )

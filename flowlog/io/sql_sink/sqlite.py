@@ -326,9 +326,10 @@ class Sqlite(Dialect):
         insert += f" VALUES ({', '.join('?' * len(target.names))})"
         statement = f"{insert} {target.on_conflict}" if target.is_keyed else insert
         counts = _run(driver, statement, rows)
-        for row in rows if loose_matches else ():
-            if twin := self._twin_of(driver, row[: target.layout.key_count], loose_matches):
-                raise key_collision(twin, "the collation BINARY")
+        if loose_matches:
+            for row in rows:
+                if twin := self._twin_of(driver, row[: target.layout.key_count], loose_matches):
+                    raise key_collision(twin, "the collation BINARY")
         if may_skip and (left := len(rows) - counts[0]):
             if target.is_keyed:
                 left = min(left, sum(not self._has_row(driver, row) for row in rows))

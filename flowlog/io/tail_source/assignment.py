@@ -125,8 +125,9 @@ class FileAssignment:
 
     def _note_rotation(self, log: str) -> None:
         newest_ns = max((file.modified_ns for file in self._matcher.candidates[log]), default=0)
-        for name in self._names[log] if newest_ns > self._rotated_ns(log) else ():
-            self.positions[name] = replace(self.positions[name], rotated_ns=newest_ns)
+        if newest_ns > self._rotated_ns(log):
+            for name in self._names[log]:
+                self.positions[name] = replace(self.positions[name], rotated_ns=newest_ns)
 
     def _rotated_ns(self, log: str) -> int:
         return max((self.positions[name].rotated_ns for name in self._names[log]), default=0)

@@ -115,7 +115,9 @@ class FileMatcher:
 
         Without a time of birth, the inode may have been reused, so the name must not contradict.
         """
-        for file in () if position.born_ns else self._free_of(self._by_inode[position.inode]):
+        if position.born_ns:
+            return None
+        for file in self._free_of(self._by_inode[position.inode]):
             is_plausible = file.path == (position.path or position.log)
             if position.is_rotated and file.path == position.log:
                 continue

@@ -86,13 +86,14 @@ class LogSearch:
         for folder, logs in logs_in.items():
             for path, name, naming in self._resembling(folder, logs.keys(), known):
                 candidates[path] |= {log: naming for log in logs[name] if log != path}
-        for path in self._rotated.find(self.problems) if self._rotated else ():
-            for name, _ in _log_names(os.path.basename(path)):
-                named = [log for logs in logs_in.values() for log in logs.get(name, ())]
-                if named := [log for log in named if log != path]:
-                    break
-            if path not in homes or (named and path not in known):
-                candidates[path] = {log: "declared" for log in named or homes if log != path}
+        if self._rotated:
+            for path in self._rotated.find(self.problems):
+                for name, _ in _log_names(os.path.basename(path)):
+                    named = [log for logs in logs_in.values() for log in logs.get(name, ())]
+                    if named := [log for log in named if log != path]:
+                        break
+                if path not in homes or (named and path not in known):
+                    candidates[path] = {log: "declared" for log in named or homes if log != path}
         return candidates
 
     def _resembling(

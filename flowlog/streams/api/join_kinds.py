@@ -41,8 +41,9 @@ class JoinKind:
             raise ConfigError(
                 f"there is no {how} join of {self.name}", hint=f"how= is one of {hows}"
             )
-        for option in (name for name in given if name not in self.options):
-            raise ConfigError(f"a join of {self.name} has no {option}=", hint=_HINTS[option])
+        for option in given:
+            if option not in self.options:
+                raise ConfigError(f"a join of {self.name} has no {option}=", hint=_HINTS[option])
 
 
 _LEFT, _OUTER = ("inner", "left"), ("inner", "left", "outer")

@@ -216,13 +216,14 @@ def _check_history(left: StreamLike[Any, Any], right: Node, options: JoinOptions
             "history= joins a stream with a table",
             hint='app.join(orders, app.table("rates", value=float), history="1d")',
         )
-    for table in base_tables(right) if isinstance(right, StoreNode) else ():
-        if reason := _why_no_versions(table):
-            raise ConfigError(
-                f"history= needs each version of the rows of {table.name}, but {reason}",
-                hint="join a topic's table, a fold of a stream, or a stream's to_table(), or a filter,"
-                " map or join by key of those",
-            )
+    if isinstance(right, StoreNode):
+        for table in base_tables(right):
+            if reason := _why_no_versions(table):
+                raise ConfigError(
+                    f"history= needs each version of the rows of {table.name}, but {reason}",
+                    hint="join a topic's table, a fold of a stream, or a stream's to_table(), or a filter,"
+                    " map or join by key of those",
+                )
     if to_ms(options.grace) > to_ms(options.history or 0):
         raise ConfigError(
             f"grace={options.grace!r} is longer than history={options.history!r}",

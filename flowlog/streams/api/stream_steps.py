@@ -276,12 +276,13 @@ def _add_keying(
     key_of = function_of(selector, parent.value_serde)
     own = checked_name(name_by(parent.name, selector) if name is None else name, "step")
     key_serde = _key_serde(parent, key_of, own, key_type)
-    for child in parent.children if name is None else ():
-        if isinstance(child, KeyNode | TableKeyNode) and (
-            (child.name, child.key_of, child.key_serde, child.partitions)
-            == (own, key_of, key_serde, partitions)
-        ):
-            return child
+    if name is None:
+        for child in parent.children:
+            if isinstance(child, KeyNode | TableKeyNode) and (
+                (child.name, child.key_of, child.key_serde, child.partitions)
+                == (own, key_of, key_serde, partitions)
+            ):
+                return child
     node = make(name=own, key_serde=key_serde, key_of=key_of, partitions=partitions)
     parent.add(node)
     return node

@@ -185,7 +185,9 @@ class CsvKinds:
                     f"column {name!r} looks like dates, but is declared as text, so it stays as it"
                     f" is written; for ISO 8601, give {spelled('column', f'{name}={inferred}')}"
                 )
-            for doubt in () if self._declared_kind(place) else finder.doubts():
+            if self._declared_kind(place):
+                continue
+            for doubt in finder.doubts():
                 typed = spelled("column", f"{name}={doubt.looks_like}")
                 if doubt.option:
                     advice = f"to read it as a {doubt.looks_like}, give {spelled(*doubt.option)}"
