@@ -77,7 +77,7 @@ Processing = Literal["exactly_once", "at_least_once"]
 
 
 class AppCore:
-    """An app's settings, topics and graph. `DeclaredApp` adds the ways to declare steps."""
+    """What the parts of an app know of it. `DeclaredApp` adds the ways to declare steps."""
 
     def __init__(
         self,
@@ -383,10 +383,7 @@ class AppCore:
             regroup_changes([*self._roots.values(), *self._patterns.values()])
             compiled = compile_topology(
                 application_id(self.name, self.version),
-                [
-                    *self._roots.values(),
-                    *(node for node in self._patterns.values() if node.children),
-                ],
+                [*self._roots.values(), *(one for one in self._patterns.values() if one.children)],
                 on_error=self.on_error,
                 declared=list(self._topics.values()),
                 global_tables=list(self._global_tables.values()),
