@@ -6,11 +6,14 @@ from .call_pool import Call, Caller, CallPool
 
 
 class Batcher:
-    """Each record has a `Call` that never runs itself: it is a member of one that does."""
+    """Collects one step's records, and starts a call for each batch.
+
+    Each record has a `Call` that never runs itself: it is a member of one that does.
+    """
 
     @classmethod
     def of(cls, caller: Caller, pool: CallPool) -> Batcher:
-        """A task's own. With `independent=True`, all tasks of the worker share one."""
+        """The batcher for a task. With `independent=True`, all tasks of the worker share one."""
         batcher = cls(caller, pool)
         if caller.step.options.independent:
             batcher = pool.shared_batchers.setdefault(caller.step, batcher)
@@ -31,7 +34,7 @@ class Batcher:
         """Start the batches that these records fill."""
         if not members:
             return
-        waiting = [one for one in self._waiting if not one.is_cancelled]
+        waiting = [member for member in self._waiting if not member.is_cancelled]
         if not waiting or len(waiting) + len(members) >= self._size:
             self._since_s = self._pool.now_s()
         waiting += members
@@ -50,14 +53,14 @@ class Batcher:
     def flush(self) -> None:
         """Start the waiting records."""
         waiting, self._waiting = self._waiting, []
-        self._start([one for one in waiting if not one.is_cancelled])
+        self._start([member for member in waiting if not member.is_cancelled])
 
     def _start(self, members: list[Call]) -> None:
         calls = []
-        for at in range(0, len(members), self._size):
-            own = members[at : at + self._size]
-            self._last = Call(self._caller, self._lane, (), members=own)
+        for start in range(0, len(members), self._size):
+            batch_members = members[start : start + self._size]
+            self._last = Call(self._caller, self._lane, (), members=batch_members)
             calls.append(self._last)
-            for one in own:
-                one.batch = self._last
+            for member in batch_members:
+                member.batch = self._last
         self._pool.start(calls)

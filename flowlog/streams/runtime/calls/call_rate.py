@@ -15,7 +15,7 @@ CATCH_UP_S: Final = 0.02
 
 
 class RateLimit:
-    """One step in one worker; used on the pool's loop."""
+    """Spaces the attempts of one step in one worker. Used on the pool's loop."""
 
     def __init__(
         self,

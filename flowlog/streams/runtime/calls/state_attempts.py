@@ -35,7 +35,7 @@ class StateChange(NamedTuple):
 
 
 class StateAttempts(Attempts):
-    """One step in one task. `run` returns a `StateChange`."""
+    """The attempts of one step with state in one task. `run` returns a `StateChange`."""
 
     def __init__(
         self,
@@ -67,9 +67,9 @@ class StateAttempts(Attempts):
             elif parameter.is_injected:
                 arguments.append(context if parameter.origin is Ctx else state)
         try:
-            given = await self._call(function.call, function.form, arguments, item)
+            returned = await self._call(function.call, function.form, arguments, item)
         finally:
             context.close()
-        results = given if function.form is Form.GENERATOR else (given,)
+        results = returned if function.form is Form.GENERATOR else (returned,)
         encoded = None if state.value is None else self._serde.encode(state.value)
         return StateChange(results, encoded, timers)

@@ -16,7 +16,10 @@ Outcome = tuple[Any, BaseException | None]
 
 
 class StepThreads:
-    """Used on the pool's loop. They are daemons, so that a call that hangs cannot keep the process."""
+    """The threads of one step, used from the pool's loop.
+
+    They are daemons, so a call that hangs cannot keep the process alive.
+    """
 
     def __init__(self, name: str, concurrency: int) -> None:
         self._name = name
@@ -46,7 +49,7 @@ class StepThreads:
         return None if is_late else waited.result()
 
     def close(self) -> None:
-        """Each thread ends when its call has."""
+        """Let each thread end after its current call."""
         for _ in range(self._count):
             self._jobs.put(None)
 
