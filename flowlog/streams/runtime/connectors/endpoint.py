@@ -18,7 +18,7 @@ _POLL_S: Final = 0.02
 
 
 class Endpoint:
-    """An ASGI app. `path` is "" for a connector that takes no requests."""
+    """The ASGI app that passes requests to a source. `path` is "" if the connector takes none."""
 
     def __init__(self, info: SourceInfo | None, topic: str = "") -> None:
         self.topic = topic

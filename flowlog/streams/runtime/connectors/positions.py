@@ -42,7 +42,11 @@ def committed_range(admin: Admin, source: DeclaredSource) -> dict[Partition, Off
 
 
 class Positions:
-    """Written in the transactions of `output`, whose start has fenced the source's last reader."""
+    """Reads and writes the positions of one source.
+
+    They are written in the transactions of `output`, whose start has fenced the source's last
+    reader.
+    """
 
     def __init__(self, admin: Admin, source: DeclaredSource, output: Output) -> None:
         self._admin = admin
@@ -74,13 +78,17 @@ class Positions:
         Raises:
             ConnectorError: they are of an earlier topic of the same name.
         """
-        found: dict[bytes | None, Any] = {}
+        latest: dict[bytes | None, Any] = {}
         whole = {Partition(self._source.positions_topic, 0): OffsetRange(0, NO_END)}
         for record in read_records(self._admin, whole):
             if (record.key, record.value) == (_CLAIM, claim):
                 break
-            found[record.key] = record
-        return {key.decode(): self._decoded(one) for key, one in found.items() if key and one.value}
+            latest[record.key] = record
+        return {
+            key.decode(): self._decoded(record)
+            for key, record in latest.items()
+            if key and record.value
+        }
 
     def _send(self, key: bytes, value: bytes | None) -> None:
         row = key, value, self._admin.clock.now_ms(), [(_TOPIC_ID, self._topic_id.encode())], None

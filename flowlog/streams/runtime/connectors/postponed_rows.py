@@ -39,12 +39,15 @@ _PAUSE_FACTOR: Final = 4
 _message_of: Final = msgspec.msgpack.Decoder(StoredMessage).decode
 
 
-def _record_of(one: Any) -> bytes:
-    return msgspec.msgpack.encode(StoredMessage.of(one))
+def _record_of(message: Any) -> bytes:
+    return msgspec.msgpack.encode(StoredMessage.of(message))
 
 
 class PostponedRows:
-    """For one run of a sink. The target has the rows, so a kill only makes them wait longer."""
+    """The postponed rows of one run of a sink.
+
+    The target stores them, so a kill only makes them wait longer.
+    """
 
     def __init__(
         self, sink: DeclaredSink, turn: Turn, topic_id: str, decoder: SinkRowDecoder
@@ -76,12 +79,15 @@ class PostponedRows:
         return bool(self._waiting_partitions)
 
     def held_back(self, commits: Mapping[int, SinkCommit]) -> dict[int, SinkCommit]:
-        """A partition with postponed rows keeps a lag, so that `caught_up` waits for them."""
+        """The commits to publish.
+
+        A partition with postponed rows keeps a lag, so that `caught_up` waits for them.
+        """
         return {
-            number: replace(one, offset=max(0, one.written_offset - 1))
+            number: replace(commit, offset=max(0, commit.written_offset - 1))
             if number in self._waiting_partitions
-            else one
-            for number, one in commits.items()
+            else commit
+            for number, commit in commits.items()
         }
 
     def retry(self, writer: SinkWriter, give_up: Callable[[Any, Exception], None]) -> None:
@@ -95,7 +101,7 @@ class PostponedRows:
         self._decoder.read_erasures()
         is_last_try = has_waited and bool(self._suspects)
         reasons = writer.retry_postponed(self._row_of, is_last_try=is_last_try)
-        left = {one for one in reasons if _message_of(one).partition() in self._partitions}
+        left = {record for record in reasons if _message_of(record).partition() in self._partitions}
         self._suspects &= left
         if has_waited and self._suspects:
             for record in sorted(self._suspects):
@@ -104,7 +110,7 @@ class PostponedRows:
             left, self._suspects = left - self._suspects, set()
         if not self._suspects:
             self._suspects, self._wait = left, self._wait_for_changes()
-        self._waiting_partitions = {_message_of(one).partition() for one in left}
+        self._waiting_partitions = {_message_of(record).partition() for record in left}
         if left:
             now_s = self._now_s()
             self._retry_s = now_s + max(RETRY_S, _PAUSE_FACTOR * (now_s - start_s))
@@ -134,7 +140,10 @@ class PostponedRows:
             yield True
 
     def _has_records(self, starts: Mapping[Partition, int], ends: Mapping[Partition, int]) -> bool:
-        """Transaction markers and aborted records do not count, but an open transaction does."""
+        """Whether records lie between these offsets.
+
+        Transaction markers and aborted records do not count, but an open transaction does.
+        """
         ranges = {
             part: OffsetRange(start, ends[part])
             for part, held in self._admin.offset_ranges(ends).items()
@@ -142,7 +151,7 @@ class PostponedRows:
         }
         if not ranges:
             return False
-        if any(at < ends[part] for part, at in self._admin.stable_offsets(ranges).items()):
+        if any(offset < ends[part] for part, offset in self._admin.stable_offsets(ranges).items()):
             return True
         with closing(BoundedReader(self._admin, ranges, on_deleted=skip_deleted)) as messages:
             return any(True for _ in messages)
@@ -150,11 +159,11 @@ class PostponedRows:
     def _app_offsets(self) -> dict[Partition, int]:
         admin, app = self._admin, self._sink.app
         commits = admin.commits(application_id(app, VersionLog(admin, app).refresh().live))
-        return {Partition(one.topic, one.partition): one.offset for one in commits}
+        return {Partition(commit.topic, commit.partition): commit.offset for commit in commits}
 
     def _sink_offsets(self) -> dict[Partition, int]:
         commits = read_sink_commits(self._admin, self._sink, self._topic_id)
         return {
-            Partition(self._sink.topic.name, number): max(one.offset, one.written_offset)
-            for number, one in commits.items()
+            Partition(self._sink.topic.name, number): max(commit.offset, commit.written_offset)
+            for number, commit in commits.items()
         }

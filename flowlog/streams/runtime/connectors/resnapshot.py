@@ -45,7 +45,7 @@ _SPARED: Final = RUNTIME_POSITION + "spared "
 
 
 class Resnapshot:
-    """For one run of a source."""
+    """Tracks and completes a resync, during one run of a source."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class Resnapshot:
             self._spared = {name for name in stored if name.startswith(_SPARED)}
             return own_positions(stored)
         ends = admin.end_offsets(admin.partitions([self._source.name]))
-        starts = {part.number: at for part, at in ends.items()}
+        starts = {part.number: end for part, end in ends.items()}
         self._progress = SnapshotProgress(request, starts, uuid4().hex[:8])
         self._commit({**dict.fromkeys(stored), RESYNC_POSITION: self._progress})
         log.info("source %s takes a new snapshot", self._source.name)
@@ -118,13 +118,16 @@ class Resnapshot:
         if not self.is_running:
             return rows
         mark = MARK_HEADER, self._progress.mark.encode()
-        return [(k, v, ms, [*(headers or ()), mark], rest) for k, v, ms, headers, rest in rows]
+        return [
+            (key, value, time_ms, [*(headers or ()), mark], origin)
+            for key, value, time_ms, headers, origin in rows
+        ]
 
     def positions_after(self, sent_count: int, bad_rows: Iterable[BadRow]) -> dict[str, Any]:
         """The positions that count a chunk's records, and keep its bad rows from being deleted."""
         if not self.is_running:
             return {}
-        names = [_SPARED + one.key.hex() for one in bad_rows if one.key is not None]
+        names = [_SPARED + row.key.hex() for row in bad_rows if row.key is not None]
         self._spared.update(names)
         count = self._progress.count + sent_count
         self._progress = msgspec.structs.replace(self._progress, count=count)
@@ -135,8 +138,8 @@ class Resnapshot:
         count = 0
         with closing(sqlite3.connect("")) as keys:  # a temporary file
             yield from self._find_vanished(keys)
-            found = keys.execute("SELECT key, part, time_ms FROM vanished")
-            while not self._turn.is_over and (rows := found.fetchmany(DELETES_PER_COMMIT)):
+            vanished = keys.execute("SELECT key, part, time_ms FROM vanished")
+            while not self._turn.is_over and (rows := vanished.fetchmany(DELETES_PER_COMMIT)):
                 self._delete(rows)
                 count += len(rows)
                 yield from self._turn.pause(0)
@@ -146,7 +149,10 @@ class Resnapshot:
             log.info("source %s has deleted %s", self._source.name, plural(count, "vanished key"))
 
     def _find_vanished(self, keys: sqlite3.Connection) -> Work:
-        """A topic that has grown may have a key in two partitions. A row in either one keeps it."""
+        """Fill a database whose view `vanished` has the keys that the snapshot lacked.
+
+        A topic that has grown may have a key in two partitions. A row in either one keeps it.
+        """
         admin, starts = self._turn.admin, self._progress.starts or {}
         keys.executescript(
             "PRAGMA journal_mode = OFF;"
@@ -156,20 +162,28 @@ class Resnapshot:
         )
         held = admin.offset_ranges(admin.partitions([self._source.name]))
         ranges = {
-            part: OffsetRange(one.start, max(one.end, starts.get(part.number, 0)))
-            for part, one in held.items()
+            part: OffsetRange(offsets.start, max(offsets.end, starts.get(part.number, 0)))
+            for part, offsets in held.items()
         }
-        expired = sum(max(0, one.start - starts.get(part.number, 0)) for part, one in held.items())
+        expired = sum(
+            max(0, offsets.start - starts.get(part.number, 0)) for part, offsets in held.items()
+        )
         unseen, mark = self._progress.count - expired, (MARK_HEADER, self._progress.mark.encode())
         with closing(BoundedReader(admin, ranges, on_deleted=skip_deleted)) as reader:
             while reader.left and not self._turn.is_over:
                 for (_, part), messages in reader.poll().batches.items():
-                    are_new = [mark in (one.headers() or ()) for one in messages]
+                    are_new = [mark in (message.headers() or ()) for message in messages]
                     unseen -= sum(are_new)
                     rows = (
-                        (one.key(), part, one.timestamp()[1], one.value() is not None, is_new)
-                        for one, is_new in zip(messages, are_new, strict=True)
-                        if one.key() is not None
+                        (
+                            message.key(),
+                            part,
+                            message.timestamp()[1],
+                            message.value() is not None,
+                            is_new,
+                        )
+                        for message, is_new in zip(messages, are_new, strict=True)
+                        if message.key() is not None
                     )
                     keys.executemany("REPLACE INTO last VALUES (?, ?, ?, ?, ?)", rows)
                 yield from self._turn.pause(0)

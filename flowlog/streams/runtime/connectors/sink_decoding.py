@@ -15,7 +15,10 @@ from .table_rows import TableRowGuard
 
 
 class SinkRowDecoder:
-    """The row of a key that was erased before the decoder was made becomes a delete."""
+    """Decodes messages into a sink's rows.
+
+    The row of a key that was erased before the decoder was made becomes a delete.
+    """
 
     def __init__(self, admin: Admin, sink: DeclaredSink, topic_id: str) -> None:
         self._sink = sink

@@ -46,7 +46,10 @@ FETCHED_BYTES_MAX: Final = 32 << 20
 
 
 class _Request(NamedTuple):
-    """`number`: its offset in the replay log."""
+    """A request to replay one of the sink's dead letters.
+
+    `number`: its offset in the replay log.
+    """
 
     number: int
     letter: Letter
@@ -55,7 +58,7 @@ class _Request(NamedTuple):
 
 
 class SinkReplays:
-    """For one run of a sink."""
+    """Answers requests to replay dead letters, during one run of a sink."""
 
     def __init__(
         self,
@@ -87,10 +90,22 @@ class SinkReplays:
         """Ask again for the replays that a restored target has lost, and find the letters ahead."""
         self._keeps_offsets, commits = keeps_offsets, self._commits
         self._events.read()  # It must be as new as the target's positions.
-        last = {name: one for one in self._reservations() for name in one.letters}
+        last = {
+            name: reservation
+            for reservation in self._reservations()
+            for name in reservation.letters
+        }
         reached = {number: self._written_generation(number) for number in commits}
-        lost = {name for name, one in last.items() if one.generation > reached[one.partition]}
-        announced = {n: x.letters_end - 1 for n, x in commits.items() if x.offset < x.letters_end}
+        lost = {
+            name
+            for name, reservation in last.items()
+            if reservation.generation > reached[reservation.partition]
+        }
+        announced = {
+            number: commit.letters_end - 1
+            for number, commit in commits.items()
+            if commit.offset < commit.letters_end
+        }
         if keeps_offsets and not self._sink.is_table:
             self._unsent = announced
             for number, generation in reached.items():
@@ -98,14 +113,14 @@ class SinkReplays:
         if not (lost or announced or (is_group_new and isinstance(self._sink.on_error, Dlq))):
             return
         for letter in self._read_letters():
-            if (own := self._request(-1, letter)) is None:
+            if (request := self._request(-1, letter)) is None:
                 continue
             if letter.state == "replayed" and letter.identity in lost:
                 self._log.append(Entry("waiting", letter.identity, letter.record, is_lost=True))
             elif letter.is_settled:
                 continue
-            if not self._has_passed(own):
-                self._ahead[own.message.partition()][own.message.offset()] = own.record
+            if not self._has_passed(request):
+                self._ahead[request.message.partition()][request.message.offset()] = request.record
 
     def letters_end(self, partition: int) -> int:
         """See `SinkCommit.letters_end`. It includes the letters that `start` has found."""
@@ -114,19 +129,23 @@ class SinkReplays:
         )
 
     def note_written(self, partition: int, messages: Sequence[Any]) -> None:
-        """Call it when the target has taken the rows of these messages."""
+        """Note that the target has taken the rows of these messages."""
         offset = self._unsent.get(partition)
         if offset is not None and offset <= messages[-1].offset():
             del self._unsent[partition]
-            if any(one.offset() == offset for one in messages):
+            if any(message.offset() == offset for message in messages):
                 self._note_doubt(partition, self._commits[partition].generation, offset, offset + 1)
 
     def _check_generation(self, partition: int, generation: int) -> None:
         """If the log lacks the target's generation, a restore of the cluster has lost replays."""
         moves = self._events.moves_of(self._sink.name, self._topic, self._topic_id)
-        known = {one.generation for one in moves if partition in one.starts}
-        known |= {one.generation for one in self._reservations() if one.partition == partition}
-        known |= {one.generation for one in self._doubts(partition)}
+        known = {move.generation for move in moves if partition in move.starts}
+        known |= {
+            reservation.generation
+            for reservation in self._reservations()
+            if reservation.partition == partition
+        }
+        known |= {doubt.generation for doubt in self._doubts(partition)}
         if generation and generation not in known:
             self._note_doubt(partition, generation, 0, self._commits[partition].offset)
 
@@ -136,15 +155,19 @@ class SinkReplays:
             self._events.append(RowsInDoubt(*of_topic, {}, name, generation, partition, start, end))
 
     def _doubts(self, partition: int) -> list[RowsInDoubt]:
-        found = self._events.find(RowsInDoubt, self._topic, self._topic_id)
-        return [one for one in found if (one.sink, one.partition) == (self._sink.name, partition)]
+        doubts = self._events.find(RowsInDoubt, self._topic, self._topic_id)
+        return [
+            doubt
+            for doubt in doubts
+            if (doubt.sink, doubt.partition) == (self._sink.name, partition)
+        ]
 
     def _written_generation(self, partition: int) -> int:
         """The target's generation, not counting the resyncs that have left its rows as they were."""
         generation = self._commits[partition].generation
-        for one in reversed(self._events.moves_of(self._sink.name, self._topic, self._topic_id)):
-            if one.generation == generation:
-                generation = one.kept.get(partition, generation)
+        for move in reversed(self._events.moves_of(self._sink.name, self._topic, self._topic_id)):
+            if move.generation == generation:
+                generation = move.kept.get(partition, generation)
         return generation
 
     def _read_letters(self) -> list[Letter]:
@@ -175,9 +198,10 @@ class SinkReplays:
         if not (ahead := self._ahead.get(partition)):
             return messages
         return [
-            one
-            for one in messages
-            if one.offset() not in ahead or ahead.pop(one.offset()) != self.record_of(one)
+            message
+            for message in messages
+            if message.offset() not in ahead
+            or ahead.pop(message.offset()) != self.record_of(message)
         ]
 
     def run(self) -> Work:
@@ -195,16 +219,20 @@ class SinkReplays:
             return
         self._events.read()
         by_partition = defaultdict[int, list[_Request]](list)
-        for one in filter(self._has_passed, self._waiting()):
-            by_partition[one.message.partition()].append(one)
+        for request in filter(self._has_passed, self._waiting()):
+            by_partition[request.message.partition()].append(request)
         for partition, requests in by_partition.items():
             yield from self._replay(Partition(self._topic, partition), requests)
 
     def _waiting(self) -> list[_Request]:
-        found = [own for one in self._log.replays.waiting.values() if (own := self._request(*one))]
-        if not found:
+        requests = [
+            request
+            for entry in self._log.replays.waiting.values()
+            if (request := self._request(*entry))
+        ]
+        if not requests:
             self._idle_at = self._log.next_offset
-        return sorted(found, key=lambda one: one.message.offset())
+        return sorted(requests, key=lambda request: request.message.offset())
 
     def _request(self, number: int, letter: Letter) -> _Request | None:
         """None unless the letter is of this sink, and of one of this worker's partitions."""
@@ -224,85 +252,105 @@ class SinkReplays:
     def _replay(self, part: Partition, requests: list[_Request]) -> Work:
         requests = self._with_records(part, self._still_owed(part, requests))
         if self._sink.is_table and requests:
-            last_offsets = {one.message.key(): one.message.offset() for one in requests}
+            last_offsets = {request.message.key(): request.message.offset() for request in requests}
             yield from self._find_last_offsets(part, last_offsets)
-            for one in requests:
-                if one.message.offset() < last_offsets[one.message.key()]:
-                    self._answer(one, "dropped", "the table has since changed or deleted this row")
-            requests = [x for x in requests if x.message.offset() == last_offsets[x.message.key()]]
+            for request in requests:
+                if request.message.offset() < last_offsets[request.message.key()]:
+                    self._answer(
+                        request, "dropped", "the table has since changed or deleted this row"
+                    )
+            requests = [
+                request
+                for request in requests
+                if request.message.offset() == last_offsets[request.message.key()]
+            ]
         decoder, pairs = SinkRowDecoder(self._admin, self._sink, self._topic_id), []
         erased = ErasedResults(self._admin, self._sink, self._topic_id)
         erased.refresh()
-        for one in requests:
-            if not erased.without_old([one.message]):
-                self._answer(one, "dropped", ERASED)
+        for request in requests:
+            if not erased.without_old([request.message]):
+                self._answer(request, "dropped", ERASED)
                 continue
-            rows, error = decoder.decode([one.message], 0)
+            rows, error = decoder.decode([request.message], 0)
             if error is None:
-                pairs.append((one, rows[0]))
+                pairs.append((request, rows[0]))
             else:
-                self._answer(one, "refused", f"it failed again: {reason_of(error)}")
+                self._answer(request, "refused", f"it failed again: {reason_of(error)}")
         self._send_outcomes()
         # A target without offsets may name a batch by its first and last row, so it must have no holes.
         size = min(BATCH_LETTERS, self._sink.info.batch_records) if self._keeps_offsets else 1
-        for at in range(0, len(pairs), size):
-            yield from self._write_rows(part.number, pairs[at : at + size])
+        for start in range(0, len(pairs), size):
+            yield from self._write_rows(part.number, pairs[start : start + size])
 
     def _still_owed(self, part: Partition, requests: list[_Request]) -> list[_Request]:
         """Answer the requests whose rows need not or must not be written, and return the others."""
         sink, now, owed = self._sink, (part.number, self._written_generation(part.number)), []
         written = next(
-            (x.letters for x in self._reservations() if (x.partition, x.generation) == now), ()
+            (
+                reservation.letters
+                for reservation in self._reservations()
+                if (reservation.partition, reservation.generation) == now
+            ),
+            (),
         )
         resets = self._events.find(ResultsRepeated, self._topic, self._topic_id)
-        reset_end = max((x.ends.get(part.number, 0) for x in resets if x.is_whole), default=0)
+        reset_end = max(
+            (reset.ends.get(part.number, 0) for reset in resets if reset.is_whole), default=0
+        )
         doubts = self._doubts(part.number)
         first_offset = self._admin.offset_ranges([part])[part].start
-        for one in requests:
-            offset = one.message.offset()
-            if one.letter.identity in written:
-                self._answer(one, "replayed")
-            elif ids_differ(one.record.topic_id, self._topic_id):
-                self._answer(one, "refused", "the sink no longer reads the topic that had this row")
-            elif one.record.generation != self._last_resync(one.message):
-                self._answer(one, "dropped", "a resync has given the row to the sink again")
+        for request in requests:
+            offset = request.message.offset()
+            if request.letter.identity in written:
+                self._answer(request, "replayed")
+            elif ids_differ(request.record.topic_id, self._topic_id):
+                self._answer(
+                    request, "refused", "the sink no longer reads the topic that had this row"
+                )
+            elif request.record.generation != self._last_resync(request.message):
+                self._answer(request, "dropped", "a resync has given the row to the sink again")
             elif offset < reset_end and sink.repeats_after_reset and not sink.is_table:
-                self._answer(one, "dropped", "the app was reset, and computes this result again")
+                self._answer(
+                    request, "dropped", "the app was reset, and computes this result again"
+                )
             elif sink.is_table and offset + 1 < first_offset:
                 note = (
                     "the sink's topic no longer shows whether the row has changed since: run"
                     f" flowlog sink resync FILE.py {sink.name}, and drop this letter"
                 )
-                self._answer(one, "refused", note)
+                self._answer(request, "refused", note)
             elif any(
-                x.start <= offset < x.end and one.record.generation <= x.generation for x in doubts
+                doubt.start <= offset < doubt.end and request.record.generation <= doubt.generation
+                for doubt in doubts
             ):
                 note = (
                     "the target may already have this row, after a restore of the cluster or a"
                     " worker's pause: if the row is missing, add it yourself or resync the sink."
                     " Then drop this letter"
                 )
-                self._answer(one, "refused", note)
+                self._answer(request, "refused", note)
             else:
-                owed.append(one)
+                owed.append(request)
         return owed
 
     def _with_records(self, part: Partition, requests: list[_Request]) -> list[_Request]:
         """Fetch the records that letters only point to. What exceeds the limit keeps waiting."""
         whole, fetched_bytes = [], 0
-        for one in requests:
-            if not one.letter.field("omitted"):
-                whole.append(one)
+        for request in requests:
+            if not request.letter.field("omitted"):
+                whole.append(request)
                 continue
-            wanted = {part: OffsetRange(one.message.offset(), one.message.offset() + 1)}
-            found = list(BoundedReader(self._admin, wanted, on_deleted=skip_deleted))
-            if not found or checksum_of(found[0]) != one.record.checksum:
+            wanted = {part: OffsetRange(request.message.offset(), request.message.offset() + 1)}
+            messages = list(BoundedReader(self._admin, wanted, on_deleted=skip_deleted))
+            if not messages or checksum_of(messages[0]) != request.record.checksum:
                 self._answer(
-                    one, "refused", f"it only points to its row, which {part} no longer has"
+                    request, "refused", f"it only points to its row, which {part} no longer has"
                 )
                 continue
-            whole.append(one._replace(message=found[0]))
-            if (fetched_bytes := fetched_bytes + len(found[0].value() or b"")) > FETCHED_BYTES_MAX:
+            whole.append(request._replace(message=messages[0]))
+            if (
+                fetched_bytes := fetched_bytes + len(messages[0].value() or b"")
+            ) > FETCHED_BYTES_MAX:
                 break
         return whole
 
@@ -313,9 +361,9 @@ class SinkReplays:
         with closing(BoundedReader(self._admin, ranges)) as reader:
             while reader.left and not self._turn.is_over:
                 for messages in reader.poll().batches.values():
-                    for one in messages:
-                        if (key := one.key()) in offsets:
-                            offsets[key] = max(offsets[key], one.offset())
+                    for message in messages:
+                        if (key := message.key()) in offsets:
+                            offsets[key] = max(offsets[key], message.offset())
                 yield from self._turn.pause(0)
 
     def _write_rows(self, partition: int, pairs: Sequence[tuple[_Request, SinkRow]]) -> Work:
@@ -325,7 +373,9 @@ class SinkReplays:
             return
         generation = self._commits[partition].generation
         if self._keeps_offsets:
-            generation = self._reserve(partition, tuple(one.letter.identity for one, _ in pairs))
+            generation = self._reserve(
+                partition, tuple(request.letter.identity for request, _ in pairs)
+            )
         rows = [row._replace(offset=position_of(generation, row.offset)) for _, row in pairs]
         try:
             self._write(partition, rows, generation)
@@ -336,37 +386,46 @@ class SinkReplays:
             else:
                 self._answer(pairs[0][0], "refused", f"it failed again: {reason_of(error)}")
         else:
-            for one, _ in pairs:
-                self._answer(one, "replayed")
+            for request, _ in pairs:
+                self._answer(request, "replayed")
         self._send_outcomes()
 
     def _reserve(self, partition: int, letters: tuple[str, ...]) -> int:
         """A generation belongs to the first entry of the log that names it."""
         name, of_topic = self._sink.name, (self._topic, self._topic_id)
         while True:
-            used = [one.generation for one in self._events.moves_of(name, *of_topic)]
+            used = [move.generation for move in self._events.moves_of(name, *of_topic)]
             generation = 1 + max([self._commits[partition].generation, *used])
             entry = SinkReplay(
                 *of_topic, {}, name, generation, {}, {}, partition=partition, letters=letters
             )
             self._events.append(entry)
             moves = self._events.read().moves_of(name, *of_topic)
-            if next((one for one in moves if one.generation == generation), None) == entry:
+            if next((move for move in moves if move.generation == generation), None) == entry:
                 return generation
 
     def _reservations(self) -> list[SinkReplay]:
         """Those that have won their generation, for this worker's partitions; oldest first."""
         moves = self._events.moves_of(self._sink.name, self._topic, self._topic_id)
-        first = {one.generation: one for one in reversed(moves)}
-        won = (one for _, one in sorted(first.items()) if isinstance(one, SinkReplay))
-        return [one for one in won if one.partition in self._commits]
+        first = {move.generation: move for move in reversed(moves)}
+        won = (move for _, move in sorted(first.items()) if isinstance(move, SinkReplay))
+        return [move for move in won if move.partition in self._commits]
 
     def _last_resync(self, message: Any) -> int:
         """The generation of the last resync that has made the sink read the message, or 0."""
         partition, offset = message.partition(), message.offset()
         moves = self._events.moves_of(self._sink.name, self._topic, self._topic_id)
-        found = (one.generation for one in moves if one.starts.get(partition, offset + 1) <= offset)
-        return max((one for one in found if one <= self._commits[partition].generation), default=0)
+        generations = (
+            move.generation for move in moves if move.starts.get(partition, offset + 1) <= offset
+        )
+        return max(
+            (
+                generation
+                for generation in generations
+                if generation <= self._commits[partition].generation
+            ),
+            default=0,
+        )
 
     def _answer(self, request: _Request, state: State, note: str = "") -> None:
         self._outcomes.append(

@@ -114,6 +114,8 @@ class _Waiting:
 
 
 class _SinkFeeder:
+    """Feeds a sink's target from its partitions, for one turn."""
+
     def __init__(
         self,
         sink: DeclaredSink,
@@ -160,7 +162,11 @@ class _SinkFeeder:
         """Write until the turn is over, or until the target has been moved or restored."""
         refuse_removed(self._events.read(), self._sink)
         self._committed = read_sink_commits(self._admin, self._sink, self._topic_id)
-        new = [Partition(self._name, n) for n in self._partitions if n not in self._committed]
+        new = [
+            Partition(self._name, number)
+            for number in self._partitions
+            if number not in self._committed
+        ]
         for part, held in self._admin.offset_ranges(new).items() if new else ():
             self._commits[part.number] = SinkCommit(held.start, is_placeholder=True)
         self._commit()  # So that lag shows.
@@ -177,7 +183,10 @@ class _SinkFeeder:
                     self._commit()
 
     def _open_reader(self) -> BoundedReader:
-        """Raises ConnectorError if the target does not fit the topic, StateError if rows would double."""
+        """Open a reader at the offsets where the target goes on.
+
+        Raises ConnectorError if the target does not fit the topic, StateError if rows would double.
+        """
         sink, problems, is_group_new = self._sink, [], False
         orders = self._turn.orders
         if has_rows_of_other_data(
@@ -207,7 +216,9 @@ class _SinkFeeder:
         self._commit()
         if problems:
             raise _misfit(sink, problems[0])
-        starts = {Partition(self._name, n): one.offset for n, one in self._commits.items()}
+        starts = {
+            Partition(self._name, number): commit.offset for number, commit in self._commits.items()
+        }
         ranges = {part: OffsetRange(offset, NO_END) for part, offset in starts.items()}
         return BoundedReader(self._admin, ranges, patience_s=inf)
 
@@ -229,14 +240,16 @@ class _SinkFeeder:
                 if turn.is_over:
                     return
                 raise CommitRefusedError("the sink's group does not take its offsets")
-            is_full = sum(one.size_bytes for one in self._waiting.values()) > WAITING_BYTES_MAX
-            for partition, one in list(self._waiting.items()):
-                is_due = now_s - one.since_s >= info.batch_s or turn.stop.is_set()
+            is_full = (
+                sum(waiting.size_bytes for waiting in self._waiting.values()) > WAITING_BYTES_MAX
+            )
+            for partition, waiting in list(self._waiting.items()):
+                is_due = now_s - waiting.since_s >= info.batch_s or turn.stop.is_set()
                 if (
                     is_full
                     or is_due
                     or turn.hurry.is_set()
-                    or len(one.messages) >= info.batch_records
+                    or len(waiting.messages) >= info.batch_records
                 ):
                     self._write(partition, self._waiting.pop(partition).messages)
             self._postponed.retry(self._writer, self._apply_on_error)
@@ -256,8 +269,8 @@ class _SinkFeeder:
                     return
                 if self._sink.owns_topic:
                     self._trim()
-        for partition, one in self._waiting.items():
-            self._write(partition, one.messages)
+        for partition, waiting in self._waiting.items():
+            self._write(partition, waiting.messages)
 
     def _is_moved(self) -> bool:
         """Whether there was a resync since the sink was opened."""
@@ -266,17 +279,17 @@ class _SinkFeeder:
 
     def _resync_count(self) -> int:
         moves = self._events.moves_of(self._sink.name, self._name, self._topic_id)
-        return sum(not isinstance(one, SinkReplay) for one in moves)
+        return sum(not isinstance(move, SinkReplay) for move in moves)
 
     def _is_restored(self) -> bool:
         """Whether the target has other positions. A write notices that too, but may never come."""
         stored = self._writer.stored_offsets()
         return stored is not None and any(
-            stored.get(number) != one.position for number, one in self._commits.items()
+            stored.get(number) != commit.position for number, commit in self._commits.items()
         )
 
     def _check_topic(self) -> None:
-        """A consumer goes on at its old offset in a topic that was created anew, without a word."""
+        """Raise if the topic was created anew. A consumer would silently go on at its old offset."""
         name = self._sink.topic.name
         if ids_differ(self._topic_id, ids_of(self._admin, [name])[name]):
             raise ClientError(f"topic {name} was created anew", code=TOPIC_NOT_FOUND)
@@ -299,22 +312,22 @@ class _SinkFeeder:
         limit = self._sink.info.batch_records
         if self._referring:
             wanted = self._without_reset(wanted)
-        at, base = 0, position_of(self._commits[partition].generation, 0)
-        while batch := wanted[at : at + limit]:
+        index, base = 0, position_of(self._commits[partition].generation, 0)
+        while batch := wanted[index : index + limit]:
             rows, error = self._decoder.decode(batch, base)
             self._write_rows(partition, rows, batch[: len(rows)])
-            at += len(rows)
+            index += len(rows)
             if error is not None:
-                if self._sink.table is not None and wanted[at].value() is None:
-                    self._pass_old_delete(partition, wanted[at])
+                if self._sink.table is not None and wanted[index].value() is None:
+                    self._pass_old_delete(partition, wanted[index])
                 else:
-                    self._set_aside(partition, wanted[at], error)
-                at += 1
+                    self._set_aside(partition, wanted[index], error)
+                index += 1
         if messages and self._commits[partition].offset <= messages[-1].offset():
             self._store(partition, [], messages[-1])
 
     def _without_reset(self, messages: Sequence[Any]) -> Sequence[Any]:
-        kept = [one for one in messages if RESET_HEADER not in (one.headers() or ())]
+        kept = [message for message in messages if RESET_HEADER not in (message.headers() or ())]
         if len(kept) < len(messages):
             log.warning(
                 "sink %s keeps its rows through the reset, because foreign keys of %s refer to them:"
@@ -343,7 +356,7 @@ class _SinkFeeder:
         self._write_rows(partition, rows[half:], messages[half:])
 
     def _pass_old_delete(self, partition: int, message: Any) -> None:
-        """A reset has deleted a row whose key has an earlier type."""
+        """Skip a reset's delete of a row whose key has an earlier type."""
         log.warning(
             "sink %s cannot delete rows whose keys have an earlier type: run flowlog sink resync",
             self._sink.name,
@@ -392,7 +405,7 @@ class _SinkFeeder:
         self._update(partition, offset=offset, position=position)
 
     def _store_replayed(self, partition: int, rows: list[SinkRow], generation: int) -> None:
-        """The target keeps its offset and its checksum."""
+        """Write replayed rows. The target keeps its offset and its checksum."""
         before, writer = self._commits[partition], self._writer
         position = position_of(generation, before.written_offset)
         checksums = writer.stored_checksums() if isinstance(writer, ChecksumWriter) else {}
@@ -426,9 +439,9 @@ class _SinkFeeder:
         """Tell the group what has changed; return whether it has all of that."""
         commits = self._postponed.held_back(self._commits)
         entries = [
-            Committed(self._name, number, one.offset, one.encode(self._topic_id))
-            for number, one in commits.items()
-            if one != self._committed.get(number)
+            Committed(self._name, number, commit.offset, commit.encode(self._topic_id))
+            for number, commit in commits.items()
+            if commit != self._committed.get(number)
         ]
         now_s = self._turn.clock.monotonic_s
         end_s = now_s() + COMMIT_WAIT_S
@@ -445,12 +458,15 @@ class _SinkFeeder:
     def _trim(self) -> None:
         """Delete what was written longer ago than `keep`. If that fails, the next call does it."""
         now_s, keep_s = self._turn.clock.now_ms() // 1000, self._sink.keep_ms / 1000
-        self._commits |= {n: x.with_checkpoint(now_s, keep_s) for n, x in self._commits.items()}
+        self._commits |= {
+            number: commit.with_checkpoint(now_s, keep_s)
+            for number, commit in self._commits.items()
+        }
         before = {
             Partition(self._name, number): offset
-            for number, one in self._commits.items()
-            if one.position is not None or not self._keeps_offsets
-            if (offset := one.expired_offset(now_s, keep_s))
+            for number, commit in self._commits.items()
+            if commit.position is not None or not self._keeps_offsets
+            if (offset := commit.expired_offset(now_s, keep_s))
         }
         if self._commit() and before:
             self._admin.in_background(lambda: self._admin.delete_records(before))

@@ -63,11 +63,11 @@ class Snapshots:
     @property
     def held(self) -> set[str]:
         """The sources that must not read yet."""
-        is_early = any(one.source.name in self._uses.leading for one in self._missing.values())
+        is_early = any(rows.source.name in self._uses.leading for rows in self._missing.values())
         return self._uses.following if is_early else set()
 
     def poll(self) -> None:
-        """It waits a moment, also if no snapshot is missing."""
+        """Read the sources' new positions. It waits a moment, even if no snapshot is missing."""
         if not self.are_missing:
             self._clock.sleep(POLL_S)
             return
@@ -106,7 +106,7 @@ class _Uses:
     """Which sources fill tables, and which have the records that are joined with them."""
 
     def __init__(self, topology: Topology) -> None:
-        roots = [one.node for part in topology.sub_topologies for one in part.sources]
+        roots = [source.node for part in topology.sub_topologies for source in part.sources]
         self._topics = {root.topic.name: root.topic for root in roots}
         joins = [node for node in in_order(roots) if node.tables_read and not node.has_store]
         self._computed_joins = [
@@ -117,16 +117,20 @@ class _Uses:
         tables = computed | _topics_of(root for root in roots if root.mirrors_topic)
         tables |= {table.topic.name for table in topology.global_tables}
         sources = [
-            one
-            for one in topology.connectors
-            if isinstance(one, DeclaredSource) and not one.info.on_every_worker
+            connector
+            for connector in topology.connectors
+            if isinstance(connector, DeclaredSource) and not connector.info.on_every_worker
         ]
         self.awaited = [
-            one
-            for one in sources
-            if one.name in tables and (one.info.has_snapshot or one.info.has_backlog)
+            source
+            for source in sources
+            if source.name in tables and (source.info.has_snapshot or source.info.has_backlog)
         ]
-        self.following = {x.name for x in sources if x.name in joined and not x.info.is_endless}
+        self.following = {
+            source.name
+            for source in sources
+            if source.name in joined and not source.info.is_endless
+        }
         """They wait for the `leading` ones. An endless source might miss records meanwhile."""
         self.leading = computed - joined
 

@@ -34,12 +34,15 @@ class TableOfSource:
         self._seen: set[int] = set()
 
     def change_to(self, records: Iterable[Any]) -> TableChange:
-        """All keys are in memory meanwhile, and so are the rows that differ."""
+        """The updates and deletes that make the table equal to these records.
+
+        All keys are in memory meanwhile, and so are the rows that differ.
+        """
         keys, values = self._topic.key_serde_or_text, self._topic.value_serde
         held, wanted, updates = self._digests(), set[bytes](), dict[bytes, Any]()
         self._seen.clear()
         self._orders.repeated_count = 0
-        for record in (one for one in records if one.key is not None):
+        for record in (record for record in records if record.key is not None):
             key = keys.encode(record.key)
             self._orders.repeated_count += key in wanted
             wanted.add(key)
@@ -51,7 +54,7 @@ class TableOfSource:
         return TableChange(list(updates.values()), deletes, len(held))
 
     def count_repeats(self, keys: Iterable[bytes | None]) -> None:
-        """Call it with the keys of the records that the source writes."""
+        """Count the repeats among the keys of the records that the source writes."""
         for number in map(hash, filter(None, keys)) if self._orders.is_once else ():
             if number in self._seen:
                 self._orders.repeated_count += 1
@@ -59,18 +62,18 @@ class TableOfSource:
                 self._seen.add(number)
 
     def _digests(self) -> dict[bytes, bytes]:
-        """Of the committed rows, by key."""
-        admin, found = self._admin, dict[bytes, bytes]()
+        """The digests of the committed rows, by key."""
+        admin, digests = self._admin, dict[bytes, bytes]()
         ranges = admin.offset_ranges(admin.partitions([self._topic.name]))
         expires = "delete" in admin.topic_settings(self._topic.name).get("cleanup.policy", "")
-        if expires and any(one.start for one in ranges.values()):
+        if expires and any(offsets.start for offsets in ranges.values()):
             log.warning(_EXPIRED, self._topic.name)
-        for one in BoundedReader(admin, ranges, on_deleted=skip_deleted):
-            if one.value() is None:
-                found.pop(one.key(), None)
-            elif one.key() is not None:
-                found[one.key()] = _digest(one.value())
-        return found
+        for message in BoundedReader(admin, ranges, on_deleted=skip_deleted):
+            if message.value() is None:
+                digests.pop(message.key(), None)
+            elif message.key() is not None:
+                digests[message.key()] = _digest(message.value())
+        return digests
 
 
 def _digest(value: bytes) -> bytes:

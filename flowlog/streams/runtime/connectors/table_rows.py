@@ -17,7 +17,10 @@ from flowlog.streams.topology.upkeep.row_paths import row_types
 
 
 class TableRowGuard:
-    """For one run of a sink. A sink goes back in its topic only when a run begins."""
+    """Checks the rows of a table during one run of its sink.
+
+    A sink goes back in its topic only when a run begins.
+    """
 
     def __init__(self, admin: Admin, sink: DeclaredSink, table: StoreNode, topic_id: str) -> None:
         self._admin, self._app, self._table = admin, sink.app, table
@@ -34,14 +37,17 @@ class TableRowGuard:
                 self.erased[key] = ends
 
     def is_erased(self, message: Any) -> bool:
-        """No delete follows the row of a window that had expired before its key was erased."""
+        """Whether the message's key was erased after it was written.
+
+        No delete follows the row of a window that had expired before its key was erased.
+        """
         ends = self.erased.get((message.key() or b"")[: -self._window_bytes or None], {})
         return bool(message.offset() < ends.get(message.partition(), 0))
 
     def check_type(self, newest: Any) -> None:
         """Raises ConnectorError if other workers have migrated the rows that end with this message."""
-        found = {one for one in newest.headers() or () if one[0] == MIGRATED_HEADER}
-        if found <= self._known_headers:
+        headers = {header for header in newest.headers() or () if header[0] == MIGRATED_HEADER}
+        if headers <= self._known_headers:
             return
         live = application_id(self._app, VersionLog(self._admin, self._app).refresh().live)
         for last in read_definitions(self._admin, live)[-1:]:
@@ -51,11 +57,14 @@ class TableRowGuard:
                         f"table {name} was migrated from the type that this code has",
                         hint="restart this worker with the new code",
                     )
-        self._known_headers |= found  # The code has dropped a migration that is complete.
+        self._known_headers |= headers  # The code has dropped a migration that is complete.
 
 
 def _erased_key(table: StoreNode, request: Erasure) -> bytes | None:
-    """A join of windows may keep the key's rows unless both of its tables have lost them."""
+    """The key that an erasure removes from this table, if any.
+
+    A join of windows may keep the key's rows unless both of its tables have lost them.
+    """
     if table.name in request.tables or table.window_of_rows is None:
         return request.tables.get(table.name)
     keys = {_erased_key(parent, request) for parent in table.tables_read}

@@ -69,7 +69,10 @@ class Orders:
 
 
 class Turn:
-    """It lasts until the group rebalances or the worker stops. Without a seat, only the latter."""
+    """The time for which this worker runs a connector.
+
+    It lasts until the worker stops or, if the connector has a seat, until its group rebalances.
+    """
 
     def __init__(
         self, transport: Transport, admin: Admin, seat: Seat | None, stop: threading.Event
