@@ -36,6 +36,8 @@ _COMPACTED: Final = (
 
 
 class BackfillJob(Job[Backfills]):
+    """Reads earlier records, and hands them to the tasks that backfill."""
+
     name = "a backfill"
 
     def __init__(self, tools: JobTools) -> None:
@@ -47,27 +49,31 @@ class BackfillJob(Job[Backfills]):
         return Backfills(task, self._tools.around, last)
 
     def poll(self, shares: Sequence[Backfills]) -> Sequence[Backfills]:
-        pending = [one for one in shares if one.pending]
-        if self._reader is not None and not any(one.holds_input for one in pending):
+        pending = [share for share in shares if share.pending]
+        if self._reader is not None and not any(share.holds_input for share in pending):
             self.close()
         if pending:
             with self._asking_cluster():
-                self._find_ends([one for one in pending if not one.holds_input])
-        return [one for one in pending if one.pending]
+                self._find_ends([share for share in pending if not share.holds_input])
+        return [share for share in pending if share.pending]
 
     def need(self, share: Backfills) -> Need | None:
         if share.holds_input:
             return Need.TURN
-        one = share.pending[0]
-        has_all = END_UNKNOWN < one.end_offset <= share.task.progress.processed_offset(one.topic)
+        backfill = share.pending[0]
+        has_all = (
+            END_UNKNOWN
+            < backfill.end_offset
+            <= share.task.progress.processed_offset(backfill.topic)
+        )
         return Need.NOTHING if has_all else None
 
     def run(self, shares: Sequence[Backfills], is_over: IsOver) -> bool:
         """One poll of the reader serves all tasks that read earlier records."""
-        followers = [one for one in shares if not one.holds_input]
+        followers = [share for share in shares if not share.holds_input]
         for share in followers:
             self.step(share, is_over)
-        wanted = {one.part: one for one in shares if one not in followers}
+        wanted = {share.part: share for share in shares if share not in followers}
         with self._asking_cluster():
             self._read(wanted)
             return True
@@ -108,29 +114,33 @@ class BackfillJob(Job[Backfills]):
         ranges = self._links.admin.offset_ranges([Partition(*part) for part in shares])
         offsets = {}
         for part, share in shares.items():
-            one, held = share.pending[0], ranges[Partition(*part)]
-            end = held.end if one.end_offset == END_UNKNOWN else min(held.end, one.end_offset)
+            backfill, held = share.pending[0], ranges[Partition(*part)]
+            end = (
+                held.end
+                if backfill.end_offset == END_UNKNOWN
+                else min(held.end, backfill.end_offset)
+            )
             self._note_deleted(share, min(held.start, end))
-            if (offset := max(one.offset, held.start)) < end:
+            if (offset := max(backfill.offset, held.start)) < end:
                 offsets[part] = offset
-                if not one.offset:
+                if not backfill.offset:
                     self._note_start(share, Partition(*part))
             share.set_range(offset, end)
         return offsets
 
     def _note_deleted(self, share: Backfills, start_offset: int) -> None:
-        one = share.pending[0]
-        if one.offset < start_offset:
-            place, names = Partition(*share.part), ", ".join(one.targets)
+        backfill = share.pending[0]
+        if backfill.offset < start_offset:
+            place, names = Partition(*share.part), ", ".join(backfill.targets)
             topology = self._links.topics.topology
             if place.topic in topology.stream_topics() - topology.accepted_missing:
                 raise input_missing(
                     place.topic,
-                    f"offsets {one.offset} to {start_offset - 1} of {place} were deleted before the"
+                    f"offsets {backfill.offset} to {start_offset - 1} of {place} were deleted before the"
                     f" backfill of {names} had read them",
                     "remove the new table or sink",
                 )
-            log.warning(_DELETED, topology.app, one.offset, start_offset - 1, place, names)
+            log.warning(_DELETED, topology.app, backfill.offset, start_offset - 1, place, names)
             share.note_deleted(start_offset)
 
     def _note_start(self, share: Backfills, part: Partition) -> None:
@@ -142,31 +152,34 @@ class BackfillJob(Job[Backfills]):
     def _give(
         self, share: Backfills, part: TopicPart, messages: Sequence[Any], seen_end: int
     ) -> None:
-        task, one, place = share.task, share.pending[0], Partition(*part)
-        if not messages and seen_end <= one.offset:
+        task, backfill, place = share.task, share.pending[0], Partition(*part)
+        if not messages and seen_end <= backfill.offset:
             return
-        if (messages[0].offset() if messages else seen_end) > one.offset + 1:  # 1: a marker
+        if (messages[0].offset() if messages else seen_end) > backfill.offset + 1:  # 1: a marker
             start_offset = self._links.admin.offset_ranges([place])[place].start
-            self._note_deleted(share, min(start_offset, one.end_offset))
+            self._note_deleted(share, min(start_offset, backfill.end_offset))
         offset = max(seen_end, messages[-1].offset() + 1 if messages else 0)
-        count = bisect_left(messages, one.end_offset, key=lambda message: message.offset())
+        count = bisect_left(messages, backfill.end_offset, key=lambda message: message.offset())
         with self._steps.calling(task):
             share.process(messages[:count])
-        share.set_range(offset, one.end_offset)
-        if offset >= one.end_offset and self._reader is not None:
-            log.info("%s: has backfilled %s from %s", task.app, ", ".join(one.targets), place)
+        share.set_range(offset, backfill.end_offset)
+        if offset >= backfill.end_offset and self._reader is not None:
+            log.info("%s: has backfilled %s from %s", task.app, ", ".join(backfill.targets), place)
             self._reader.unassign(part)
             del self._reading[part]
         self._steps.maybe_send(task)
 
     def _find_ends(self, shares: Collection[Backfills]) -> None:
-        """Once its writers have committed their backfills, a repartition topic has all their records."""
+        """Find where the backfills behind repartition topics end.
+
+        Once its writers have committed their backfills, a repartition topic has all their records.
+        """
         written = {
-            Partition(one.topic, share.task.partition): share
+            Partition(backfill.topic, share.task.partition): share
             for share in shares
-            if (one := share.pending[0]).end_offset == END_UNKNOWN
+            if (backfill := share.pending[0]).end_offset == END_UNKNOWN
             if self._barriers.has_passed(
-                ("backfill", one.topic), partial(self._is_written, one.topic)
+                ("backfill", backfill.topic), partial(self._is_written, backfill.topic)
             )
         }
         if written:
@@ -176,4 +189,6 @@ class BackfillJob(Job[Backfills]):
     def _is_written(self, topic: str, positions: Positions) -> bool:
         writers = self._links.topics.topology.writers_of(topic)
         inputs = {name for writer in writers for name in writer.topics}
-        return all(one.has_filled(topic) for part, one in positions.items() if part[0] in inputs)
+        return all(
+            position.has_filled(topic) for part, position in positions.items() if part[0] in inputs
+        )

@@ -40,7 +40,10 @@ from flowlog.streams.topology.upkeep.replay import routes
 
 
 class Backfills(Share):
-    """It holds the input while it reads earlier records, and the queries as of the last commit."""
+    """One task's backfills.
+
+    It holds the input while it reads earlier records, and holds the queries as of the last commit.
+    """
 
     def __init__(self, task: Task, around: Surroundings, last: TaskPosition) -> None:
         """Find the backfills that are due.
@@ -51,7 +54,7 @@ class Backfills(Share):
         super().__init__(task)
         self._around = around
         self._has_histories = bool(history_inputs(around.topology, task.sub_topology))
-        self._sources = {s.topic.name: s for s in task.sub_topology.sources}
+        self._sources = {source.topic.name: source for source in task.sub_topology.sources}
         self._run: Callable[[Sequence[Any]], None] | None = None
         self.sinks = self._sinks(last)
         """See `TaskPosition.sinks`."""
@@ -68,9 +71,9 @@ class Backfills(Share):
     @property
     def part(self) -> tuple[str, int]:
         """The partition that the running backfill reads."""
-        one = self.pending[0]
-        number = self.task.partition if one.partition < 0 else one.partition
-        return self._sources[one.topic].node.topic.name, number
+        backfill = self.pending[0]
+        number = self.task.partition if backfill.partition < 0 else backfill.partition
+        return self._sources[backfill.topic].node.topic.name, number
 
     def start(self) -> None:
         self._note_change()
@@ -81,7 +84,7 @@ class Backfills(Share):
 
     def written(self) -> None:
         if self.pending or self.incomplete:
-            names = {name for one in self.pending for name in one.targets}
+            names = {name for backfill in self.pending for name in backfill.targets}
             stores = self.task.sub_topology.stores
             self.incomplete = frozenset(node.name for node in stores if _follows(node, names))
             self.task.shares.refresh()
@@ -101,13 +104,17 @@ class Backfills(Share):
         Raises:
             ProcessingError: a step raised and its policy is to stop.
         """
-        one, task = self.pending[0], self.task
-        if one.partition >= 0:
+        backfill, task = self.pending[0], self.task
+        if backfill.partition >= 0:
             place = self._around.topology.partitioner_of(task.sub_topology)
-            count = self._around.partition_counts[one.topic]
-            messages = [m for m in messages if place(m.key() or b"", count) == task.partition]
-        if self._is_inherited(one):
-            task.pipeline.run(one.topic, messages)
+            count = self._around.partition_counts[backfill.topic]
+            messages = [
+                message
+                for message in messages
+                if place(message.key() or b"", count) == task.partition
+            ]
+        if self._is_inherited(backfill):
+            task.pipeline.run(backfill.topic, messages)
             task.pipeline.process_stages()
             return
         if self._run is None:
@@ -128,42 +135,46 @@ class Backfills(Share):
     def note_deleted(self, start_offset: int) -> None:
         """The running backfill does not get the records from its offset up to this one."""
         lost, ranges = self.pending[0], list[Backfill]()
-        for one in self.ranges:
-            if (one.topic, one.partition, one.targets) == (*self.part, lost.targets):
-                ranges.append(replace(one, end_offset=min(one.end_offset, lost.offset)))
-                ranges.append(replace(one, offset=max(one.offset, start_offset)))
+        for backfill in self.ranges:
+            if (backfill.topic, backfill.partition, backfill.targets) == (*self.part, lost.targets):
+                ranges.append(replace(backfill, end_offset=min(backfill.end_offset, lost.offset)))
+                ranges.append(replace(backfill, offset=max(backfill.offset, start_offset)))
             else:
-                ranges.append(one)
-        self.ranges = tuple(one for one in ranges if one.offset < one.end_offset)
+                ranges.append(backfill)
+        self.ranges = tuple(
+            backfill for backfill in ranges if backfill.offset < backfill.end_offset
+        )
 
     def filled_with(self, letter: Letter) -> set[str]:
         """The targets for which a backfill has read the record of a dead letter."""
-        found = (one for one in self.ranges if one.includes(letter.origin))
-        return {name for one in found for name in one.targets}
+        covering = (backfill for backfill in self.ranges if backfill.includes(letter.origin))
+        return {name for backfill in covering for name in backfill.targets}
 
     def held_times(self) -> dict[Node, int]:
         """The new steps that depend on time, with the time that their backfill has reached."""
         return {
-            node: one.time_ms
-            for one in self.pending
-            if one.partition >= 0 or not self._sources[one.topic].is_repartition
-            if not self._is_inherited(one)
+            node: backfill.time_ms
+            for backfill in self.pending
+            if backfill.partition >= 0 or not self._sources[backfill.topic].is_repartition
+            if not self._is_inherited(backfill)
             for node in self.task.sub_topology.stores
             if (node.time.affects_results or node.window_of_rows)
-            and _follows(node, set(one.targets))
+            and _follows(node, set(backfill.targets))
             if is_backfilled(node)
         }
 
     def _note_change(self) -> None:
         """Tell the task's steps and marks which backfills are left."""
         read = [
-            one
-            for one in self.pending
-            if one.partition >= 0 or not self._sources[one.topic].is_repartition
+            backfill
+            for backfill in self.pending
+            if backfill.partition >= 0 or not self._sources[backfill.topic].is_repartition
         ]
         self.holds_input = bool(read)
         self.task.shares.refresh()
-        self.task.progress.marks.backfilled = {name for one in read for name in one.targets}
+        self.task.progress.marks.backfilled = {
+            name for backfill in read for name in backfill.targets
+        }
         if any(map(self._is_inherited, read)):
             self.task.progress.marks.backfilled = set(self.task.progress.marks.sent)
 
@@ -178,7 +189,9 @@ class Backfills(Share):
     def _inherited(self, last: TaskPosition) -> Iterator[Backfill]:
         yield from filter(self._is_inherited, last.backfills)
         for topics in self._around.topology.aggregate_topics():
-            for topic in (one for one in (topics.events, topics.outcomes) if one in self._sources):
+            for topic in (
+                name for name in (topics.events, topics.outcomes) if name in self._sources
+            ):
                 owner = self._sources[topic].node.owner
                 if owner is not None and owner.name not in last.stores:
                     yield from self._in_earlier_partitions(topic, (owner.name,))
@@ -190,7 +203,7 @@ class Backfills(Share):
                 yield Backfill(topic, names, 0, END_UNKNOWN, number)
 
     def _sinks(self, last: TaskPosition) -> dict[str, bool]:
-        steps = routes(self.task.sub_topology, [one.node for one in self._sources.values()])
+        steps = routes(self.task.sub_topology, [source.node for source in self._sources.values()])
         writers = {node.name: node for node, _ in steps if node.written_topic}
         sinks = {name: is_whole and name in writers for name, is_whole in last.sinks.items()}
         for name, node in writers.items():
@@ -198,44 +211,47 @@ class Backfills(Share):
                 raise sink_was_removed(name)
         return sinks
 
-    def _still_present(self, found: Sequence[Backfill]) -> Iterator[Backfill]:
+    def _still_present(self, backfills: Sequence[Backfill]) -> Iterator[Backfill]:
         task = self.task
         present = {
             *task.stores,
             *filter(self.sinks.get, self.sinks),
-            *(w.topic.name for w in task.sub_topology.writes),
+            *(written.topic.name for written in task.sub_topology.writes),
         }
-        for one in found:
-            names = tuple(name for name in one.targets if name in present)
+        for backfill in backfills:
+            names = tuple(name for name in backfill.targets if name in present)
             if names:
-                yield replace(one, targets=names)
+                yield replace(backfill, targets=names)
 
     def _ranges_of(self, new: Sequence[Backfill]) -> Iterator[Backfill]:
         """They name topics and partitions as dead letters do, and so outlast a repartitioning."""
         task = self.task
-        for one in new:
-            source = self._sources[one.topic]
-            number = task.partition if one.partition < 0 else one.partition
-            if one.end_offset != END_UNKNOWN:
-                yield replace(one, topic=source.node.topic.name, partition=number)
+        for backfill in new:
+            source = self._sources[backfill.topic]
+            number = task.partition if backfill.partition < 0 else backfill.partition
+            if backfill.end_offset != END_UNKNOWN:
+                yield replace(backfill, topic=source.node.topic.name, partition=number)
             elif not source.is_repartition:
                 # The dead letter of a new event names the offset of its command.
                 for topic, offset in task.committed_offsets.items():
                     end_offset = offset if number == task.partition else NO_END
-                    yield Backfill(topic, one.targets, 0, end_offset, number)
+                    yield Backfill(topic, backfill.targets, 0, end_offset, number)
 
     def _resumed(self, last: TaskPosition) -> Iterator[Backfill]:
-        for one in self._still_present(last.backfills):
-            if one.topic not in self.task.topics or self._is_inherited(one):
+        for backfill in self._still_present(last.backfills):
+            if backfill.topic not in self.task.topics or self._is_inherited(backfill):
                 continue
-            if unknown := set(one.targets) - self._targets(self._sources[one.topic]).keys():
+            if (
+                unknown := set(backfill.targets)
+                - self._targets(self._sources[backfill.topic]).keys()
+            ):
                 raise StateError(
-                    f"the backfill of {min(unknown)} from {one.topic} is not complete",
+                    f"the backfill of {min(unknown)} from {backfill.topic} is not complete",
                     code="CANNOT_BACKFILL",
                     hint="keep backfill=True until it is; or raise the app's version= and run"
                     " flowlog app rebuild",
                 )
-            yield one
+            yield backfill
 
     def _new(self, last: TaskPosition) -> Iterator[Backfill]:
         task, known = self.task, {*last.stores, *last.sent, *last.sinks}

@@ -39,16 +39,19 @@ class _Steps:
         upstream, kept = Upstream(topology), backlog.kept
         self.held = FileInputs(topology).held
         writers = (
-            one for topic in (kept.topics if kept else ()) for one in upstream.writers[topic]
+            writer for topic in (kept.topics if kept else ()) for writer in upstream.writers[topic]
         )
         self.kept = upstream.of([*writers, *topology.off])
-        timed = self.held | {one for one in self.kept if one.time.affects_results}
+        timed = self.held | {node for node in self.kept if node.time.affects_results}
         self.ranks = ranks_of(upstream, timed)
         self.topics = upstream.topics_between(upstream.of(self.held) | self.kept)
 
 
 class BacklogShare(Share):
-    """`ranks`: of the task's steps that have yet to go on."""
+    """A task's part in the backlog. This base class holds nothing.
+
+    `ranks`: of the task's steps that have yet to go on.
+    """
 
     def __init__(self, task: Task) -> None:
         super().__init__(task)
@@ -60,15 +63,19 @@ class BacklogShare(Share):
 
 
 class _OwnShare(BacklogShare):
+    """The share of a task whose worker has a backlog. It holds the steps' time, rank by rank."""
+
     def __init__(self, task: Task, last: TaskPosition, backlog: Backlog, steps: _Steps) -> None:
         super().__init__(task)
         self._backlog, self._steps = backlog, steps
         self._time = last.held or HeldTime(last.stream_time_ms)
-        own = [one.node for one in task.sub_topology.stages if one.node in steps.ranks]
+        own = [stage.node for stage in task.sub_topology.stages if stage.node in steps.ranks]
         noted = last.late_steps if backlog.notes_late else ()
-        self._late = {one.name for one in steps.held if one.name in noted}
+        self._late = {node.name for node in steps.held if node.name in noted}
         if not backlog.is_processed:
-            self.ranks = {x: steps.ranks[x] for x in own if steps.ranks[x] >= self._time.rank}
+            self.ranks = {
+                node: steps.ranks[node] for node in own if steps.ranks[node] >= self._time.rank
+            }
         self.holds_handover = bool(self.ranks)
         times_ms = backlog.kept.times_ms if backlog.kept else {}
         earlier = (times_ms.get(topic, {}).get(task.partition, -1) for topic in task.topics)
@@ -93,8 +100,8 @@ class _OwnShare(BacklogShare):
 
     def release(self) -> None:
         rank, task = min(self.ranks.values()), self.task
-        is_kept = any(self.ranks.get(one) == rank for one in self._kept)
-        self.ranks = {node: one for node, one in self.ranks.items() if one > rank}
+        is_kept = any(self.ranks.get(node) == rank for node in self._kept)
+        self.ranks = {node: node_rank for node, node_rank in self.ranks.items() if node_rank > rank}
         self._time, self.holds_handover = HeldTime(self._time.time_ms, rank + 1), bool(self.ranks)
         task.progress.needs_commit = True
         task.shares.refresh()
@@ -104,6 +111,8 @@ class _OwnShare(BacklogShare):
 
 
 class BacklogJob(Job[BacklogShare]):
+    """Releases the steps of the next rank whenever all before them is processed."""
+
     name = "the backlog of files"
 
     def __init__(self, tools: JobTools) -> None:
@@ -125,7 +134,7 @@ class BacklogJob(Job[BacklogShare]):
         with self._asking_cluster():
             if self._is_at_rest(shares):
                 self._plan(shares, backlog)
-        return [one for one in shares if one.ranks]
+        return [share for share in shares if share.ranks]
 
     def need(self, share: BacklogShare) -> Need | None:
         return Need.COMMIT if share.is_due else None
@@ -137,7 +146,7 @@ class BacklogJob(Job[BacklogShare]):
         return True
 
     def _plan(self, shares: Sequence[BacklogShare], backlog: Backlog) -> None:
-        if ranks := [rank for one in shares for rank in one.ranks.values()]:
+        if ranks := [rank for share in shares for rank in share.ranks.values()]:
             for share in shares:
                 share.is_due = min(ranks) in share.ranks.values()
         elif backlog.kept is not None:
@@ -150,14 +159,17 @@ class BacklogJob(Job[BacklogShare]):
         """Whether all that leads to its steps is processed and committed. Other input may go on."""
         topics, own = self._links.topics, self._own
         assert own is not None, "it has a backlog"
-        if len(shares) < sum(x.task_count(topics.counts) for x in topics.topology.sub_topologies):
+        if len(shares) < sum(
+            sub_topology.task_count(topics.counts)
+            for sub_topology in topics.topology.sub_topologies
+        ):
             return False
         readers: dict[Partition, Task] = {}
         for share in shares:
-            if parts := [Partition(*one) for one in share.task.parts if one[0] in own.topics]:
+            if parts := [Partition(*part) for part in share.task.parts if part[0] in own.topics]:
                 readers |= dict.fromkeys(parts, share.task)
-                others = (one for one in share.task.shares.all if one is not share)
-                is_held = any(own.kept.intersection(one.held_times()) for one in others)
+                others = (other for other in share.task.shares.all if other is not share)
+                is_held = any(own.kept.intersection(other.held_times()) for other in others)
                 if is_held or not share.task.has_committed_all:
                     return False
         ends = self._links.quick_admin.end_offsets(list(readers)) if readers else {}

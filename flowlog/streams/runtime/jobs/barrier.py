@@ -17,7 +17,10 @@ Positions = Mapping[TopicPart, TaskPosition]
 
 
 class Barriers:
-    """The jobs of a session share it, so that a pass reads the app's commits once at most."""
+    """Tells jobs whether all tasks have committed a point.
+
+    The jobs of a session share it, so that a pass reads the app's commits once at most.
+    """
 
     def __init__(self, links: Links) -> None:
         self._links = links

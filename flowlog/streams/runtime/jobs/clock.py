@@ -22,7 +22,7 @@ from .job import IsOver, Job, Need
 
 
 class ClockShare(Share):
-    """It holds back only a handover."""
+    """A task's steps that go by the wall clock. It holds back only a handover."""
 
     def __init__(self, task: Task) -> None:
         super().__init__(task)
@@ -30,51 +30,60 @@ class ClockShare(Share):
         self.owes_commit = False
 
     def start(self) -> None:
-        self.stages = [x for x in self.task.pipeline.operator_stages if x.node.time.shows_present]
+        self.stages = [
+            stage for stage in self.task.pipeline.operator_stages if stage.node.time.shows_present
+        ]
 
     @property
     def operators(self) -> list[ClockRows]:
-        """Without those of the steps that a rebuild leaves out."""
-        return [one.operator for one in self.stages if isinstance(one.operator, ClockRows)]
+        """The steps' operators, except those that a rebuild leaves out."""
+        return [stage.operator for stage in self.stages if isinstance(stage.operator, ClockRows)]
 
     def next_due(self) -> ClockRows | None:
-        """None also while another job holds the task's input."""
+        """An operator with due rows. None if there is none, or another job holds the task's input."""
         operators = () if self.task.shares.holds_input else self.operators
-        return next((one for one in operators if one.is_due), None)
+        return next((operator for operator in operators if operator.is_due), None)
 
     def set_clock(self, stopped_ms: int | None, *, is_draining: bool) -> None:
-        """Without a time, the clock runs, or in a drain stays where it is."""
-        for one in self.operators:
-            one.stopped_ms = stopped_ms or (one.now_ms() if is_draining else None)
-            one.maybe_report_loss()
-        holds = is_draining and any(one.is_due for one in self.operators)
+        """Stop the clock at this time.
+
+        Without a time, the clock runs, or in a drain stays where it is.
+        """
+        for operator in self.operators:
+            operator.stopped_ms = stopped_ms or (operator.now_ms() if is_draining else None)
+            operator.maybe_report_loss()
+        holds = is_draining and any(operator.is_due for operator in self.operators)
         if holds != self.holds_handover:
             self.holds_handover = holds
             self.task.shares.refresh()
 
     def position_fields(self) -> Mapping[str, Any]:
-        return {"clock_ms": max((one.stopped_ms or 0 for one in self.operators), default=0)}
+        return {
+            "clock_ms": max((operator.stopped_ms or 0 for operator in self.operators), default=0)
+        }
 
     def written(self) -> None:
         self.owes_commit = False
 
 
 class ClockJob(Job[ClockShare]):
+    """Updates the rows that the wall clock has made due."""
+
     name = "rows that go by the clock"
 
     def join(self, task: Task, last: TaskPosition) -> ClockShare:
         return ClockShare(task)
 
     def poll(self, shares: Sequence[ClockShare]) -> Sequence[ClockShare]:
-        end, own = self._tools.input_end, [one for one in shares if one.stages]
+        end, own = self._tools.input_end, [share for share in shares if share.stages]
         if end.stops_clock and end.clock_ms is None:
             end.clock_ms = self._tools.around.wall_clock()
         role = self._links.guard.role
         for share in own:
             share.set_clock(role.clock_ms or end.clock_ms, is_draining=bool(role.drain_request))
-        due = [one for one in own if one.next_due()]
+        due = [share for share in own if share.next_due()]
         if end.clock_ms is not None:
-            is_owed = any(one.owes_commit or one.task.shares.holds_input for one in own)
+            is_owed = any(share.owes_commit or share.task.shares.holds_input for share in own)
             end.is_clock_reached = not (due or is_owed)
         return due
 

@@ -22,11 +22,11 @@ CHUNK_ROWS: Final = 1_000
 
 
 class DueShare(Share):
-    """It holds all but the queries."""
+    """A task's steps that owe results. It holds all but the queries."""
 
     def __init__(self, task: Task, last: Sequence[DueResults]) -> None:
         super().__init__(task)
-        self._last = {one.step: one for one in last}
+        self._last = {due.step: due for due in last}
         """Until the task has its steps."""
         self.stages: list[OperatorStage] = []
         """Those with results left, as of the last `follow`."""
@@ -34,9 +34,11 @@ class DueShare(Share):
     def held_times(self) -> Mapping[Node, int]:
         """A step whose time trails the task's must not pass the results that are still to come."""
         if self._last:
-            nodes = (one.node for one in self.task.sub_topology.stages)
-            return {one: self._last[one.name].time_ms for one in nodes if one.name in self._last}
-        return {one.node: one.now_ms + (one.delay_ms or 0) for one in self._trailing()}
+            nodes = (stage.node for stage in self.task.sub_topology.stages)
+            return {
+                node: self._last[node.name].time_ms for node in nodes if node.name in self._last
+            }
+        return {stage.node: stage.now_ms + (stage.delay_ms or 0) for stage in self._trailing()}
 
     def start(self) -> None:
         for stage in self.task.pipeline.operator_stages:
@@ -50,12 +52,14 @@ class DueShare(Share):
         if not self.stages:
             return {}
         stages = dict.fromkeys([*self.stages, *self._trailing()])
-        return {"due": tuple(DueResults(one.node.name, *one.due_progress()) for one in stages)}
+        return {
+            "due": tuple(DueResults(stage.node.name, *stage.due_progress()) for stage in stages)
+        }
 
     def follow(self) -> None:
-        """A step has begun or ended to owe results."""
+        """Update the holds, after a step has begun or ceased to owe results."""
         stages = self.task.pipeline.operator_stages
-        self.stages = [one for one in stages if one.operator.due is not None]
+        self.stages = [stage for stage in stages if stage.operator.due is not None]
         self.holds_input = self.holds_time = self.holds_handover = bool(self.stages)
         self.task.progress.marks.owes_results = bool(self.stages)
         self.task.shares.refresh()
@@ -64,11 +68,16 @@ class DueShare(Share):
         if not self.stages:
             return []
         stages = self.task.pipeline.operator_stages
-        return [one for one in stages[stages.index(self.stages[0]) :] if one.delay_ms is not None]
+        return [
+            stage for stage in stages[stages.index(self.stages[0]) :] if stage.delay_ms is not None
+        ]
 
 
 class DueResultsJob(Job[DueShare]):
-    """It also asks for commits while a step has expired rows left, of which each commit deletes some."""
+    """Lets steps emit their due results in chunks.
+
+    It also asks for commits while a step has expired rows left, of which each commit deletes some.
+    """
 
     name = "work that fell due together"
 
@@ -76,7 +85,7 @@ class DueResultsJob(Job[DueShare]):
         return DueShare(task, last.due)
 
     def poll(self, shares: Sequence[DueShare]) -> Sequence[DueShare]:
-        return [one for one in shares if one.stages or one.task.pipeline.is_expiring]
+        return [share for share in shares if share.stages or share.task.pipeline.is_expiring]
 
     def need(self, share: DueShare) -> Need:
         return Need.TURN if share.stages else Need.NOTHING

@@ -27,7 +27,7 @@ from .job import IsOver, Job, JobTools, Need
 
 
 class EndShare(Share):
-    """It holds nothing back."""
+    """The times at which a task's steps were closed. It holds nothing back."""
 
     def __init__(self, task: Task, last: TaskPosition) -> None:
         super().__init__(task)
@@ -36,8 +36,8 @@ class EndShare(Share):
         """The step to close now, and its time for that."""
 
     def end_times(self) -> Mapping[Node, int]:
-        nodes = (one.node for one in self.task.sub_topology.stages)
-        return {one: self.ends[one.name].time_ms for one in nodes if one.name in self.ends}
+        nodes = (stage.node for stage in self.task.sub_topology.stages)
+        return {node: self.ends[node.name].time_ms for node in nodes if node.name in self.ends}
 
     def position_fields(self) -> Mapping[str, Any]:
         return {"ends": dict(self.ends)} if self.ends else {}
@@ -69,6 +69,8 @@ class EndShare(Share):
 
 
 class EndJob(Job[EndShare]):
+    """Closes the app's steps one after the other, once all input is processed."""
+
     name = "the end of the input"
 
     def __init__(self, tools: JobTools) -> None:
@@ -102,9 +104,9 @@ class EndJob(Job[EndShare]):
 
     def _is_at_rest(self, shares: Sequence[EndShare]) -> bool:
         """Whether all tasks run here, have processed all their input, and have committed it."""
-        topics, tasks = self._links.topics, [one.task for one in shares]
+        topics, tasks = self._links.topics, [share.task for share in shares]
         parts = topics.topology.sub_topologies
-        if len(tasks) < sum(one.task_count(topics.counts) for one in parts):
+        if len(tasks) < sum(sub_topology.task_count(topics.counts) for sub_topology in parts):
             return False
         if not all(map(_has_nothing_to_do, tasks)):
             return False
@@ -120,17 +122,19 @@ class EndJob(Job[EndShare]):
             for share in shares:
                 share.task.progress.end_input()
             return False
-        if new := [one for one in shares if not one.has_input_ended]:
+        if new := [share for share in shares if not share.has_input_ended]:
             for share in new:
                 share.begin()
             return True
-        stages = [(one, stage) for one in shares for stage in one.task.pipeline.operator_stages]
+        stages = [
+            (share, stage) for share in shares for stage in share.task.pipeline.operator_stages
+        ]
         self._order = self._order or _in_order_of_flow(self._links.topics.topology)
         for node in self._order:
             for share, stage in stages:
                 if stage.node is node:
                     share.next = share.closing_of(stage)
-            if any(one.next for one in shares):
+            if any(share.next for share in shares):
                 return True
         return False
 
@@ -143,14 +147,14 @@ def _has_nothing_to_do(task: Task) -> bool:
 
 def _in_order_of_flow(topology: Topology) -> list[Node]:
     """All steps, each after those whose results reach it, also through a topic. Loops are cut anywhere."""
-    roots = {one.node: None for part in topology.sub_topologies for one in part.sources}
+    roots = {source.node: None for part in topology.sub_topologies for source in part.sources}
     seen: set[Node] = set()
 
     def after(node: Node) -> Iterator[Node]:
         if node not in seen:
             seen.add(node)
-            written = {*side_topics(node), *(one.name for one in node.sink_topics)}
-            readers = (one for one in roots if one.topic.name in written)
+            written = {*side_topics(node), *(topic.name for topic in node.sink_topics)}
+            readers = (root for root in roots if root.topic.name in written)
             for follower in reversed([*node.children, *readers]):
                 yield from after(follower)
             yield node

@@ -45,7 +45,9 @@ class RowSearch:
             node, scan = self._scans[0]
             keys = self.keys_by_step[node.served_step.name]
             belongs_to = node.layout.belongs_to
-            self.found[node] += (at for at, row in scan.batch(is_over) if belongs_to(at, row, keys))
+            self.found[node] += (
+                row_key for row_key, row in scan.batch(is_over) if belongs_to(row_key, row, keys)
+            )
             if scan.is_done:
                 self._scans.popleft()
             elif is_over():
@@ -54,14 +56,21 @@ class RowSearch:
 
 
 def erase_rows(task: Task, search: RowSearch) -> None:
-    """The task must have nothing to commit, and must take no input before its next commit."""
+    """Delete the rows that a search has found, and emit their deletes.
+
+    The task must have nothing to commit, and must take no input before its next commit.
+    """
     for node in task.sub_topology.stores:
         step = node.served_step
         task.pipeline.old_records.deleting.update(search.keys_by_step.get(step.name, ()))
         if node not in search.found:
             continue
         store, stage = task.stores[node.name], task.pipeline.stage_of(node)
-        rows = {at: row for at in search.found[node] if (row := store.get(at)) is not None}
+        rows = {
+            row_key: row
+            for row_key in search.found[node]
+            if (row := store.get(row_key)) is not None
+        }
         if step.folding and step.schedule is not None:
             # `emit=fl.every()` must not delay the deletes.
             held = task.pipeline.stage_of(step.schedule).operator
@@ -79,6 +88,6 @@ def erase_rows(task: Task, search: RowSearch) -> None:
 
 
 def _emitted_keys(layout: StoreLayout, rows: Mapping[bytes, bytes]) -> Iterator[bytes]:
-    for at, stored in rows.items():
-        if (keys_of := layout.kind_of(at).emitted_keys) is not None:
-            yield from keys_of(at, stored)
+    for row_key, stored in rows.items():
+        if (keys_of := layout.kind_of(row_key).emitted_keys) is not None:
+            yield from keys_of(row_key, stored)

@@ -21,7 +21,10 @@ from .job import IsOver, Job, JobTools, Need, follow
 
 
 class ErasureShare(Share):
-    """It holds the input while the task is behind or has paused, and the time during a search."""
+    """A task's progress in erasures.
+
+    It holds the input while the task is behind or has paused, and the time during a search.
+    """
 
     def __init__(self, task: Task, erased: ErasedKeys, progress: ErasureProgress) -> None:
         super().__init__(task)
@@ -49,6 +52,8 @@ class ErasureShare(Share):
 
 
 class ErasureJob(Job[ErasureShare]):
+    """Follows the erasure log, and deletes the erased keys' rows from the tasks."""
+
     name = "an erasure"
 
     def __init__(self, tools: JobTools) -> None:
@@ -64,8 +69,8 @@ class ErasureJob(Job[ErasureShare]):
         return ErasureShare(task, self._erased, last.erasure)
 
     def poll(self, shares: Sequence[ErasureShare]) -> Sequence[ErasureShare]:
-        """Raises StateError: ERASURES_LOST."""
-        committed_number = max([one.progress.number for one in shares], default=0)
+        """Read the erasure log, and set each task's goal. Raises StateError: ERASURES_LOST."""
+        committed_number = max([share.progress.number for share in shares], default=0)
         with self._asking_cluster():
             self._follow(max(committed_number, self._links.guard.last_erasure))
         self._take_entries()
@@ -73,7 +78,7 @@ class ErasureJob(Job[ErasureShare]):
             return ()
         for share in shares:
             self._set_goal(share)
-        return [one for one in shares if one.holds_input or self._log.unfinished]
+        return [share for share in shares if share.holds_input or self._log.unfinished]
 
     def need(self, share: ErasureShare) -> Need | None:
         if share.task.calls.has_records:  # Their results may still make rows.
@@ -115,11 +120,11 @@ class ErasureJob(Job[ErasureShare]):
         if self._log.unfinished and self._links.guard.role.is_live and self._barriers.may_ask():
             self._check_tasks(self._log.unfinished[0])
 
-    def _is_whole(self, found: ErasureLog, committed_number: int) -> bool:
+    def _is_whole(self, erasures: ErasureLog, committed_number: int) -> bool:
         known = self._erased.requests[:1]
-        return committed_number <= _last_number(found.requests) and known in (
+        return committed_number <= _last_number(erasures.requests) and known in (
             [],
-            found.requests[:1],
+            erasures.requests[:1],
         )
 
     def _take_entries(self) -> None:
@@ -132,16 +137,22 @@ class ErasureJob(Job[ErasureShare]):
         """Find out how far all tasks are, and end the erasure if they have paused."""
         admin, topics = self._links.quick_admin, self._links.topics
         names, positions = topics.topology.source_topics(), self._barriers.positions()
-        parts = [Partition(name, n) for name in names for n in range(topics.counts[name])]
+        parts = [Partition(name, number) for name in names for number in range(topics.counts[name])]
         if not partitions_behind(parts, positions, ErasureProgress(request.number)):
             self._deleted_number = request.number
         if not partitions_behind(
             parts, positions, ErasureProgress(request.number, has_paused=True)
         ):
             own = {topic.name for topic in topics.topology.internal_topics}
-            offsets = {p: positions[p.topic, p.number].offset for p in parts if p.topic not in own}
-            sinks = (one for one in topics.topology.connectors if one.kind == "sink")
-            if written := admin.partitions({one.topic.name for one in sinks}):
+            offsets = {
+                part: positions[part.topic, part.number].offset
+                for part in parts
+                if part.topic not in own
+            }
+            sinks = (
+                connector for connector in topics.topology.connectors if connector.kind == "sink"
+            )
+            if written := admin.partitions({sink.topic.name for sink in sinks}):
                 offsets = {**admin.end_offsets(written), **offsets}
             if request in self._log.read().unfinished:
                 self._log.finish(request, input_ends(admin, offsets))
@@ -163,7 +174,9 @@ class ErasureJob(Job[ErasureShare]):
         )
 
     def _keys_to_erase(self, share: ErasureShare) -> dict[str, set[bytes]]:
-        """By step. An erasure that has ended has left rows only in the versions that were not running."""
+        """The keys by step. An ended erasure has left rows only in the versions that were not
+        running.
+        """
         erased, keys = self._erased, defaultdict[str, set[bytes]](set)
         for request in erased.requests:
             has_rows = request is erased.in_progress or share.task.app in request.others

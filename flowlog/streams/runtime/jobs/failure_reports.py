@@ -36,7 +36,7 @@ WAITS_MAX: Final = 10
 
 @dataclass(slots=True)
 class _Wait:
-    """For the failures of a commit, and earlier ones.
+    """A wait for the app to catch up with the failures of a commit, and earlier ones.
 
     erasure_count: an erasure retracts rows, so the wait begins again after one.
     rounds: the partitions of those that have not begun.
@@ -50,7 +50,10 @@ class _Wait:
 
 
 class ReportShare(Share):
-    """It holds nothing back. Whoever needs all reports waits for `TaskPosition.unreported`."""
+    """A task's waits before it reports failed rows.
+
+    It holds nothing back. Whoever needs all reports waits for `TaskPosition.unreported`.
+    """
 
     def __init__(self, task: Task) -> None:
         super().__init__(task)
@@ -71,6 +74,8 @@ class ReportShare(Share):
 
 
 class ReportJob(Job[ReportShare]):
+    """Waits until the app has caught up, and then reports the rows that still fail."""
+
     name = "the report of failed rows"
 
     def __init__(self, tools: JobTools) -> None:
@@ -78,7 +83,7 @@ class ReportJob(Job[ReportShare]):
         self._erased, topology = tools.around.erased, tools.links.topics.topology
         self._hops = cache(partial(topics_by_hop, topology))
         self._written = {
-            topic: [one.topic.name for one in part.writes]
+            topic: [written.topic.name for written in part.writes]
             for part in topology.sub_topologies
             for topic in part.topics
         }
@@ -88,14 +93,14 @@ class ReportJob(Job[ReportShare]):
         return ReportShare(task)
 
     def poll(self, shares: Sequence[ReportShare]) -> Sequence[ReportShare]:
-        failing = [one for one in shares if one.task.committed_position.unreported]
+        failing = [share for share in shares if share.task.committed_position.unreported]
         for share in failing:
             if self._erased.in_progress or (
                 share.wait and share.wait.erasure_count != len(self._erased.requests)
             ):
                 share.wait = None
                 share.left.clear()
-        waiting = [one for one in failing if not (one.left or self._erased.in_progress)]
+        waiting = [share for share in failing if not (share.left or self._erased.in_progress)]
         if waiting and self._barriers.may_ask():
             try:
                 self._check(waiting)
@@ -121,7 +126,7 @@ class ReportJob(Job[ReportShare]):
     def _check(self, shares: Sequence[ReportShare]) -> None:
         """The ends are read after the commits, so they include all that those have written."""
         positions = self._barriers.positions()
-        parts = {part for one in shares for hop in self._rounds(one.task) for part in hop}
+        parts = {part for share in shares for hop in self._rounds(share.task) for part in hop}
         ends = self._links.quick_admin.end_offsets(sorted(parts))
         for share in shares:
             task, wait = share.task, share.wait
@@ -143,7 +148,10 @@ class ReportJob(Job[ReportShare]):
 
     def _rounds(self, task: Task) -> deque[list[Partition]]:
         counts, hops = self._links.topics.counts, self._hops(task.id.sub_topology)
-        return deque([Partition(x, n) for x in hop for n in range(counts[x])] for hop in hops)
+        return deque(
+            [Partition(topic, number) for topic in hop for number in range(counts[topic])]
+            for hop in hops
+        )
 
     def _has_passed(self, part: Partition, end: int, task: Task, positions: Positions) -> bool:
         """Whether all results of the records below this offset are committed."""

@@ -12,7 +12,7 @@ from .job import IsOver, Job, JobTools, Need
 
 
 class IndexShare(Share):
-    """It commits nothing: each store keeps the progress of its own indexes."""
+    """A task's indexes. It commits nothing: each store keeps the progress of its own indexes."""
 
     def __init__(self, task: Task) -> None:
         super().__init__(task)
@@ -20,6 +20,8 @@ class IndexShare(Share):
 
 
 class IndexJob(Job[IndexShare]):
+    """Builds the indexes that are due, a part in each pass."""
+
     name = "an index build"
 
     def __init__(self, tools: JobTools) -> None:
@@ -30,8 +32,12 @@ class IndexJob(Job[IndexShare]):
         return IndexShare(task)
 
     def poll(self, shares: Sequence[IndexShare]) -> Sequence[IndexShare]:
-        indexed = (one for one in shares if one.indexes)
-        return [one for one in indexed if any(x.is_due(self._now_s()) for x in one.indexes)]
+        indexed = (share for share in shares if share.indexes)
+        return [
+            share
+            for share in indexed
+            if any(indexes.is_due(self._now_s()) for indexes in share.indexes)
+        ]
 
     def need(self, share: IndexShare) -> Need:
         return Need.NOTHING

@@ -29,7 +29,10 @@ _ENTRY_BYTES: Final = 17  # beside a name in a commit: its quotes, and a time
 
 
 class LayoutShare(Share):
-    """While stores give up their panes, it holds the input, the time and the queries of these."""
+    """Which layouts a task's stores may use, and do use.
+
+    While stores give up their panes, it holds the input, the time and the queries of these.
+    """
 
     def __init__(self, task: Task, last: LayoutUse, *, is_wanted: bool, is_allowed: bool) -> None:
         super().__init__(task)
@@ -45,7 +48,7 @@ class LayoutShare(Share):
     def start(self) -> None:
         self.allow(is_allowed=self.is_allowed)
         self._converting = [
-            x for x in self._converting if not self.task.pipeline.stage_of(x).is_off
+            node for node in self._converting if not self.task.pipeline.stage_of(node).is_off
         ]
         self._hold()
 
@@ -92,23 +95,30 @@ class LayoutShare(Share):
         return self._committed is LayoutUse.STORED and self._use() is not LayoutUse.STORED
 
     def _use(self) -> LayoutUse:
-        """A step that a rebuild has switched off does not know its rows."""
+        """What the next commit says about layouts.
+
+        A step that a rebuild has switched off does not know its rows.
+        """
         stages = self.task.pipeline.operator_stages
-        is_unknown = self._committed is LayoutUse.STORED and any(one.is_off for one in stages)
-        is_stored = is_unknown or self._converting or any(one.has_new_layout for one in stages)
+        is_unknown = self._committed is LayoutUse.STORED and any(stage.is_off for stage in stages)
+        is_stored = is_unknown or self._converting or any(stage.has_new_layout for stage in stages)
         return LayoutUse.STORED if is_stored else self._least
 
 
 def _has_use_for_blocks(topology: Topology, sub_topology: SubTopology) -> bool:
-    """It has if a store or a repartition topic can use them, or if the names in its commits take much of their room."""
-    names = [x.name for x in sub_topology.stores] + [x.topic.name for x in sub_topology.writes]
-    is_wide = sum(len(one) + _ENTRY_BYTES for one in names) > PLAIN_BYTES_MAX // 2
+    """Whether a store or a repartition topic can use blocks, or names fill much of each commit."""
+    names = [node.name for node in sub_topology.stores] + [
+        written.topic.name for written in sub_topology.writes
+    ]
+    is_wide = sum(len(name) + _ENTRY_BYTES for name in names) > PLAIN_BYTES_MAX // 2
     if is_wide or any(node.uses_blocks for node in sub_topology.stores):
         return True
     return (plan := plan_batches(topology, sub_topology)) is not None and plan.makes_blocks
 
 
 class LayoutJob(Job[LayoutShare]):
+    """Tells the tasks when new layouts are allowed, and lets stores give up their panes."""
+
     name = "a change of layouts"
 
     def __init__(self, tools: JobTools) -> None:
@@ -117,7 +127,9 @@ class LayoutJob(Job[LayoutShare]):
         self._is_wanted = has_use and not tools.links.formats.keeps_old_formats
         self._is_allowed = self._is_wanted and tools.links.formats.allows(LAYOUT_FORMAT)
         topology = tools.around.topology
-        self._wants_blocks = any(_has_use_for_blocks(topology, x) for x in topology.sub_topologies)
+        self._wants_blocks = any(
+            _has_use_for_blocks(topology, sub_topology) for sub_topology in topology.sub_topologies
+        )
         if self._wants_blocks:  # An app without commits begins at once.
             tools.links.formats.allows(BLOCK_FORMAT)
 
@@ -133,11 +145,17 @@ class LayoutJob(Job[LayoutShare]):
         for share in shares if self._is_allowed else ():
             if not share.is_allowed:
                 share.allow(is_allowed=True)
-        waiting = [x for x in shares if self._wants_blocks and not x.task.pipeline.may_use_blocks]
+        waiting = [
+            share
+            for share in shares
+            if self._wants_blocks and not share.task.pipeline.may_use_blocks
+        ]
         for share in waiting if waiting and self._links.formats.allows(BLOCK_FORMAT) else ():
             share.allow_blocks()
         return [
-            one for one in shares if one.holds_input or (not self._is_wanted and one.is_outdated)
+            share
+            for share in shares
+            if share.holds_input or (not self._is_wanted and share.is_outdated)
         ]
 
     def need(self, share: LayoutShare) -> Need:

@@ -32,13 +32,16 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
 class RowWalks(Share):
-    """It holds the input, the time and the queries, each as of the last commit."""
+    """A task's pending walks over stored rows.
+
+    It holds the input, the time and the queries, each as of the last commit.
+    """
 
     def __init__(self, task: Task, walks: Sequence[RowWalk]) -> None:
         super().__init__(task)
         self._tables = {node.name: node for node in task.sub_topology.stores}
-        known = (one for one in walks if one.table in self._tables)
-        self.pending = [one for one in known if one.migration or self._steps(one)]
+        known = (walk for walk in walks if walk.table in self._tables)
+        self.pending = [walk for walk in known if walk.migration or self._steps(walk)]
         """The first one is running."""
         self.holds_input = bool(self.pending)
         self._scan: RowScan | None = None
@@ -50,7 +53,7 @@ class RowWalks(Share):
 
     def start(self) -> None:
         self.written()
-        for name in {one.table for one in self.pending}:
+        for name in {walk.table for walk in self.pending}:
             self._mute_waiting_groups(self._tables[name], self.pending)
 
     def position_fields(self) -> Mapping[str, Any]:
@@ -60,12 +63,17 @@ class RowWalks(Share):
         if not self.holds_input:
             return
         self.holds_input = self.holds_time = bool(self.pending)
-        tables = [self._tables[one.table] for one in self.pending if one.migration]
+        tables = [self._tables[walk.table] for walk in self.pending if walk.migration]
         self.task.pipeline.is_migrating = bool(tables)
         tables += [
-            x for one in self.pending for step in self._steps(one) for x in stores_behind(step)
+            node
+            for walk in self.pending
+            for step in self._steps(walk)
+            for node in stores_behind(step)
         ]
-        self.incomplete = frozenset(x.name for one in tables for x in (one, *following_tables(one)))
+        self.incomplete = frozenset(
+            node.name for table in tables for node in (table, *following_tables(table))
+        )
         self.task.shares.refresh()
 
     def advance(self, is_over: IsOver) -> None:
@@ -90,7 +98,7 @@ class RowWalks(Share):
     def _migrate(self, walk: RowWalk, scan: RowScan | None, is_over: IsOver) -> RowScan:
         task, node, flushed = self.task, self._tables[walk.table], Flushed()
         assert isinstance(node, UserStateNode), node.name
-        first = [one.id for one in node.migrations].index(walk.migration)
+        first = [migration.id for migration in node.migrations].index(walk.migration)
         decode = migrating_decoder(node.name, node.migrations[first:])
         encode = node.stored_serde(task.app).encode
         layout = node.layout
@@ -120,33 +128,37 @@ class RowWalks(Share):
             self._mute_waiting_groups(node, self.pending[1:])
         rows = StoredRows(node, task.stores[node.name])
         scan = scan or rows.scan(walk.cursor)
-        due = (one for one in scan.batch(is_over) if not rows.is_held_back(one[0], rows.time_ms))
-        self._emit([rows.update(*one) for one in due])
+        due = (row for row in scan.batch(is_over) if not rows.is_held_back(row[0], rows.time_ms))
+        self._emit([rows.update(*row) for row in due])
         return scan
 
     def _steps(self, walk: RowWalk) -> list[Node]:
         return [
-            one for one in self._tables[walk.table].children if target_name(one) in walk.targets
+            child
+            for child in self._tables[walk.table].children
+            if target_name(child) in walk.targets
         ]
 
     def _mute_waiting_groups(self, table: StoreNode, walks: Sequence[RowWalk]) -> None:
         """An earlier walk may change the table. A group must not retract rows that it has not had yet."""
         if not table.emits_old_values:
             return
-        waiting = (one for one in walks if one.table == table.name and not one.cursor.count)
-        muted = {step for one in waiting for step in self._steps(one) if step.carries_rows}
+        waiting = (walk for walk in walks if walk.table == table.name and not walk.cursor.count)
+        muted = {step for walk in waiting for step in self._steps(walk) if step.carries_rows}
         others = [step for step in table.children if step not in muted]
         self.task.pipeline.set_follower(table, self.task.bind_rows(table, others))
 
 
 class MigrationJob(Job[RowWalks]):
+    """Advances the tasks' walks, with a commit for each batch."""
+
     name = "a migration"
 
     def join(self, task: Task, last: TaskPosition) -> RowWalks:
         return RowWalks(task, last.walks)
 
     def poll(self, shares: Sequence[RowWalks]) -> Sequence[RowWalks]:
-        return [one for one in shares if one.holds_input]
+        return [share for share in shares if share.holds_input]
 
     def need(self, share: RowWalks) -> Need | None:
         if not share.pending:
@@ -163,7 +175,10 @@ class MigrationJob(Job[RowWalks]):
         return True
 
     def _is_code_current(self, positions: Positions) -> bool:
-        """The sinks and standbys of a worker with the old code would misread migrated rows."""
+        """Whether all tasks run this code.
+
+        The sinks and standbys of a worker with the old code would misread migrated rows.
+        """
         links = self._links
         if has_other_code(links.topics.topology, positions):
             log.info(

@@ -35,7 +35,10 @@ _LOST: Final = "%s lacks %d records that waited in %s, task %s. They get no resu
 
 
 class CallsShare(Share):
-    """It holds the task's input and time until the stored rows are read."""
+    """Stores and loads one task's waiting records.
+
+    It holds the task's input and time until the stored rows are read.
+    """
 
     def __init__(self, task: Task, job: OpenCallsJob, last: TaskPosition) -> None:
         super().__init__(task)
@@ -168,7 +171,10 @@ class CallsShare(Share):
 
 
 class OpenCallsJob(Job[CallsShare]):
-    """The tasks that start together share one read of the topic."""
+    """Reads waiting records back when tasks start.
+
+    The tasks that start together share one read of the topic.
+    """
 
     name = "the records that wait for calls"
 

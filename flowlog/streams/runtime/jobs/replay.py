@@ -34,7 +34,10 @@ READ_S: Final = 0.1
 
 
 class ReplayShare(Share):
-    """It holds nothing back, and commits each outcome as a record of the replay log."""
+    """The dead letters that wait for one task.
+
+    It holds nothing back, and commits each outcome as a record of the replay log.
+    """
 
     def __init__(self, task: Task, around: Surroundings, ticket: int) -> None:
         super().__init__(task)
@@ -59,7 +62,10 @@ class ReplayShare(Share):
 
 
 class ReplayJob(Job[ReplayShare]):
-    """It does nothing in an app without `fl.dlq()`."""
+    """Replays the dead letters that users ask for.
+
+    It does nothing in an app without `fl.dlq()`.
+    """
 
     name = "a replay"
 
@@ -99,22 +105,28 @@ class ReplayJob(Job[ReplayShare]):
             # A commit without offsets would not fence a worker that has lost the task.
             if share.ticket <= served and task.next_offsets:
                 by_part.update({(topic, task.partition): share for topic in task.topics})
-        deferred = {one.record for one in self._links.guard.versions.deferred}
-        sinks = {one.name for one in self._links.topics.topology.connectors if one.kind == "sink"}
+        deferred = {deferral.record for deferral in self._links.guard.versions.deferred}
+        sinks = {
+            connector.name
+            for connector in self._links.topics.topology.connectors
+            if connector.kind == "sink"
+        }
         for name, (request, asked) in waiting:
             if asked.step in sinks and asked.sink_record:
                 continue  # See `SinkReplays`.
             letter = self._log.replays.as_seen_by(self._links.app, asked)
             if deferred and record_of(letter) in deferred:
                 continue  # The next version has left the record out, and replays it after the switch.
-            own = by_part.get(self._place(letter))
-            if own is not None and own.taken.get(name, -1) not in (None, request):
-                own.due.append((name, request, letter))
-        return [one for one in shares if one.due]
+            owner = by_part.get(self._place(letter))
+            if owner is not None and owner.taken.get(name, -1) not in (None, request):
+                owner.due.append((name, request, letter))
+        return [share for share in shares if share.due]
 
     def need(self, share: ReplayShare) -> Need | None:
         """A letter's task waits for all its calls, so it first works off those that have no place yet."""
-        has_backlog = any(len(q.records) > q.node.concurrency for q in share.task.calls.stages)
+        has_backlog = any(
+            len(queue.records) > queue.node.concurrency for queue in share.task.calls.stages
+        )
         return Need.TURN if share.task.is_loaded and not has_backlog else None
 
     def step(self, share: ReplayShare, is_over: IsOver) -> bool:
@@ -133,7 +145,10 @@ class ReplayJob(Job[ReplayShare]):
             self._advance(self._log.read)
 
     def _place(self, letter: Letter) -> tuple[str, int]:
-        """The app's first task refuses the letters that belong to none."""
+        """A partition of the letter's task.
+
+        The app's first task refuses the letters that belong to none.
+        """
         topics = self._links.topics
         place = place_of(letter, topics.topology, topics.counts)
         sources = topics.topology.source_topics()

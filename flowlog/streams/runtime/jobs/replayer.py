@@ -66,13 +66,17 @@ def place_of(
     if place is None or not topology.placement.number:
         return place
     for part in topology.sub_topologies:
-        for source in (one for one in part.sources if one.is_repartition or one.node.owner):
+        for source in (
+            source for source in part.sources if source.is_repartition or source.node.owner
+        ):
             if place[0] in (source.topic.name, source.node.topic.name):
                 key = letter.key or b""
                 if given and not letter.origin:  # A table's update or a timer's result.
-                    steps = (node for node, _ in routes(part, [one.node for one in part.sources]))
+                    steps = (
+                        node for node, _ in routes(part, [source.node for source in part.sources])
+                    )
                     size = next(
-                        (one.window_bytes for one in steps if one.name == letter.exact_step), 0
+                        (step.window_bytes for step in steps if step.name == letter.exact_step), 0
                     )
                     key = (given.key or key)[: -size or None]
                 topic = source.topic.name
@@ -81,7 +85,7 @@ def place_of(
 
 
 class Replayer:
-    """For one task. It compiles a step's segment at the first letter of that step."""
+    """Replays letters in one task. It compiles a step's segment at that step's first letter."""
 
     def __init__(
         self,
@@ -180,35 +184,37 @@ class Replayer:
         if place is None:
             raise _ObstacleError("it does not name its source record or its task")
         sources = self._sub_topology.sources
-        source = next((one for one in sources if one.topic.name == place[0]), None)
+        source = next((source for source in sources if source.topic.name == place[0]), None)
         if source is None or place[1] != self._pipeline.id.partition:
             raise _ObstacleError(f"the app does not read {place[0]}-{place[1]}")
-        roots = [one.node for one in ([source] if letter.origin else sources)]
-        found = {
+        roots = [root.node for root in ([source] if letter.origin else sources)]
+        candidates = {
             node
             for node, _ in routes(self._sub_topology, roots)
             if node.name == letter.exact_step
             and (given is None or node.replay_role == given.role.removeprefix(BACKFILL_ROLE))
         }
         # A repartition topic's reader, a sink or a `by=` function may have the name of a step.
-        if usable := {node for node in found if node.takes_replays}:
-            found = usable
-        elif source.node in found and source.node.decodes_stream:
+        if usable := {node for node in candidates if node.takes_replays}:
+            candidates = usable
+        elif source.node in candidates and source.node.decodes_stream:
             if source.is_repartition and not source.route:
                 raise _ObstacleError(f"it could not be read from the internal topic {place[0]}")
             return source, source.node
-        if not found:
+        if not candidates:
             raise _ObstacleError(f"no step {letter.step} gets the records of {place[0]}")
         if not usable:
             raise _ObstacleError(NOT_A_RECORD)
-        if len(found) > 1:
+        if len(candidates) > 1:
             raise _ObstacleError(f"several steps are named {letter.step}")
-        return source, found.pop()
+        return source, candidates.pop()
 
     def _infer_input(
         self, letter: Letter, source: Source, step: Node, message: LetterMessage | None
     ) -> StepInput:
-        """For a letter of an earlier release, which has only the source record."""
+        """Work out the step's input for a letter of an earlier release, which has only the source
+        record.
+        """
         assert message is not None, "it has a place"
         app, topic, trace = self._topology.app, source.node.topic, letter.field("stacktrace")
         if name_and_version(app)[1] > 1:
@@ -218,7 +224,7 @@ class Replayer:
         if (
             step is source.node
         ):  # It answers for the partitioners of the topics that it is copied to.
-            is_result = any(one.partitioner for one in step.sink_topics)
+            is_result = any(sink_topic.partitioner for sink_topic in step.sink_topics)
         if is_generator or is_result or letter.field("exception") in _NOT_RAISED_BY_STEPS:
             raise _ObstacleError("the step may have emitted results for this record")
         if source.is_repartition and not source.route and not letter.field("timestamp"):
@@ -227,8 +233,8 @@ class Replayer:
         if step is not source.node:
             nodes = [node for node, _ in routes(self._sub_topology, [source.node])]
             is_rekeyed = any(
-                n.changes_key and n.keeps_values and n is not step and reaches(n, step)
-                for n in nodes
+                node.changes_key and node.keeps_values and node is not step and reaches(node, step)
+                for node in nodes
             )
             if is_rekeyed or not gets_source_value(self._sub_topology, topic.name, step):
                 raise _ObstacleError(f"{NOT_KEPT}: the letter has only the source record")
@@ -264,7 +270,7 @@ class Replayer:
             serde, form = None, "<delete>"
         headers: Headers = letter.headers if given.headers is UNSET else given.headers
         if source.is_repartition:
-            headers = tuple(one for one in headers if one[0] not in _TRANSPORT_HEADERS)
+            headers = tuple(header for header in headers if header[0] not in _TRANSPORT_HEADERS)
         key = letter.key if given.key is UNSET else given.key
         run = self._bound(
             step,
@@ -290,13 +296,20 @@ class Replayer:
         return self._runs[key]
 
     def _late_downstream(self, step: Node, time_ms: int) -> str:
-        """What happens after an async call, or in another task, is not known yet."""
+        """A note if the record may be late for later steps, or else an empty text.
+
+        What happens after an async call, or in another task, is not known yet.
+        """
         behind_ms = self._pipeline.stream_time_ms - time_ms
         is_at_risk = any(
-            one.grace_ms is not None and behind_ms > one.grace_ms and reaches(step, one.node)
-            for one in self._sub_topology.writes
+            written.grace_ms is not None
+            and behind_ms > written.grace_ms
+            and reaches(step, written.node)
+            for written in self._sub_topology.writes
         ) or (
             self._pipeline.calls.is_waiting
-            and any(n.time.has_windows and reaches(step, n) for n in self._sub_topology.stores)
+            and any(
+                node.time.has_windows and reaches(step, node) for node in self._sub_topology.stores
+            )
         )
         return "it may be late for the windows of later steps" if is_at_risk else ""

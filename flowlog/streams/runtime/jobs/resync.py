@@ -47,7 +47,7 @@ _OTHER_KEYS: Final = (
 
 
 class ResyncShare(Share):
-    """It holds nothing back."""
+    """A task's progress in resyncs. It holds nothing back."""
 
     def __init__(self, task: Task, progress: ResyncProgress) -> None:
         super().__init__(task)
@@ -60,12 +60,14 @@ class ResyncShare(Share):
 
     def find_request(self, requests: Sequence[Resync]) -> None:
         done, task = (self.progress.number, self.progress.step), self.task
-        due = (one for one in requests if done < (one.number, ResyncStep.DONE))
-        own = (one for one in due if one.table in task.stores and task.next_offsets)
+        due = (request for request in requests if done < (request.number, ResyncStep.DONE))
+        own = (request for request in due if request.table in task.stores and task.next_offsets)
         self.request = next(own, None)
 
 
 class ResyncJob(Job[ResyncShare]):
+    """Follows the resync log, and runs a `TaskResync` for each task that has a request."""
+
     name = "a resync"
 
     def __init__(self, tools: JobTools) -> None:
@@ -88,18 +90,18 @@ class ResyncJob(Job[ResyncShare]):
             share.find_request(
                 self._requests.entries if role.is_live and not role.drain_request else ()
             )
-        for share, one in list(self._open.items()):
-            if share not in shares or one.request != share.request:
+        for share, resync in list(self._open.items()):
+            if share not in shares or resync.request != share.request:
                 self._open.pop(share).close()
-        return [one for one in shares if one.request is not None]
+        return [share for share in shares if share.request is not None]
 
     def need(self, share: ResyncShare) -> Need | None:
-        request, one = share.request, self._open.get(share)
+        request, resync = share.request, self._open.get(share)
         if request is None or not share.task.serves(request.table):
             return None
-        if one is None or one.is_loading:
+        if resync is None or resync.is_loading:
             return Need.NOTHING
-        if one.reader is None or share.progress.step is not ResyncStep.WRITING:
+        if resync.reader is None or share.progress.step is not ResyncStep.WRITING:
             return Need.COMMIT
         with self._asking_cluster():
             have_all_deleted = partial(self._have_all_deleted, request)
@@ -108,14 +110,14 @@ class ResyncJob(Job[ResyncShare]):
         return None
 
     def step(self, share: ResyncShare, is_over: IsOver) -> bool:
-        one = self._open.get(share)
-        if one is not None and not one.is_loading:
+        resync = self._open.get(share)
+        if resync is not None and not resync.is_loading:
             with self._steps.calling(share.task):
-                one.advance(is_over)
+                resync.advance(is_over)
             return True
         with self._asking_cluster():
-            if one is not None:
-                return one.load(is_over)
+            if resync is not None:
+                return resync.load(is_over)
             self._open[share] = self._begin(share)
             return True
         return False
@@ -167,12 +169,16 @@ class TaskResync:
         task = share.task
         self._share, self.request, self.reader, self._scratch = share, request, reader, scratch
         self.close = stack.close
-        stage = next(one for one in task.sub_topology.stages if one.node.name == request.table)
-        self._node = next(one for one in task.sub_topology.stores if one is stage.node)
+        stage = next(
+            stage for stage in task.sub_topology.stages if stage.node.name == request.table
+        )
+        self._node = next(node for node in task.sub_topology.stores if node is stage.node)
         self._store = task.stores[request.table]
         topics = set(output_topics(self._node))
         topics.intersection_update(request.topics or topics)
-        sinks = [one for one in self._node.children if one.written_topic and one.name in topics]
+        sinks = [
+            child for child in self._node.children if child.written_topic and child.name in topics
+        ]
         self._emit = task.bind_rows(self._node, sinks) if sinks else None
         self._scan: RowScan | None = None
         self._sessions = SessionRecords()
@@ -224,7 +230,7 @@ class TaskResync:
         cursor = RowCursor(share.progress.head)
         if step is ResyncStep.DELETING and self._scratch is not None:
             scan = self._scan = self._scan or RowScan(self._scratch, cursor)
-            gone = (one for one in scan.batch(is_over) if self._is_gone(rows, one[0]))
+            gone = (row for row in scan.batch(is_over) if self._is_gone(rows, row[0]))
             updates: list[Update] = [
                 (key, Tombstone, max(unpack_value(stored)[0], rows.time_ms), None, None)
                 for key, stored in gone
@@ -232,7 +238,7 @@ class TaskResync:
         else:
             step = ResyncStep.WRITING
             scan = self._scan = self._scan or rows.scan(cursor)
-            updates = [rows.update(*one) for one in scan.batch(is_over) if self._is_due(rows, *one)]
+            updates = [rows.update(*row) for row in scan.batch(is_over) if self._is_due(rows, *row)]
         self._scan = None  # After an error, the batch is read again.
         self._emit(updates)
         if scan.is_done:
@@ -241,10 +247,10 @@ class TaskResync:
             share.progress, self._scan = ResyncProgress(number, step, scan.cursor.head), scan
 
     def _is_gone(self, rows: StoredRows, key: bytes) -> bool:
-        at = self._node.layout.row_key_of_emitted(key)
-        if self._store.get(at) is not None or rows.may_have_expired(at):
+        row_key = self._node.layout.row_key_of_emitted(key)
+        if self._store.get(row_key) is not None or rows.may_have_expired(row_key):
             return False
-        if self._closed_at_ms is not None and rows.is_held_back(at, self._closed_at_ms):
+        if self._closed_at_ms is not None and rows.is_held_back(row_key, self._closed_at_ms):
             return False  # It was never written.
         try:
             (self._node.key_serde or self._node.state_key_serde).decode(key)
@@ -253,15 +259,18 @@ class TaskResync:
             return False
         return True
 
-    def _is_due(self, rows: StoredRows, at: bytes, stored: bytes) -> bool:
-        """A window that has closed since the earlier version stopped is written already."""
+    def _is_due(self, rows: StoredRows, row_key: bytes, stored: bytes) -> bool:
+        """Whether a row has to be written.
+
+        A window that has closed since the earlier version stopped is written already.
+        """
         time_ms = rows.time_ms if self._closed_at_ms is None else self._closed_at_ms
-        if rows.is_held_back(at, min(time_ms, rows.time_ms)):
+        if rows.is_held_back(row_key, min(time_ms, rows.time_ms)):
             return False
         earlier = self.request.earlier
         if self._scratch is None or earlier is None or not earlier.is_comparable:
             return True
-        before = self._scratch.get(self._node.layout.emitted_key(at))
+        before = self._scratch.get(self._node.layout.emitted_key(row_key))
         state = (
             stored[TIMESTAMP_BYTES:] if self._node.folding else self._node.stored_value(stored)[1]
         )

@@ -70,7 +70,7 @@ class StoredRows:
         self.time_ms = store.position().stream_time_ms
 
     def scan(self, cursor: RowCursor) -> RowScan:
-        """It leaves out the operator's internal entries."""
+        """A scan of the rows, without the operator's internal entries."""
         return RowScan(self._store, cursor, self._layout.main.begin, self._layout.main.end)
 
     def update(self, at: bytes, stored: bytes) -> Update:

@@ -20,7 +20,7 @@ JobTable = Mapping[type[Job[Any]], Collection[type[Job[Any]]]]
 
 
 class Scheduler:
-    """Used by the task thread only."""
+    """Polls the jobs, and gives each its time. Used by the task thread only."""
 
     def __init__(self, table: JobTable, tools: JobTools) -> None:
         self.is_busy = False
@@ -29,7 +29,7 @@ class Scheduler:
         with ExitStack() as stack:
             self._jobs = [stack.enter_context(closing(kind(tools))) for kind in table]
             self._stack = stack.pop_all()
-        self._blockers = [[list(table).index(one) for one in kinds] for kinds in table.values()]
+        self._blockers = [[list(table).index(kind) for kind in kinds] for kinds in table.values()]
         self._pending: list[Sequence[Share]] = [() for _ in table]
 
     def close(self) -> None:
@@ -49,11 +49,13 @@ class Scheduler:
         return [job.name for job, shares in zip(self._jobs, self._pending, strict=True) if shares]
 
     def poll(self, tasks: Collection[Task]) -> None:
-        """Call it in each pass before the tasks take input, which a job may now hold back."""
+        """Poll the jobs. Call it in each pass before the tasks take input, which a job may hold
+        back.
+        """
         self._barriers.begin_pass()
         by_job = list(zip(*[task.shares.all for task in tasks], strict=True))
         self._pending = [
-            job.poll(by_job[at] if by_job else ()) for at, job in enumerate(self._jobs)
+            job.poll(by_job[index] if by_job else ()) for index, job in enumerate(self._jobs)
         ]
 
     def run(self, free_tasks: Callable[[], Collection[Task]], commit: Callable[[], None]) -> None:
@@ -71,22 +73,24 @@ class Scheduler:
         free_tasks: Callable[[], Collection[Task]],
         commit: Callable[[], None],
     ) -> bool:
-        shares = [one for one in shares if not _is_blocked(one.task, blockers)]
-        needs = {one: need for one in shares if (need := job.need(one))}
-        if any(_waits_for_commit(one.task, need) for one, need in needs.items()):
+        shares = [share for share in shares if not _is_blocked(share.task, blockers)]
+        needs = {share: need for share in shares if (need := job.need(share))}
+        if any(_waits_for_commit(share.task, need) for share, need in needs.items()):
             commit()  # It may give another job work.
-            needs = {one: needs[one] for one in needs if not _is_blocked(one.task, blockers)}
+            needs = {
+                share: needs[share] for share in needs if not _is_blocked(share.task, blockers)
+            }
         free = set(free_tasks())
-        ready = [one for one, need in needs.items() if _is_ready(one.task, need, free)]
+        ready = [share for share, need in needs.items() if _is_ready(share.task, need, free)]
         end_s = self._clock.monotonic_s() + WORK_S
         has_worked = bool(ready) and job.run(ready, lambda: self._clock.monotonic_s() >= end_s)
-        if has_worked and any(needs[one] is Need.COMMIT for one in ready):
+        if has_worked and any(needs[share] is Need.COMMIT for share in ready):
             commit()
         return has_worked
 
 
 def _is_blocked(task: Task, blockers: Sequence[int]) -> bool:
-    return any(task.shares.all[at].holds_input for at in blockers)
+    return any(task.shares.all[index].holds_input for index in blockers)
 
 
 def _is_ready(task: Task, need: Need, free: Collection[Task]) -> bool:
