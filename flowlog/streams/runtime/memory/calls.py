@@ -15,7 +15,9 @@ CHECK_S: Final = 0.05
 
 
 class SteppedCalls(CallPool):
-    """`start` runs the calls to their end, in real time. The worker sees each end `Machine.call_s` later.
+    """A call pool whose calls end in simulated time.
+
+    `start` runs the calls to their end, in real time. The worker sees each end `Machine.call_s` later.
 
     So what the worker does depends on the seed alone, not on the pool's thread. Backoffs and rate
     limits take no time.
@@ -51,7 +53,7 @@ class SteppedCalls(CallPool):
         self._hidden = [entry for entry in self._hidden if not entry[1].is_done]
 
     def let_calls_run(self) -> None:
-        """They have ended already."""
+        """Do nothing, because the calls have ended already."""
 
     def has_free_place(self, step: CallingNode) -> bool:
         return True

@@ -71,7 +71,10 @@ class Disk:
         return store
 
     def crash(self, lost_count: Callable[[int], int] = lambda count: count) -> None:
-        """`lost_count`: how many of a store's unflushed writes are lost, given their number."""
+        """Lose the latest writes, as in a crash.
+
+        `lost_count`: how many of a store's unflushed writes are lost, given their number.
+        """
         self._stores = {key: store.after_crash(lost_count) for key, store in self._stores.items()}
 
     def wipe(self) -> None:

@@ -51,7 +51,7 @@ TICK_S: Final = 2**-20
 
 
 class _TwoClocks(VirtualClock):
-    """The wall clock stands still while the monotonic one advances."""
+    """A clock whose wall time stands still while its monotonic time advances."""
 
     def __init__(self, now_ms: int) -> None:
         super().__init__()
@@ -62,6 +62,8 @@ class _TwoClocks(VirtualClock):
 
 
 class _Transport(MemoryTransport):
+    """A transport in memory whose outputs are `BufferedOutput`s."""
+
     def open_output(
         self, app: str, *, is_transactional: bool, stop: threading.Event, fixed_id: str = ""
     ) -> BufferedOutput:
@@ -86,7 +88,10 @@ class _App:
 
 
 class LockstepWorker:
-    """Its topics, offsets and stores outlive a crash. It is the `TaskHost` of its `tables`."""
+    """A worker that runs only when its caller says so.
+
+    Its topics, offsets and stores outlive a crash. It is the `TaskHost` of its `tables`.
+    """
 
     def __init__(
         self,
@@ -243,7 +248,7 @@ class LockstepWorker:
                 continue
             self._step(session, holds_commits=False)
             calls = (task.calls for task in self.running().values())
-            has_calls = any(one.is_waiting or one.is_running for one in calls)
+            has_calls = any(task_calls.is_waiting or task_calls.is_running for task_calls in calls)
             if not has_calls and change_count == self.cluster.change_count:
                 return
 
@@ -288,7 +293,7 @@ class LockstepWorker:
         self._clock.wall_ms += duration_ms
         session = self.session
         idleness = (task.progress.idleness for task in self.running().values())
-        if session is not None and any(one.has_idle_close for one in idleness):
+        if session is not None and any(task_idleness.has_idle_close for task_idleness in idleness):
             with self._input_paused(session):
                 self._clock.advance(_pacing_of(session).begin_pause(*self._now()))
                 self._step(session, holds_commits=True, turns=0)
@@ -296,7 +301,10 @@ class LockstepWorker:
     def next_idle_close_ms(self) -> float:
         """When an `idle_close` is next due; inf if none is."""
         idleness = (task.progress.idleness for task in self.running().values())
-        return min((one.next_due_ms(self._clock.now_ms()) for one in idleness), default=inf)
+        return min(
+            (task_idleness.next_due_ms(self._clock.now_ms()) for task_idleness in idleness),
+            default=inf,
+        )
 
     # TaskHost
 
@@ -348,7 +356,11 @@ class LockstepWorker:
     @contextmanager
     def _input_paused(self, session: Session) -> Iterator[None]:
         counts = session.links.topics.counts
-        parts = [(name, n) for name in self.topology.source_topics() for n in range(counts[name])]
+        parts = [
+            (name, number)
+            for name in self.topology.source_topics()
+            for number in range(counts[name])
+        ]
         session.links.input.pause(parts)
         try:
             yield
