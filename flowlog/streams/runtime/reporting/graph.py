@@ -24,7 +24,7 @@ from flowlog.streams.topology.upkeep.replay import routes
 
 
 def graph_of(topology: Topology) -> Graph:
-    """The steps come in the order in which records reach them."""
+    """The graph of a topology, with the steps in the order in which records reach them."""
     steps: dict[str, GraphStep] = {}
     edges: dict[Edge, None] = {}
     for sub in topology.sub_topologies:
@@ -58,10 +58,10 @@ def graph_of(topology: Topology) -> Graph:
 
 def _in_order(sub: SubTopology) -> list[Node]:
     own = {node for node, _ in routes(sub, (source.node for source in sub.sources))}
-    found: list[Node] = [source.node for source in sub.sources]
-    for node in found:
-        found += [child for child in node.children if child in own and child not in found]
-    return found
+    ordered: list[Node] = [source.node for source in sub.sources]
+    for node in ordered:
+        ordered += [child for child in node.children if child in own and child not in ordered]
+    return ordered
 
 
 def _id_of(node: Node) -> str:
@@ -105,7 +105,7 @@ def _targets(sub: SubTopology, node: Node) -> Iterator[str]:
 
 def _topics(topology: Topology, edges: list[Edge]) -> Iterator[GraphTopic]:
     read, written = {edge.source for edge in edges}, {edge.target for edge in edges}
-    repartitions = {one.topic.name for sub in topology.sub_topologies for one in sub.writes}
+    repartitions = {write.topic.name for sub in topology.sub_topologies for write in sub.writes}
     ends = (end for edge in edges for end in (edge.source, edge.target))
     names = [end.removeprefix("topic:") for end in ends if end.startswith("topic:")]
     for name in dict.fromkeys([*names, *sorted(topology.dead_letter_topics)]):

@@ -33,8 +33,10 @@ ACTIVITIES: Final = ("steps", "polling", "committing", "other")
 
 
 def _methods(*classes: type) -> frozenset[CodeType]:
-    members = (one for kind in classes for name, one in vars(kind).items() if name != "__init__")
-    return frozenset(one.__code__ for one in members if isinstance(one, FunctionType))
+    members = (
+        member for kind in classes for name, member in vars(kind).items() if name != "__init__"
+    )
+    return frozenset(member.__code__ for member in members if isinstance(member, FunctionType))
 
 
 _STAGES: Final = _methods(OperatorStage, AsyncStage)
@@ -57,7 +59,10 @@ def place_of(frame: FrameType | None) -> tuple[str, str | None]:
 
 
 def _step_of(frame: FrameType) -> str | None:
-    """The frame may be returning meanwhile, and have no line or variables left."""
+    """The step that a frame runs, if any.
+
+    The frame may be returning meanwhile, and have no line or variables left.
+    """
     names: tuple[str | None, ...] | None = frame.f_globals.get(STEP_NAMES)
     if names is not None:
         return names[(frame.f_lineno or 1) - 1]
@@ -84,7 +89,9 @@ class Times:
         """One sample stands for all the time since the last."""
         if (commits := session.tasks.counters.commits) != self._commits:
             self._commits = commits
-            self.committed_s = {name: self.call_s[name] or s for name, s in self.busy_s.items()}
+            self.committed_s = {
+                name: self.call_s[name] or busy_s for name, busy_s in self.busy_s.items()
+            }
         activity, step = place_of(frame)
         self.thread_s[activity] += elapsed_s
         calls: Counter[str] = Counter()
