@@ -32,7 +32,9 @@ FLUSH_S: Final = 30.0
 
 @dataclass(slots=True)
 class _OpenIndex:
-    """task_offset: how far the task had read the events when the last update began.
+    """The open index of one partition of events.
+
+    task_offset: how far the task had read the events when the last update began.
     expected: the record with which the update must begin, or else the log has changed.
     """
 
@@ -42,7 +44,10 @@ class _OpenIndex:
 
 
 class EventIndexer:
-    """One thread updates the indexes. Any thread may call `index_of`."""
+    """Keeps the indexes of events up to date.
+
+    One thread updates the indexes. Any thread may call `index_of`.
+    """
 
     def __init__(
         self,
@@ -124,7 +129,9 @@ class EventIndexer:
         return offsets
 
     def _begin_reads(self, offsets: Mapping[Partition, int]) -> None:
-        due = [part for part, at in offsets.items() if at != self._indexes[part].task_offset]
+        due = [
+            part for part, offset in offsets.items() if offset != self._indexes[part].task_offset
+        ]
         for part, held in (stable_ranges(self._logs, due) if due else {}).items():
             index = self._indexes[part]
             last = last_event(index.store)

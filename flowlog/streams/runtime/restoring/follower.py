@@ -55,7 +55,10 @@ class StoreToRestore:
 
 
 class Follower:
-    """One store. While it `needs_start`, call `start`, and then read from `next_offset` again."""
+    """Applies a changelog to one store.
+
+    While it `needs_start`, call `start`, and then read from `next_offset` again.
+    """
 
     def __init__(self, item: StoreToRestore, stream_time_ms: int) -> None:
         """`stream_time_ms`: the task's stream time at its last commit."""
@@ -105,7 +108,7 @@ class Follower:
             self.take([], held.end, now_ms)
 
     def watch(self, held: OffsetRange, now_ms: int) -> None:
-        """Call it now and then, with the changelog's offsets at this time."""
+        """Check the store against the changelog's present offsets. Call it now and then."""
         if held.start <= self.next_offset <= held.end and self.end_offset <= held.end:
             self._renew(held, now_ms)
         else:
@@ -142,13 +145,19 @@ class Follower:
         return count
 
     def _may_follow(self, records: Sequence[Any]) -> bool:
-        """The broker may have lost commits since the last poll, and the changelog may have grown again.
+        """Whether these records can be applied without a search for the store's last commit.
+
+        The broker may have lost commits since the last poll, and the changelog may have grown again.
 
         The next commit then does not name the store's last one. That also happens whenever a task
         starts, so it is only a reason to search.
         """
         number = self._restoring.logged_number
-        first = next((one for one in records if one.key() == INPUTS_KEY), None) if number else None
+        first = (
+            next((record for record in records if record.key() == INPUTS_KEY), None)
+            if number
+            else None
+        )
         if first is None or (link := link_in(first)).previous == number:
             return True
         before, self._doubted = self._doubted, (first.offset(), link.number)
@@ -156,20 +165,23 @@ class Follower:
 
     def _after_last_commit(self, records: Sequence[Any]) -> Sequence[Any]:
         """The records behind the store's last commit, if it is among these. That ends the search."""
-        for at, one in enumerate(records):
-            if one.key() == INPUTS_KEY and link_in(one).number == self._restoring.logged_number:
-                self._is_searching, self._restoring.logged_offset = False, one.offset()
-                return records[at + 1 :]
+        for index, record in enumerate(records):
+            if (
+                record.key() == INPUTS_KEY
+                and link_in(record).number == self._restoring.logged_number
+            ):
+                self._is_searching, self._restoring.logged_offset = False, record.offset()
+                return records[index + 1 :]
         return ()
 
     def _apply(self, records: Sequence[Any], *, is_at_end: bool) -> int:
         """Write the whole commits. A compacted part has no commits, so it cannot wait for their ends."""
         restoring, waiting, count = self._restoring, self._waiting, 0
         waiting += records
-        for at in reversed(range(len(waiting) - len(records), len(waiting))):
-            if (last := waiting[at]).key() == INPUTS_KEY:
+        for index in reversed(range(len(waiting) - len(records), len(waiting))):
+            if (last := waiting[index]).key() == INPUTS_KEY:
                 restoring.logged_number = link_in(last).number
-                restoring.logged_offset, count = last.offset(), at + 1
+                restoring.logged_offset, count = last.offset(), index + 1
                 break
         if is_at_end or not restoring.logged_number or len(waiting) > WAITING_RECORDS_MAX:
             count = len(waiting)

@@ -31,7 +31,7 @@ _time_of: Final = itemgetter(0)
 
 
 class GlobalHistory:
-    """Written by one thread, read by another."""
+    """The versions of a global table's rows. Written by one thread, read by another."""
 
     def __init__(self, table: GlobalTableNode) -> None:
         self._complete_since_ms = -1
@@ -83,9 +83,9 @@ class GlobalHistory:
                 time_ms = int(timestamp_of(self._table.value_serde.decode(value)))
         with self._lock:
             versions = self._versions.setdefault(key, [])
-            at = bisect_right(versions, time_ms, key=_time_of)
-            is_change = value != (versions[at - 1][1] if at else None)
-            versions.insert(at, (time_ms, value))
+            index = bisect_right(versions, time_ms, key=_time_of)
+            is_change = value != (versions[index - 1][1] if index else None)
+            versions.insert(index, (time_ms, value))
             insort(self._times, (time_ms, timestamp_ms))
             self._rows = None
             late_ms = max(self._asked_ms.get(key, -1), self._asked_ms.get(None, -1)) - time_ms
@@ -94,7 +94,7 @@ class GlobalHistory:
             log.warning(MISSED_VERSION, self._table.name, key, late_ms, _WAIT_BEFORE, extra=RARELY)
 
     def row_at(self, key: bytes, time_ms: int) -> bytes | None:
-        """Raises LookupError if that time is too long ago."""
+        """A key's row at a time. Raises LookupError if that time is too long ago."""
         self._check(time_ms)
         with self._lock:
             if key in self._versions:  # Records could fill the memory with other keys.
@@ -108,14 +108,14 @@ class GlobalHistory:
             self._asked_ms[None] = max(time_ms, self._asked_ms.get(None, -1))
             count = bisect_right(self._times, time_ms, key=_time_of)
             if self._rows is None or self._rows[0] != count:
-                found = ((key, self._row_at(key, time_ms)) for key in sorted(self._versions))
-                self._rows = count, {key: row for key, row in found if row is not None}
+                rows = ((key, self._row_at(key, time_ms)) for key in sorted(self._versions))
+                self._rows = count, {key: row for key, row in rows if row is not None}
             return self._rows[1]
 
     def _row_at(self, key: bytes, time_ms: int) -> bytes | None:
         versions = self._versions.get(key, ())
-        at = bisect_right(versions, time_ms, key=_time_of)
-        return versions[at - 1][1] if at else None
+        index = bisect_right(versions, time_ms, key=_time_of)
+        return versions[index - 1][1] if index else None
 
     def _check(self, time_ms: int) -> None:
         if time_ms < self._complete_since_ms:

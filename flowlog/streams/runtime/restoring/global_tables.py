@@ -52,7 +52,9 @@ class GlobalRows:
         self._spellings = {table.name: SpellingCheck(table.topic) for table in tables}
         self._topics = {table.name: table.topic for table in tables}
         self._missed = {table.name: MissedKeys("a join", table.name) for table in tables}
-        self.histories = {x.name: GlobalHistory(x) for x in tables if x.history_ms is not None}
+        self.histories = {
+            table.name: GlobalHistory(table) for table in tables if table.history_ms is not None
+        }
 
     def of(self, table: str) -> Mapping[bytes, bytes]:
         """The rows of a table."""
@@ -71,13 +73,13 @@ class GlobalRows:
 
         def value_of(key: Any, time_ms: int | None = None) -> Any:
             if time_ms is None or key is None:
-                found = rows[name].get(key)
+                row = rows[name].get(key)
             elif key is ...:
                 return DecodedRows(histories[name].rows_at(time_ms), keys, values)
             else:
-                found = histories[name].row_at(key, time_ms)
-            if found is not None:
-                return decode(found)
+                row = histories[name].row_at(key, time_ms)
+            if row is not None:
+                return decode(row)
             if key is not None and key not in rows[name]:
                 missed.add(key, rows[name])
             return None
@@ -120,17 +122,20 @@ class GlobalRows:
 def _plain_row(
     topic: Topic[Any, Any], key: bytes, value: bytes | None
 ) -> tuple[bytes | None, bytes | None]:
-    """As in any global table, a bad value fails the steps that look it up, and a bad key is never found."""
+    """A row's key and value, after their serdes' rewriters.
+
+    As in any global table, a bad value fails the steps that look it up, and a bad key is never found.
+    """
     plain_key, plain_value = rewriter_of(topic.key_serde), rewriter_of(topic.value_serde)
-    found = None
+    row_key = None
     try:
-        found = plain_key(key) if plain_key else key
-        return found, plain_value(value) if plain_value and value is not None else value
+        row_key = plain_key(key) if plain_key else key
+        return row_key, plain_value(value) if plain_value and value is not None else value
     except RegistryError:
         raise
     except Exception as error:  # a serde may raise anything on invalid input
         log.error("%s has a bad row of key %.80r: %s", topic.name, key, error, extra=RARELY)
-        return found, b"(a row that could not be read)"
+        return row_key, b"(a row that could not be read)"
 
 
 class _Newest:
@@ -294,9 +299,13 @@ class GlobalReader:
         continuity = _Continuity(self._transport.clock, self._last_error_s)
         topics, clock = self._admin.describe_topics(names), self._transport.clock
         parts = [
-            Partition(name, n) for name, one in topics.items() for n in range(one.partition_count)
+            Partition(name, number)
+            for name, identity in topics.items()
+            for number in range(identity.partition_count)
         ]
-        loading = {(p.topic, p.number): end for p, end in self._admin.end_offsets(parts).items()}
+        loading = {
+            (part.topic, part.number): end for part, end in self._admin.end_offsets(parts).items()
+        }
         rows = GlobalRows(self._rows.tables)
         newest = _Newest(topics)
         reached = {part: 0 for part in parts if names[part.topic] in rows.histories}
@@ -314,11 +323,11 @@ class GlobalReader:
                     for part, offset in _offsets_reached(polled):
                         if offset >= loading.get(part, 0):
                             loading.pop(part, None)
-                        if (one := Partition(*part)) in reached:
-                            reached[one] = max(reached[one], offset)
+                        if (partition := Partition(*part)) in reached:
+                            reached[partition] = max(reached[partition], offset)
                 if not loading and rows is not self._rows:
-                    for one in reached:
-                        rows.histories[names[one.topic]].check_topic(self._admin, one)
+                    for partition in reached:
+                        rows.histories[names[partition.topic]].check_topic(self._admin, partition)
                     self._rows.become(rows)
                     rows, newest, self._reached = self._rows, _Newest(topics), reached
                     most_versions = 2 * rows.version_count + RELOAD_VERSIONS
@@ -355,10 +364,10 @@ class GlobalReader:
             log.debug("cannot check the topics of global tables: %s", error)
             return False
         for table in self._rows.tables:
-            before, found = topics.get(table.topic.name), now.get(table.topic.name)
-            if found is None and before is not None:
+            before, after = topics.get(table.topic.name), now.get(table.topic.name)
+            if after is None and before is not None:
                 log.warning("global table %s is empty: its topic was deleted", table.name)
-            elif found != before:
+            elif after != before:
                 log.warning(
                     "reloading global table %s: its topic was recreated or has more partitions",
                     table.name,
@@ -367,6 +376,9 @@ class GlobalReader:
 
 
 def _offsets_reached(polled: Polled) -> list[tuple[TopicPart, int]]:
-    """A busy partition reports no end, and one with an open transaction too early an end."""
+    """The offsets up to which a poll has read.
+
+    A busy partition reports no end, and one with an open transaction too early an end.
+    """
     reached = [(part, batch[-1].offset() + 1) for part, batch in polled.batches.items()]
     return [*reached, *polled.ends.items()]

@@ -14,14 +14,14 @@ from flowlog.streams.topology.topology import TaskId, Topology
 
 
 class NextTasks:
-    """For a group whose members all read the app's topics."""
+    """Runs the group's assignor ahead of time. It assumes that all members read the app's topics."""
 
     def __init__(self, topology: Topology, counts: Mapping[str, int], assignor: str) -> None:
         self._topology, self._counts, self._assign = topology, counts, ASSIGNORS[assignor]
-        self._ids = {name: UUID(int=n) for n, name in enumerate(topology.source_topics())}
+        self._ids = {name: UUID(int=number) for number, name in enumerate(topology.source_topics())}
 
     def after_a_loss(self, owners: Mapping[TopicPart, str], me: str) -> set[TaskId]:
-        """Those that a member would inherit if any one other member were lost."""
+        """The tasks that a member would inherit if any one other member were lost."""
         members = [
             self._member(member, [part for part, owner in owners.items() if owner == member])
             for member in {*owners.values(), me}
@@ -29,12 +29,12 @@ class NextTasks:
         return self._tasks(inheritance(self._assign, self._group(members), me))
 
     def on_joining(self, others: Collection[GroupMember], me: str) -> set[TaskId]:
-        """Those that a new member would get."""
+        """The tasks that a new member would get."""
         members = [
-            self._member(one.member_id, [(p.topic, p.number) for p in one.partitions])._replace(
-                instance_id=one.instance_id or None
-            )
-            for one in others
+            self._member(
+                member.member_id, [(part.topic, part.number) for part in member.partitions]
+            )._replace(instance_id=member.instance_id or None)
+            for member in others
         ]
         return self._tasks(self._assign(self._group([*members, self._member(me, ())]))[me])
 
@@ -48,7 +48,9 @@ class NextTasks:
 
     def _group(self, members: Collection[MemberSpec]) -> GroupSpec:
         topics = {id_: TopicSpec(name, self._counts[name]) for name, id_ in self._ids.items()}
-        return GroupSpec({m.member_id: m for m in members}, topics, self._topology.topic_sets())
+        return GroupSpec(
+            {member.member_id: member for member in members}, topics, self._topology.topic_sets()
+        )
 
     def _tasks(self, parts: Collection[Partition]) -> set[TaskId]:
         names, sub_topology_of = list(self._ids), self._topology.sub_topology_of

@@ -1,4 +1,17 @@
-"""Restores stores from their changelogs in a thread of its own, while other tasks run."""
+"""Restores stores from their changelogs in a thread of its own, while other tasks run.
+
+A worker has crashed. Its store on disk has commit 7, but has lost commit 8:
+
+    changelog   ada=2  bob=1  end of 7 | ada=4  bob deleted  end of 8 | ada=5, aborted
+    the store   ada=2, bob=1           | ada=4                        | ada=4
+
+The store's `Follower` first finds the end of commit 7 again, which shows that the cluster still has
+it. Then it applies commit 8. Aborted records are not read. The task starts once each of its stores
+has reached the end that its changelog had when the restore began.
+
+A new store reads the changelog from its beginning, or from its last rewrite; see `start_search`.
+So does a store that cannot be trusted, after it is emptied; `follower` lists the reasons.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +48,7 @@ _RETRY_PAUSE_S: Final = 0.2
 
 @dataclass(slots=True, eq=False)
 class RestoreJob:
-    """The stores of one task."""
+    """A request to restore the stores of one task, and its progress."""
 
     task_id: TaskId
     stream_time_ms: int
@@ -109,10 +122,12 @@ class Restorer:
     def _ranges(
         self, jobs: Sequence[RestoreJob]
     ) -> Generator[float, None, dict[Partition, OffsetRange]]:
-        """Retry for as long as any of the jobs is wanted."""
+        """Fetch the changelogs' offsets. It retries for as long as any of the jobs is wanted."""
         while jobs := [job for job in jobs if not job.cancelled.is_set()]:
             try:
-                return self._admin.offset_ranges([s.changelog for j in jobs for s in j.stores])
+                return self._admin.offset_ranges(
+                    [store.changelog for job in jobs for store in job.stores]
+                )
             except ClientError as error:
                 if not is_transient(error):
                     raise
@@ -126,9 +141,9 @@ class Restorer:
         ranges = yield from self._ranges(jobs)
         jobs = [job for job in jobs if not job.cancelled.is_set() and job.claim()]
         running = {
-            (item.changelog.topic, item.changelog.number): _Running(job, item)
+            (store.changelog.topic, store.changelog.number): _Running(job, store)
             for job in jobs
-            for item in job.stores
+            for store in job.stores
         }
         yield from self._start(running, ranges, asked_ms)
         self._end_finished(running)
@@ -144,28 +159,32 @@ class Restorer:
     ) -> Work:
         """Start the followers that need it. A cancelled job may have no ranges."""
         due = {
-            one.part: one
-            for one in running.values()
-            if one.follower.needs_start and not one.job.cancelled.is_set()
+            restore.part: restore
+            for restore in running.values()
+            if restore.follower.needs_start and not restore.job.cancelled.is_set()
         }
-        found = yield from last_commits(
+        commits = yield from last_commits(
             self._admin,
             {part: ranges[part] for part in due},
             lambda part: due[part].job.cancelled.is_set(),
         )
-        for part, one in due.items():
-            one.follower.start(ranges[part], found.get(part), now_ms)
-            one.job.start_offsets[part] = one.follower.first_offset
+        for part, restore in due.items():
+            restore.follower.start(ranges[part], commits.get(part), now_ms)
+            restore.job.start_offsets[part] = restore.follower.first_offset
 
     def _end_finished(self, running: dict[TopicPart, _Running]) -> list[TopicPart]:
         """Remove the stores that are restored or no longer wanted, and return their partitions."""
         remaining_counts = dict.fromkeys(_jobs_of(running), 0)
-        ended = [part for part, one in running.items() if one.is_done or one.job.cancelled.is_set()]
-        for one in map(running.pop, ended):
-            if not one.job.cancelled.is_set():
-                one.follower.store.end_load()
-        for one in running.values():
-            remaining_counts[one.job] += one.remaining
+        ended = [
+            part
+            for part, restore in running.items()
+            if restore.is_done or restore.job.cancelled.is_set()
+        ]
+        for restore in map(running.pop, ended):
+            if not restore.job.cancelled.is_set():
+                restore.follower.store.end_load()
+        for restore in running.values():
+            remaining_counts[restore.job] += restore.remaining
         unfinished = set(_jobs_of(running))
         for job, count in remaining_counts.items():
             job.remaining_count = count
@@ -185,7 +204,7 @@ class Restorer:
                 if is_due := clock.monotonic_s() >= next_report_s:
                     next_report_s = clock.monotonic_s() + PROGRESS_S
                     _log_progress(_jobs_of(running))
-                if is_due or any(one.follower.needs_start for one in running.values()):
+                if is_due or any(restore.follower.needs_start for restore in running.values()):
                     yield from self._check(running, reader)
                 for part in self._end_finished(running):
                     reader.unassign(part)
@@ -194,23 +213,26 @@ class Restorer:
                 yield (clock.thread_time_s() - started_s) * ratio
 
     def _apply(self, running: dict[TopicPart, _Running], polled: Polled) -> None:
-        """The stores of a task share a database, so none is loaded in bulk while another reads."""
-        reading = {one.job for one in running.values() if one.reads_store}
-        for part, one in running.items():
+        """Apply a poll to the stores.
+
+        The stores of a task share a database, so none is loaded in bulk while another reads.
+        """
+        reading = {restore.job for restore in running.values() if restore.reads_store}
+        for part, restore in running.items():
             records, stable_offset = polled.batches.get(part, []), polled.ends.get(part)
-            if records and one.job not in reading:
-                one.maybe_begin_load(records)
+            if records and restore.job not in reading:
+                restore.maybe_begin_load(records)
             if records or stable_offset is not None:
-                one.apply(records, stable_offset, self._clock.now_ms())
+                restore.apply(records, stable_offset, self._clock.now_ms())
 
     def _check(self, running: dict[TopicPart, _Running], reader: PartitionReader) -> Work:
         """Compare the stores with their changelogs again."""
         asked_ms = self._clock.now_ms()
         ranges = yield from self._ranges(_jobs_of(running))
-        for one in running.values():
-            if one.part in ranges:
-                one.follower.watch(ranges[one.part], asked_ms)
-        if any(one.follower.needs_start for one in running.values()):
+        for restore in running.values():
+            if restore.part in ranges:
+                restore.follower.watch(ranges[restore.part], asked_ms)
+        if any(restore.follower.needs_start for restore in running.values()):
             yield from self._start(running, ranges, asked_ms)
             reader.assign(_next_offsets(running))
 
@@ -218,10 +240,10 @@ class Restorer:
 class _Running:
     """One store's restore in progress. It ends where the changelog ended at its start."""
 
-    def __init__(self, job: RestoreJob, item: StoreToRestore) -> None:
-        self.job, self.part = job, item.changelog
-        self.follower = Follower(item, job.stream_time_ms)
-        self.reads_store = item.node.layout.log_form is not None
+    def __init__(self, job: RestoreJob, store: StoreToRestore) -> None:
+        self.job, self.part = job, store.changelog
+        self.follower = Follower(store, job.stream_time_ms)
+        self.reads_store = store.node.layout.log_form is not None
         self._may_load = True
 
     @property
@@ -240,10 +262,13 @@ class _Running:
                 self.follower.store.begin_load()
 
     def apply(self, records: list[Any], stable_offset: int | None, now_ms: int) -> None:
-        """`stable_offset`: the reader has reported this end. Committed rows may follow it."""
+        """Apply the records below the restore's end.
+
+        `stable_offset`: the reader has reported this end. Committed rows may follow it.
+        """
         end = self.follower.end_offset
         if max(records[-1].offset() + 1 if records else 0, stable_offset or 0) >= end:
-            records, stable_offset = [one for one in records if one.offset() < end], end
+            records, stable_offset = [record for record in records if record.offset() < end], end
         self.job.restored_count += self.follower.take(records, stable_offset, now_ms)
         if stable_offset is not None and self.remaining and not self.follower.needs_start:
             log.warning(
@@ -254,11 +279,11 @@ class _Running:
 
 
 def _jobs_of(running: dict[TopicPart, _Running]) -> list[RestoreJob]:
-    return list(dict.fromkeys(one.job for one in running.values()))
+    return list(dict.fromkeys(restore.job for restore in running.values()))
 
 
 def _next_offsets(running: dict[TopicPart, _Running]) -> dict[TopicPart, int]:
-    return {part: one.follower.next_offset for part, one in running.items()}
+    return {part: restore.follower.next_offset for part, restore in running.items()}
 
 
 def _log_progress(jobs: Sequence[RestoreJob]) -> None:
@@ -273,4 +298,4 @@ def _log_progress(jobs: Sequence[RestoreJob]) -> None:
 def are_in_order(keys: Sequence[bytes | None]) -> bool:
     """Whether the keys mostly ascend; a store writes such keys fast without a bulk load."""
     known = [key for key in keys if key is not None]
-    return sum(a < b for a, b in pairwise(known)) >= IN_ORDER * (len(known) - 1)
+    return sum(key < next_key for key, next_key in pairwise(known)) >= IN_ORDER * (len(known) - 1)

@@ -49,6 +49,8 @@ OpenStandby = Callable[[StoreNode, int], Store]
 
 @dataclass(slots=True)
 class _Standby:
+    """A standby store's follower, and the offsets that say how current it is."""
+
     follower: Follower
     end_offset: int = 0
     migrated_offset: int = 0
@@ -112,8 +114,8 @@ class Standbys:
     @property
     def has_expected(self) -> bool:
         """Whether the standbys of `expect` have caught up with their changelogs."""
-        found = map(self._standbys.get, self._stores_of(self._expected))
-        return all(one is not None and one.follower.is_complete for one in found)
+        standbys = map(self._standbys.get, self._stores_of(self._expected))
+        return all(standby is not None and standby.follower.is_complete for standby in standbys)
 
     def close(self) -> None:
         """Stop the thread and close all standby stores."""
@@ -215,10 +217,14 @@ class Standbys:
                     break  # Each further one might wait for another process, too.
 
     def _inherited(self, positions: Mapping[TopicPart, TaskPosition]) -> set[TaskId] | None:
-        """None if they are not known yet."""
+        """The tasks that this worker would inherit; None if they are not known yet."""
         if (tasks := self._next_tasks) is None:
             return set()
-        owners = {p: one.member for p, one in positions.items() if one.member and tasks.is_read(p)}
+        owners = {
+            part: position.member
+            for part, position in positions.items()
+            if position.member and tasks.is_read(part)
+        }
         me = self._member_id()
         return tasks.after_a_loss(owners, me) if me and owners else None
 
@@ -231,7 +237,9 @@ class Standbys:
 
     def _follow_migration(self, *, is_running: bool) -> None:
         if self._is_migrating and not is_running and (keys := dict(self._by_changelog)):
-            for part, end in self._admin.end_offsets([Partition(*one) for one in keys]).items():
+            for part, end in self._admin.end_offsets(
+                [Partition(*changelog) for changelog in keys]
+            ).items():
                 if standby := self._standbys.get(keys[part.topic, part.number]):
                     standby.migrated_offset = end
         self._is_migrating = is_running
@@ -260,7 +268,7 @@ class Standbys:
             store.close()
 
     def _followers(self) -> dict[TopicPart, Follower]:
-        """Those that may be used while the lock is held."""
+        """The followers by changelog. Use them only while the lock is held."""
         return {part: self._standbys[key].follower for part, key in self._by_changelog.items()}
 
     @contextmanager
@@ -292,9 +300,13 @@ class Standbys:
                     follower.watch(ranges[follower.item.changelog], asked_ms)
 
     def _start_followers(self, reader: PartitionReader) -> Work:
-        """Start those that need it, and have the reader fetch what the started ones want."""
+        """Start the followers that need it, and have the reader fetch what the started ones want."""
         with self._lock:
-            due = [one.item.changelog for one in self._followers().values() if one.needs_start]
+            due = [
+                follower.item.changelog
+                for follower in self._followers().values()
+                if follower.needs_start
+            ]
         asked_ms = self._clock.now_ms()
         try:
             ranges = self._admin.offset_ranges(due) if due else {}
@@ -307,12 +319,16 @@ class Standbys:
             for part, follower in self._followers().items():
                 if (held := ranges.get(changelog := follower.item.changelog)) is not None:
                     self._start_one(part, held, last.get(changelog), asked_ms)
-            started = {p: one for p, one in self._followers().items() if not one.needs_start}
+            started = {
+                part: follower
+                for part, follower in self._followers().items()
+                if not follower.needs_start
+            }
         if started.keys() != self._assigned:
             log.info("%s: keeping standbys of %d partitions", self._topology.app, len(started))
         if ranges or started.keys() != self._assigned:
             self._assigned = set(started)
-            reader.assign({part: one.next_offset for part, one in started.items()})
+            reader.assign({part: follower.next_offset for part, follower in started.items()})
 
     def _start_one(self, part: TopicPart, held: OffsetRange, last_commit: Any, now_ms: int) -> None:
         key = self._by_changelog[part]

@@ -23,35 +23,38 @@ Search = Generator[float, None, dict[Partition, Any]]
 def last_commits(
     admin: Admin, ranges: Mapping[Partition, OffsetRange], is_over: Callable[[Partition], bool]
 ) -> Search:
-    """Background work. `is_over`: nobody waits for this partition any more. Raises ClientError."""
-    found: dict[Partition, Any] = {}
+    """Search each changelog's tail for its last commit, as background work.
+
+    `is_over`: nobody waits for this partition any more. Raises ClientError.
+    """
+    commits: dict[Partition, Any] = {}
     for count in TAILS:
         tails = {
-            part: OffsetRange(max(one.start, one.end - count), one.end)
-            for part, one in ranges.items()
-            if one.record_count >= OFFSETS_MIN and part not in found and not is_over(part)
+            part: OffsetRange(max(offsets.start, offsets.end - count), offsets.end)
+            for part, offsets in ranges.items()
+            if offsets.record_count >= OFFSETS_MIN and part not in commits and not is_over(part)
         }
         if tails:
-            found |= yield from _last_in(admin, tails, is_over)
-    return found
+            commits |= yield from _last_in(admin, tails, is_over)
+    return commits
 
 
 def _last_in(
     admin: Admin, tails: dict[Partition, OffsetRange], is_over: Callable[[Partition], bool]
 ) -> Search:
-    found: dict[Partition, Any] = {}
+    commits: dict[Partition, Any] = {}
     with closing(admin.open_reader(is_strict=True)) as reader:
         reader.assign({(part.topic, part.number): tail.start for part, tail in tails.items()})
         while tails:
             polled = reader.poll(POLL_S, limit=BATCH_RECORDS)
             for part, tail in list(tails.items()):
                 messages = polled.batches.get(key := (part.topic, part.number), [])
-                for one in messages:
-                    if one.key() == INPUTS_KEY and one.offset() < tail.end:
-                        found[part] = one
+                for message in messages:
+                    if message.key() == INPUTS_KEY and message.offset() < tail.end:
+                        commits[part] = message
                 is_read = bool(messages) and messages[-1].offset() + 1 >= tail.end
                 if is_read or key in polled.ends or is_over(part):
                     reader.unassign(key)
                     del tails[part]
             yield 0
-    return found
+    return commits
