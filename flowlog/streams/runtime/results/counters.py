@@ -25,7 +25,7 @@ ERRORS_KEPT: Final = 10
 
 @dataclass(frozen=True, slots=True)
 class StepCounts:
-    """One step in one task.
+    """The counts of one step in one task.
 
     records: that it got. None before the first.
     late: too late for its windows, whether they went to a `late=` topic or not.
@@ -118,8 +118,8 @@ class Counters:
 
     def last_errors(self) -> list[ErrorReport]:
         """The last committed errors of each step, newest first. Any thread may call it."""
-        errors = (one for kept in self._errors.copy().values() for one in reversed(kept))
-        return sorted(errors, key=lambda one: -one.at_ms)
+        errors = (error for kept in self._errors.copy().values() for error in reversed(kept))
+        return sorted(errors, key=lambda error: -error.at_ms)
 
     def snapshot(self) -> Mapping[TaskId, TaskCounts]:
         """The counts as of the last commit. Any thread may call it; the result never changes."""

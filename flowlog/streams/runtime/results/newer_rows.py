@@ -19,15 +19,20 @@ _NEWER_ROW: Final = (
 
 
 class NewerRows:
-    """Those of one task."""
+    """Counts one task's joins with newer rows."""
 
     def __init__(self, topology: Topology, tally: Tally, warned: set[str]) -> None:
         """`warned`: the steps, shared by the worker's tasks."""
         self._steps, self._warned = tally.steps, warned
-        self._loaded = {one.topic.name for one in topology.connectors if one.kind == "source"}
+        self._loaded = {
+            connector.topic.name for connector in topology.connectors if connector.kind == "source"
+        }
 
     def note(self, step: MapNode, lead_ms: int) -> None:
-        """A source gives a table's rows the time at which it reads them, so those get no warning."""
+        """Count such a join.
+
+        A source gives a table's rows the time at which it reads them, so those get no warning.
+        """
         self._steps[step.name]["newer_rows"] += 1
         if step.name not in self._warned and (table := step.table) is not None:
             self._warned.add(step.name)

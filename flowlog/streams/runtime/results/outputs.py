@@ -70,10 +70,10 @@ class Outputs:
     def remove(self, topic: str, row: OutRow) -> None:
         """Remove a row that was added since the last `drain`."""
         rows = self._rows[topic]
-        at = next(at for at in reversed(range(len(rows))) if rows[at] is row)
-        del rows[at]
+        index = next(index for index in reversed(range(len(rows))) if rows[index] is row)
+        del rows[index]
         if topic in self._partitions:
-            del self._partitions[topic][at]
+            del self._partitions[topic][index]
 
     def add_to(self, topic: str, partition: int, rows: Sequence[ChangelogRow]) -> None:
         """Rows for one partition, after those that are there already."""
@@ -97,7 +97,7 @@ class Outputs:
         return now_s - self._quiet_since_s.setdefault(topic, now_s)
 
     def last_row(self, topic: str) -> OutRow | None:
-        """Of those that wait to be sent."""
+        """The last of a topic's rows that wait to be sent."""
         return rows[-1] if (rows := self._rows.get(topic)) else None
 
     def drain(self, sender: Sender) -> None:
@@ -108,7 +108,7 @@ class Outputs:
                 self.before_send(topic, rows)
                 signature = self._signatures.get(topic)
                 sent = rows if signature is None else SignedRows(rows, signature)
-                refused += [(topic, one) for one in self._send(sender, topic, sent)]
+                refused += [(topic, refusal) for refusal in self._send(sender, topic, sent)]
                 rows.clear()
                 self._quiet_since_s.pop(topic, None)
         for (topic, partition), changes in self._pinned.items():
@@ -120,8 +120,8 @@ class Outputs:
                     raise error
                 on_refused()
         self._with_headers.clear()
-        for topic, one in refused:
-            self._refuse(topic, one)
+        for topic, refusal in refused:
+            self._refuse(topic, refusal)
         if refused:
             self.drain(sender)  # the dead letters
 
@@ -131,4 +131,8 @@ class Outputs:
         groups: dict[int, list[OutRow]] = {}
         for partition, row in zip(self._partitions.pop(topic), rows, strict=True):
             groups.setdefault(partition, []).append(row)
-        return [one for at, group in groups.items() for one in sender.send(topic, group, at)]
+        return [
+            refusal
+            for partition, group in groups.items()
+            for refusal in sender.send(topic, group, partition)
+        ]

@@ -83,7 +83,7 @@ class RecordIds:
         self._counts.clear()
 
     def id_of(self, message: Any, key: bytes | None, number: int) -> str:
-        """Any thread may ask."""
+        """The id of a record. Any thread may ask."""
         cause: tuple[object, ...]
         if type(message) is TimerCause:
             cause = "timer", message.step, message.name, message.state_key, message.due_ms, number
@@ -125,14 +125,14 @@ def _may_be_spread(node: Node) -> bool:
 
 
 def _steps_before(node: Node, avoided: Node | None = None) -> set[Node]:
-    """Those of its task whose records may reach it."""
-    found: set[Node] = set()
+    """The steps of its task whose records may reach this one."""
+    earlier: set[Node] = set()
     left = [node]
     while left:
-        new = set(left.pop().parents) - found - {avoided}
-        found |= new
-        left += (one for one in new if not one.decodes_stream)
-    return found
+        new = set(left.pop().parents) - earlier - {avoided}
+        earlier |= new
+        left += (step for step in new if not step.decodes_stream)
+    return earlier
 
 
 def _reads_topics(node: Node) -> bool:
@@ -149,17 +149,23 @@ def may_read_id(function: Callable[..., Any]) -> bool:
     if not isinstance(function, FunctionType) or hasattr(function, "__wrapped__"):
         return True
     code = function.__code__
-    names = [one.name for one in read_function(function).parameters or () if one.type is Ctx]
+    names = [
+        parameter.name
+        for parameter in read_function(function).parameters or ()
+        if parameter.type is Ctx
+    ]
     if (
         not names
         or names[0] in code.co_cellvars
         or not {"locals", "vars"}.isdisjoint(code.co_names)
     ):
         return True
-    steps = list(dis.get_instructions(code))
-    for step, following in itertools.pairwise(steps):
-        loaded = step.argval if isinstance(step.argval, tuple) else (step.argval,)
-        if "LOAD_FAST" in step.opname and names[0] in loaded:
+    instructions = list(dis.get_instructions(code))
+    for instruction, following in itertools.pairwise(instructions):
+        loaded = (
+            instruction.argval if isinstance(instruction.argval, tuple) else (instruction.argval,)
+        )
+        if "LOAD_FAST" in instruction.opname and names[0] in loaded:
             is_attribute = following.opname in ("LOAD_ATTR", "LOAD_METHOD")
             if names[0] in loaded[:-1] or not is_attribute or following.argval == "id":
                 return True

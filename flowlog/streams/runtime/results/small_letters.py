@@ -37,12 +37,12 @@ def smaller_letter(refused: Refused) -> OutRow | None:
         given = replace(given, value=UNSET, headers=UNSET, obstacle=obstacle)
         if given.key and len(given.key) > _SHORT_BYTES:
             given = replace(given, key=UNSET)
-        kept = [one for one in headers or () if one[0] != INPUT_HEADER]
+        kept = [header for header in headers or () if header[0] != INPUT_HEADER]
         kept += (INPUT_HEADER, msgspec.json.encode(given)), (_OMITTED, _VALUE)
         return key, None, time_ms, kept, None
     if fields[_OMITTED] == _DETAILS:
         return None
     message = (fields.get(PREFIX + "message") or b"")[:_SHORT_BYTES].decode(errors="ignore")
     fields |= {_OMITTED: _DETAILS, PREFIX + "message": message.encode(), PREFIX + "stacktrace": b""}
-    kept = [one for one in fields.items() if one[0].startswith(PREFIX)]
+    kept = [header for header in fields.items() if header[0].startswith(PREFIX)]
     return key and key[:_SHORT_BYTES], None, time_ms, kept, None

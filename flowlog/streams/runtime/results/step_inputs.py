@@ -42,11 +42,11 @@ NOT_KEPT: Final = "the value that the step got was not kept"
 
 
 class StepInputs:
-    """For one task."""
+    """Makes the `StepInput` of each dead letter of one task."""
 
     def __init__(self, topology: Topology, sub_topology: SubTopology, partition: int) -> None:
         self._app = topology.app
-        self._command_topics = {one.commands for one in topology.aggregate_topics()}
+        self._command_topics = {aggregate.commands for aggregate in topology.aggregate_topics()}
         self._may_execute: dict[Node, bool] = {}
         self._sub_topology = sub_topology
         self._partition = partition
@@ -62,7 +62,10 @@ class StepInputs:
         return None
 
     def describe(self, step: Node | None, message: Any, given: Given | str) -> StepInput:
-        """`given`: the step's record, or why the letter cannot be replayed."""
+        """What a dead letter keeps of its step's input.
+
+        `given`: the step's record, or why the letter cannot be replayed.
+        """
         topic = self._sub_topology.sources[0].topic.name if message is None else message.topic()
         kept = StepInput(
             self._app, topic, self._partition, "" if step is None else step.replay_role

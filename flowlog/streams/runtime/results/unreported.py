@@ -29,7 +29,10 @@ FAILURE_MAX_BYTES: Final = 400_000
 
 
 class Unreported:
-    """For one task. The job sets `commit`, which is above the numbers of the task's earlier commits."""
+    """The failures that one task has kept and not reported yet.
+
+    The job sets `commit`, which is above the numbers of the task's earlier commits.
+    """
 
     def __init__(
         self,
@@ -37,15 +40,17 @@ class Unreported:
         operator_of: Callable[[StoreNode], Operator],
         failures: Failures,
     ) -> None:
-        self.stores = [one for one in stores if one.failing_steps]
+        self.stores = [store for store in stores if store.failing_steps]
         self.commit = 1
-        self._by_step = {step: one for one in self.stores for step in one.failing_steps}
+        self._by_step = {step: store for store in self.stores for step in store.failing_steps}
         self._operator_of, self._failures = operator_of, failures
 
     @property
     def oldest_commit(self) -> int:
         """See `TaskPosition.unreported`."""
-        return min(filter(None, (self._kept(x).oldest_commit for x in self.stores)), default=0)
+        return min(
+            filter(None, (self._kept(store).oldest_commit for store in self.stores)), default=0
+        )
 
     def hold(self, error: Exception, step: Node, given: Given) -> bool:
         """Keep a failure for later; False if it has to be reported at once."""
@@ -77,7 +82,10 @@ class Unreported:
         return partial(self._retract, step) if step in self._by_step else lambda *_: None
 
     def watching(self, step: Node, changer: Changer) -> Changer:
-        """For a step without a store, which may not compute a retracted row again."""
+        """Wrap a changer, so that a retraction cancels its row's failure.
+
+        For a step without a store, which may not compute a retracted row again.
+        """
         if step not in self._by_step:
             return changer
 
@@ -96,16 +104,21 @@ class Unreported:
     ) -> None:
         """See `UnreportedFailures.take`. Raises as `Failures.handle`."""
         kept = self._kept(store)
-        found = kept.take(place, unchanged_since=unchanged_since, failing_since=failing_since)
-        if found is None:
+        taken = kept.take(place, unchanged_since=unchanged_since, failing_since=failing_since)
+        if taken is None:
             return
-        one, raised = found
-        step = next((x for x in store.failing_steps if x.name == one.step), store.failing_steps[0])
-        error = raised or StoredError.like(one.kind, one.message, one.trace, one.place)
-        given = Given(one.key, (None, one.row, one.identity, 1), one.time_ms, UNSET)
+        failure, raised = taken
+        step = next(
+            (step for step in store.failing_steps if step.name == failure.step),
+            store.failing_steps[0],
+        )
+        error = raised or StoredError.like(
+            failure.kind, failure.message, failure.trace, failure.place
+        )
+        given = Given(failure.key, (None, failure.row, failure.identity, 1), failure.time_ms, UNSET)
         if step.carries_rows:
-            given = given._replace(value=None, raw=one.row)
-        row = one.key, one.row, one.time_ms
+            given = given._replace(value=None, raw=failure.row)
+        row = failure.key, failure.row, failure.time_ms
         self._failures.handle(error, step, None, row, None, given, may_wait=False)
 
     def _retract(self, step: Node, key: bytes, identity: bytes, count: int) -> None:
