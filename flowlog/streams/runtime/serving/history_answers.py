@@ -21,7 +21,10 @@ PAGE_BYTES: Final = 16 << 20
 
 
 class HistoryAnswers:
-    """For one table. It keeps the secrets of an erasable aggregate between requests."""
+    """Answers queries for one aggregate's events and earlier states.
+
+    It keeps the secrets of an erasable aggregate between requests.
+    """
 
     def __init__(self, worker: ServedWorker, tables: LocalTables, table: StoreNode) -> None:
         """Raises ConfigError unless the table is an aggregate."""
@@ -39,15 +42,15 @@ class HistoryAnswers:
         last, serde = _version("after", after) or 0, self._node.model.events.serde()
         entries: list[dict[str, Any]] = []
         answer = {**key_field(self._node.state_key_serde, key), "entries": entries, "next": None}
-        found, size_bytes = self._history.entries(key, self._tables, after=last), 0
-        with self._explaining(), closing(found):
-            for one in found:
+        history, size_bytes = self._history.entries(key, self._tables, after=last), 0
+        with self._explaining(), closing(history):
+            for stored in history:
                 if len(entries) == limit or size_bytes > PAGE_BYTES:
                     return answer | {"next": last}
-                event = serde.encode(one.event)
-                entry = {"version": one.version, "timestamp": one.timestamp, "id": one.id}
+                event = serde.encode(stored.event)
+                entry = {"version": stored.version, "timestamp": stored.timestamp, "id": stored.id}
                 entries.append(entry | value_field("value", serde, event))
-                last, size_bytes = one.version, size_bytes + len(event)
+                last, size_bytes = stored.version, size_bytes + len(event)
         return answer
 
     def state(self, key: bytes, version: str | None, at: str | None) -> dict[str, Any]:

@@ -100,7 +100,7 @@ class QueryParameters:
 
 
 async def body_of(request: Request) -> bytes | None:
-    """None if it is too long."""
+    """The request's body; None if it is too long."""
     body = b""
     async for chunk in request.stream():
         body += chunk
@@ -116,7 +116,7 @@ def key_in_path(request: Request, node: StoreNode, slash_count: int) -> bytes:
 
 
 def asks_for_changes(request: Request) -> bool:
-    """Otherwise `changes` is a key like any other."""
+    """Whether the request is for a table's change feed, and not for the key `changes`."""
     return request.path_params["key"] == "changes" and (
         "text/event-stream" in request.headers.get("accept", "")
         or "snapshot" in request.query_params

@@ -95,6 +95,8 @@ if TYPE_CHECKING:
 
 
 class _KeyConvertor(PathConvertor):
+    """Matches the rest of a path as a key."""
+
     regex = "(?s:.*)"  # A key may have newlines too.
 
 

@@ -31,7 +31,7 @@ OpenPages = Callable[[ClientSettings, str, str], Pages | None]
 
 
 class HttpServer:
-    """Listens at once, serves between `start` and `stop`."""
+    """A worker's HTTP server. It listens at once, and serves between `start` and `stop`."""
 
     def __init__(
         self,
@@ -76,7 +76,9 @@ class HttpServer:
             routes.router.default = self._pages
         endpoints = self._worker.connectors.endpoints
         routes.router.routes[:0] = map(source_route, endpoints)
-        self._server.start(routes, open_paths=[one.path for one in endpoints if one.is_open])
+        self._server.start(
+            routes, open_paths=[endpoint.path for endpoint in endpoints if endpoint.is_open]
+        )
         return self._address
 
     def stop(self) -> None:

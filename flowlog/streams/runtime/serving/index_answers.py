@@ -25,7 +25,9 @@ def index_query_of_texts(
     """See `index_query`. The bounds are its `from_value` and `to_value`."""
     index = index_named(node, name, is_ranking=False)
     values = [argument_from_text(index, place, text) for place, text in enumerate(texts)]
-    low, high = (None if x is None else argument_from_text(index, len(values), x) for x in bounds)
+    low, high = (
+        None if bound is None else argument_from_text(index, len(values), bound) for bound in bounds
+    )
     return index_query(node, index, values, low, high)
 
 
@@ -34,7 +36,10 @@ def ranking_reader(
 ) -> Callable[[ReadOptions], list[Row]]:
     """The function that reads a ranking for the group that the texts name."""
     index = index_named(node, name, is_ranking=True)
-    group = [argument_from_text(index, *one) for one in enumerate(texts[: index.groups])]
+    group = [
+        argument_from_text(index, *place_and_text)
+        for place_and_text in enumerate(texts[: index.groups])
+    ]
     group += texts[index.groups :]  # `ranked_rows` says that there are too many.
 
     def read(options: ReadOptions) -> list[Row]:

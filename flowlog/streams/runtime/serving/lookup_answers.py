@@ -19,6 +19,8 @@ KEYS_MAX: Final = 1_000
 
 
 class _Request(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of a lookup."""
+
     keys: list[str | int]
 
 

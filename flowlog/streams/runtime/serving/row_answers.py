@@ -17,40 +17,40 @@ from .http_requests import (
 ANSWER_BYTES: Final = 16 << 20
 
 
-def entries_answer(node: StoreNode, found: Rows, parameters: QueryParameters) -> dict[str, Any]:
+def entries_answer(node: StoreNode, scan: Rows, parameters: QueryParameters) -> dict[str, Any]:
     """The next page of a scan, or of an index."""
-    rows, after = take_rows(found, parameters.limit())
+    rows, after = take_rows(scan, parameters.limit())
     entries = [{**row_entry(node, row), "partition": partition} for partition, row in rows]
     copies = [
         {"partition": partition, "position": page.position, "lag": page.lag}
-        for partition, page in sorted(found.pages.items())
+        for partition, page in sorted(scan.pages.items())
         if page.lag is not None
     ]
     answer: dict[str, Any] = {"table": node.name, "entries": entries, "next": after}
-    return answer | caveats(node, found, parameters) | ({"copies": copies} if copies else {})
+    return answer | caveats(node, scan, parameters) | ({"copies": copies} if copies else {})
 
 
 def row_entry(node: StoreNode, row: Row) -> dict[str, Any]:
     return key_field(node.state_key_serde, row.key) | row_fields(node, row)
 
 
-def take_rows(found: Rows, limit: int) -> tuple[list[tuple[int, Row]], str | None]:
+def take_rows(scan: Rows, limit: int) -> tuple[list[tuple[int, Row]], str | None]:
     """The next rows with their partitions, and a cursor if there are more."""
     rows: list[tuple[int, Row]] = []
-    size_bytes, last = 0, found.last or Cursor(b"", -1)
-    for row in found:
+    size_bytes, last = 0, scan.last or Cursor(b"", -1)
+    for row in scan:
         if len(rows) == limit or size_bytes > ANSWER_BYTES:
             return rows, str(last)
-        assert found.last is not None
-        last = found.last
+        assert scan.last is not None
+        last = scan.last
         rows.append((last.partition, row))
         size_bytes += len(row.key) + len(row.value)
     return rows, None
 
 
-def caveats(node: StoreNode, found: Rows, parameters: QueryParameters) -> dict[str, Any]:
+def caveats(node: StoreNode, scan: Rows, parameters: QueryParameters) -> dict[str, Any]:
     """The fields that say how an answer differs from what was asked for."""
-    since_ms = found.complete_since_ms
+    since_ms = scan.complete_since_ms
     if since_ms is None:
         return {"warnings": parameters.warnings} if parameters.warnings else {}
     warnings = [*parameters.warnings, incomplete_text(node.name, since_ms)]

@@ -30,7 +30,10 @@ if TYPE_CHECKING:
 
 
 class ServedWorker:
-    """A `QueryHost`. `Worker` extends it, and sets its attributes."""
+    """The side of a worker that answers other threads; it is a `QueryHost`.
+
+    `Worker` extends it, and sets its attributes.
+    """
 
     access: HttpSettings
     connectors: Connectors

@@ -27,6 +27,8 @@ from .served_worker import ServedWorker
 
 
 class StatusRoutes:
+    """The handlers of the status routes."""
+
     def __init__(self, worker: ServedWorker) -> None:
         self._worker = worker
 

@@ -63,6 +63,8 @@ WORKERS: Final = 8
 
 
 class TableRoutes:
+    """The handlers of the table routes."""
+
     def __init__(
         self, worker: ServedWorker, tables: RoutedTables, events: ChangeEvents | None
     ) -> None:
@@ -95,7 +97,7 @@ class TableRoutes:
                 "value": node.result_serde.name,
                 "partitions": self._partitions_here(sub_topology),
                 "partition_count": self._worker.partition_count(sub_topology),
-                "indexes": [one.listed() for one in node.indexes.values()],
+                "indexes": [index.listed() for index in node.indexes.values()],
                 **(_types_of(node) | {"batches": True} if has_types else {}),
             }
             for sub_topology, node in topology.tables()
@@ -136,7 +138,10 @@ class TableRoutes:
     async def _answer_history(
         self, request: Request, handle: Callable[[Request], Response]
     ) -> Response:
-        """The worker decrypts for the caller, who therefore needs the right to the secrets too."""
+        """Answer a query for an aggregate's history.
+
+        The worker decrypts for the caller, who therefore needs the right to the secrets too.
+        """
         found = self._worker.topology.store(request.path_params["table"])
         if found and found[1].events and (secrets := found[1].events.secrets_topic):
             caller = caller_of(request.scope)
@@ -144,16 +149,22 @@ class TableRoutes:
         return await self._client_threads.run(lambda: refusing(handle, request))
 
     def _events_page(self, request: Request) -> Response:
-        node, given = self._table(request), QueryParameters(request, ["after", "limit"])
+        node, parameters = self._table(request), QueryParameters(request, ["after", "limit"])
         key = key_in_path(request, node, 5)
-        answer = self._history_of(node).events(key, given.text("after"), given.limit())
-        return json_answer(answer | ({"warnings": given.warnings} if given.warnings else {}))
+        answer = self._history_of(node).events(key, parameters.text("after"), parameters.limit())
+        return json_answer(
+            answer | ({"warnings": parameters.warnings} if parameters.warnings else {})
+        )
 
     def _earlier_state(self, request: Request) -> Response:
-        node, given = self._table(request), QueryParameters(request, ["version", "at"])
+        node, parameters = self._table(request), QueryParameters(request, ["version", "at"])
         key = key_in_path(request, node, 5)
-        answer = self._history_of(node).state(key, given.text("version"), given.text("at"))
-        return json_answer(answer | ({"warnings": given.warnings} if given.warnings else {}))
+        answer = self._history_of(node).state(
+            key, parameters.text("version"), parameters.text("at")
+        )
+        return json_answer(
+            answer | ({"warnings": parameters.warnings} if parameters.warnings else {})
+        )
 
     def _changes(self, request: Request) -> Response:
         assert self._events is not None
@@ -189,12 +200,12 @@ class TableRoutes:
             limit=min(PAGE_ROWS, max(10, 2 * limit // count)),
         )
         if parameters.flag("local"):
-            found = self._tables.scan_here(query, after=parameters.after())
+            scan = self._tables.scan_here(query, after=parameters.after())
         else:
-            found = self._tables.scan(query, parameters.options(), after=parameters.after())
-        answer = entries_answer(node, found, parameters)
+            scan = self._tables.scan(query, parameters.options(), after=parameters.after())
+        answer = entries_answer(node, scan, parameters)
         if parameters.flag("local"):
-            answer |= {"partitions": sorted(found.pages), "partition_count": count}
+            answer |= {"partitions": sorted(scan.pages), "partition_count": count}
         return json_answer(answer)
 
     async def find(self, request: Request) -> Response:
@@ -211,35 +222,40 @@ class TableRoutes:
         return await self._client_threads.run(lambda: refusing(follow, request))
 
     def _find(self, request: Request) -> Response:
-        node, given = self._table(request), QueryParameters(request, INDEX_PARAMETERS, "value")
-        since_ms, until_ms = given.times(node, self._worker.now_ms())
-        bounds = given.text("from_value"), given.text("to_value")
+        node, parameters = self._table(request), QueryParameters(request, INDEX_PARAMETERS, "value")
+        since_ms, until_ms = parameters.times(node, self._worker.now_ms())
+        bounds = parameters.text("from_value"), parameters.text("to_value")
         query = msgspec.structs.replace(
-            index_query_of_texts(node, request.path_params["index"], given.repeated, *bounds),
-            is_descending=given.flag("descending"),
+            index_query_of_texts(node, request.path_params["index"], parameters.repeated, *bounds),
+            is_descending=parameters.flag("descending"),
             since_ms=since_ms,
             until_ms=until_ms,
-            limit=min(PAGE_ROWS, given.limit() + 1),
-            wanted_rows=given.limit() + 1,
+            limit=min(PAGE_ROWS, parameters.limit() + 1),
+            wanted_rows=parameters.limit() + 1,
         )
-        found = find_rows(self._tables, query, given.options(), given.after())
-        return json_answer(entries_answer(node, found, given))
+        scan = find_rows(self._tables, query, parameters.options(), parameters.after())
+        return json_answer(entries_answer(node, scan, parameters))
 
     def _top(self, request: Request, *, follows: bool = False) -> Response:
-        node, given = self._table(request), QueryParameters(request, RANKING_PARAMETERS, "group")
+        node, parameters = (
+            self._table(request),
+            QueryParameters(request, RANKING_PARAMETERS, "group"),
+        )
         name = request.path_params["ranking"]
-        read = ranking_reader(self._tables, node, name, given.repeated, given.text("at"))
+        read = ranking_reader(self._tables, node, name, parameters.repeated, parameters.text("at"))
 
         def answer(rows: list[Row]) -> dict[str, Any]:
-            entries = [{"place": n, **row_entry(node, row)} for n, row in enumerate(rows, 1)]
-            warnings = {"warnings": given.warnings} if given.warnings else {}
+            entries = [
+                {"place": place, **row_entry(node, row)} for place, row in enumerate(rows, 1)
+            ]
+            warnings = {"warnings": parameters.warnings} if parameters.warnings else {}
             return {"table": node.name, "entries": entries, **warnings}
 
-        rows = read(given.options())  # A feed is refused for the same reasons.
+        rows = read(parameters.options())  # A feed is refused for the same reasons.
         if not follows:
             return json_answer(answer(rows))
         assert self._events is not None
-        feed = RankingFeed(partial(read, ReadOptions(0, given.flag("stale_ok"))), answer)
+        feed = RankingFeed(partial(read, ReadOptions(0, parameters.flag("stale_ok"))), answer)
         self._events.add(feed)
         return event_response(ranking_events(feed))
 
@@ -249,15 +265,15 @@ class TableRoutes:
         key = key_in_path(request, node, 4)
         since_ms, until_ms = parameters.times(node, self._worker.now_ms())
         query = key_query(node.name, key, since_ms=since_ms, until_ms=until_ms)
-        found = self._tables.find(query, parameters.options(), after=parameters.after())
-        rows, after = take_rows(found, max(1, parameters.limit(default=LIMIT_MAX)))
+        scan = self._tables.find(query, parameters.options(), after=parameters.after())
+        rows, after = take_rows(scan, max(1, parameters.limit(default=LIMIT_MAX)))
         name = key_field(node.state_key_serde, key)
         if not rows and not window_of(node):
             return json_answer({"error": f"table {node.name} has no such key", **name}, 404)
-        [(partition, page)] = found.pages.items()
+        [(partition, page)] = scan.pages.items()
         where: dict[str, Any] = {"partition": partition, "position": page.position}
         where |= {"role": "active"} if page.lag is None else {"role": "standby", "lag": page.lag}
-        where |= caveats(node, found, parameters)
+        where |= caveats(node, scan, parameters)
         if not window_of(node):
             return json_answer({**name, **row_fields(node, rows[0][1]), **where})
         windows = [row_fields(node, row) for _, row in rows]
