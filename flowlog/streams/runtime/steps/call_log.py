@@ -226,12 +226,15 @@ class CallLog:
 
     @cached_property
     def _result_serdes(self) -> tuple[Serde[Any], Serde[Any]]:
-        """Of keys and of values."""
+        """The serdes of the results' keys and values."""
         node = self._node
         of_topics = (topic.value_serde for topic in node.sink_topics)
         return node.key_serde or STR, self._checked(node.value_serde or next(of_topics, None))
 
     def _checked(self, serde: Serde[Any] | None) -> Serde[Any]:
-        """Without a type, only what JSON keeps as it is can be stored."""
+        """The serde, with a check that values read back unchanged.
+
+        Without a type, only what JSON keeps as it is can be stored.
+        """
         known = plain_of(serde) or serde_for(Any)
         return with_round_trips(known, "value", self._node.name, keeps_shapes=True)

@@ -25,7 +25,7 @@ PARTLY_LATE: Final = (
 
 
 class LateRecords:
-    """Counts them, and warns of the first, and each time they double."""
+    """Counts a step's late records. It warns of the first, and each time their number doubles."""
 
     def __init__(
         self, message: str, step: str, partition: int, why: Callable[[int], Lateness]
@@ -42,7 +42,10 @@ class LateRecords:
         self._last_ms = rows[-1][2], rows[-1][4]
 
     def maybe_warn(self) -> None:
-        """Called at a commit, because the end of a writer's silence is told after its records."""
+        """Warn if the count has doubled.
+
+        Called at a commit, because the end of a writer's silence is told after its records.
+        """
         if self._count and self._count >= 2 * self._warned_count:
             self._warned_count = self._count
             log.warning(self._message, self._step, self._partition, self._count, self._advice())

@@ -51,7 +51,7 @@ class _Seen:
 
 
 class LookAhead:
-    """For one input of one task. It is false if no step of that input can be started ahead."""
+    """Starts calls ahead for one input of one task. It is false if no step there can run ahead."""
 
     def __init__(
         self, source: Source, stages: Mapping[Node, AsyncStage], pool: CallPool, pulse: Pulse
@@ -68,7 +68,9 @@ class LookAhead:
         ):
             self._find_ways(source.node, stages)
         functions = {node: node.record_function for node in self._next}
-        self._functions = {node: pool.resources.bind(one) for node, one in functions.items() if one}
+        self._functions = {
+            node: pool.resources.bind(function) for node, function in functions.items() if function
+        }
         self._traces: TaskTraces | None = None
         self._seen: deque[_Seen] = deque()
         """The first messages of the input buffer."""
@@ -124,8 +126,8 @@ class LookAhead:
                 if self._size_bytes >= BYTES_MAX:
                     return
         finally:
-            for node, own in calls.items():
-                self._stages[node].start(own)
+            for node, step_calls in calls.items():
+                self._stages[node].start(step_calls)
 
     def maybe_flush(self, buffered_count: int) -> None:
         """Start the batches that are not full, if they have waited long enough or cannot grow."""
@@ -203,7 +205,9 @@ class LookAhead:
         """Change the arguments of the source's segment, so that it uses what was done ahead."""
         if traces is not None:
             self._traces = traces
-            self._functions = {step: traces.around(step, f) for step, f in self._functions.items()}
+            self._functions = {
+                step: traces.around(step, function) for step, function in self._functions.items()
+            }
         segment = self._source.segment
         for name, node in segment.functions.items():
             if node in self._next:
@@ -262,7 +266,7 @@ class LookAhead:
     def drop_unstarted(self) -> None:
         """Forget the messages after the last one whose call has started."""
         dropped: list[Call] = []
-        while self._seen and all(c.started_s is None for c in self._seen[-1].calls.values()):
+        while self._seen and all(call.started_s is None for call in self._seen[-1].calls.values()):
             seen = self._seen.pop()
             self._size_bytes -= seen.size_bytes
             dropped += seen.calls.values()
@@ -277,7 +281,9 @@ class LookAhead:
         self._pool.cancel([call for seen in self._seen for call in seen.calls.values()])
         self._seen.clear()
         self._size_bytes = self._ready_count = 0
-        self._handed_counts = {n: stage.caller.started_count for n, stage in self._stages.items()}
+        self._handed_counts = {
+            node: stage.caller.started_count for node, stage in self._stages.items()
+        }
 
     def _find_ways(self, parent: Node, stages: Mapping[Node, AsyncStage]) -> bool:
         """Note the steps after this one that lead to an async step; return whether there are any."""

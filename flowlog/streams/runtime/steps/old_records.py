@@ -37,23 +37,30 @@ class EraMessage:
 def take_eras(messages: Sequence[Any]) -> Sequence[Any]:
     """The messages of a repartition topic as the steps get them."""
     tagged = {
-        at: EraMessage(one, int(headers[-1][1]))
-        for at, one in enumerate(messages)
-        if (headers := one.headers()) and headers[-1][0] == ERA_HEADER
+        index: EraMessage(message, int(headers[-1][1]))
+        for index, message in enumerate(messages)
+        if (headers := message.headers()) and headers[-1][0] == ERA_HEADER
     }
     # Native code takes a list to have only native messages.
-    return tuple(tagged.get(at, one) for at, one in enumerate(messages)) if tagged else messages
+    return (
+        tuple(tagged.get(index, message) for index, message in enumerate(messages))
+        if tagged
+        else messages
+    )
 
 
 class OldRecords:
-    """It looks at no record unless the app has had an erasure."""
+    """Filters the old records of erased keys in one task.
+
+    It looks at no record unless the app has had an erasure.
+    """
 
     def __init__(self, erased: ErasedKeys, topology: Topology, sub_topology: SubTopology) -> None:
         self.deleting: set[bytes] = set()
         """The keys whose rows the next commit deletes. Their deletes must not make new state."""
         self._erased, self._topology = erased, topology
-        self._commands = {one.commands for one in topology.aggregate_topics()}
-        self._writers = {one.topic.name: one.node for one in sub_topology.writes}
+        self._commands = {aggregate.commands for aggregate in topology.aggregate_topics()}
+        self._writers = {written.topic.name: written.node for written in sub_topology.writes}
 
     def without_old(self, node: Node, rows: list[Any], side: int) -> list[Any]:
         """Those of a step's rows that it may take."""
@@ -99,7 +106,9 @@ class OldRecords:
 
     @cached_property
     def _key_ends(self) -> dict[str, int | None]:
-        return {one.topic.name: -one.window_bytes or None for one in stream_sinks(self._topology)}
+        return {
+            sink.topic.name: -sink.window_bytes or None for sink in stream_sinks(self._topology)
+        }
 
     @cached_property
     def _rekeyed(self) -> set[str]:
@@ -113,9 +122,9 @@ class OldRecords:
         takes_all = (
             writer.window_bytes
             or writer.name in self._rekeyed
-            or any(not one.node.carries_rows for one in later)
+            or any(not written.node.carries_rows for written in later)
         )
         keys, era_of = self._erased.by_key, self._erased.era_of
-        for at, row in enumerate(rows):
+        for index, row in enumerate(rows):
             if (takes_all or row[0] in keys) and (era := era_of(row[4])):
-                rows[at] = *row[:3], [*(row[3] or ()), (ERA_HEADER, b"%d" % era)], row[4]
+                rows[index] = *row[:3], [*(row[3] or ()), (ERA_HEADER, b"%d" % era)], row[4]

@@ -96,7 +96,7 @@ class Pipeline:
         self.old_records = OldRecords(around.erased, topology, sub_topology)
         self.outputs.before_send = self.old_records.before_send
         self.writer.failures.is_erased = self.old_records.is_old_failure
-        stores_on = (one for one in sub_topology.stores if one not in topology.off)
+        stores_on = (node for node in sub_topology.stores if node not in topology.off)
         self.unreported = Unreported(
             stores_on, lambda node: self.stage_of(node).operator, self.writer.failures
         )
@@ -147,18 +147,22 @@ class Pipeline:
         ]
         self.calls.bind(queues, around.pulse)
         stages = zip(sub_topology.stages, self._in_order, strict=True)
-        self._after_turn = [stage for one, stage in stages if one.node not in self.calls.held]
+        self._after_turn = [
+            stage for planned, stage in stages if planned.node not in self.calls.held
+        ]
         self._flush_at: int | None = None
         """The place in `_in_order` at which a flush waits for async calls."""
         self._runs: dict[str, Callable[[Sequence[Any]], None]] = {}
-        self._one_by_one = {s.topic.name for s in sub_topology.sources if s.is_one_by_one}
+        self._one_by_one = {
+            source.topic.name for source in sub_topology.sources if source.is_one_by_one
+        }
 
     def bind(self, time_arguments: TimeArguments) -> None:
         """Connect the generated code to the stages, the outputs and the task's time."""
-        for at, stage in enumerate(self.sub_topology.stages, 1):
+        for index, stage in enumerate(self.sub_topology.stages, 1):
             run = self._bind(stage.segment, stage.node, time_arguments)
             if stage.is_one_by_one:
-                run = partial(self._run_one_by_one, run, self._in_order[at:])
+                run = partial(self._run_one_by_one, run, self._in_order[index:])
             self._followers[stage.node] = run
         for source in self.sub_topology.sources:
             topic = source.topic.name
@@ -240,7 +244,7 @@ class Pipeline:
             self._process(self._after_turn)
 
     def follow_time(self) -> None:
-        """Stream time has moved after a `run`."""
+        """Let the stages see a stream time that has moved after a `run`."""
         if not (self.calls.stages and self.calls.is_waiting):
             self._process(self._after_turn)
 
@@ -297,8 +301,10 @@ class Pipeline:
         """Whether a step holds results back until time advances."""
         if node in self._around.topology.off:
             return True  # It may, so its readers must not get ahead of those of the live version.
-        stages = (self._stages.get(one) for one in (node, node.schedule) if one is not None)
-        return any(isinstance(one, OperatorStage) and one.operator.is_holding() for one in stages)
+        stages = (self._stages.get(step) for step in (node, node.schedule) if step is not None)
+        return any(
+            isinstance(stage, OperatorStage) and stage.operator.is_holding() for stage in stages
+        )
 
     # Commit
 
@@ -328,13 +334,15 @@ class Pipeline:
         if not self.may_run:
             while self.migrated:
                 name, flushed = self.migrated.popitem()
-                next(x for x in self.operator_stages if x.node.name == name).to_log_form(flushed)
+                next(
+                    stage for stage in self.operator_stages if stage.node.name == name
+                ).to_log_form(flushed)
                 self._add_flushed(name, flushed, inputs, commit_number)
             return True
         first, self._flush_at = self._flush_at or 0, None
-        for at, stage in enumerate(self._in_order[first:], first):
+        for index, stage in enumerate(self._in_order[first:], first):
             if not self._prepare_flush(stage):
-                self._flush_at = at
+                self._flush_at = index
                 return False
             if isinstance(stage, OperatorStage):
                 if stage.node.mirrors_topic and stage.operator.dirty_count():
@@ -393,7 +401,7 @@ class Pipeline:
                     self._around.memory,
                     self._shrink,
                 )
-        self.is_expiring = any(one.needs_commit for one in self.operator_stages)
+        self.is_expiring = any(stage.needs_commit for stage in self.operator_stages)
         self.old_records.deleting.clear()
         self._around.counters.commit(self.id, self.tally)
         for ids in self._ids.values():
@@ -405,7 +413,7 @@ class Pipeline:
         self.is_expiring = True
 
     def release_memory(self) -> None:
-        """The task has ended."""
+        """Give the stages' memory back to the budget, when the task has ended."""
         for stage in self.operator_stages:
             self._around.memory.release(stage.memory_user)
 

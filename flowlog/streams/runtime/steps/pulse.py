@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class Pulse:
-    """Shared by the tasks of one worker."""
+    """A flag that asks the task thread to call back. The tasks of one worker share it."""
 
     __slots__ = ("is_due", "on_beat")
 
@@ -31,7 +31,7 @@ class Pulse:
         """Ends the batch by raising a `BaseException`, to which no `on_error=` applies."""
 
     def beat(self) -> None:
-        """Called by the task thread."""
+        """Clear the flag and call `on_beat`, in the task thread."""
         self.is_due = False
         self.on_beat()
 

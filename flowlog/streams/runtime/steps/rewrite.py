@@ -92,7 +92,7 @@ class Rewrite:
         return [(self._layout.changelog_key(key), value, at_ms) for key, at_ms, value in unpacked]
 
     def cancel(self) -> None:
-        """Call it if rows of a step were not committed."""
+        """End the running rewrite. Call it if rows of a step were not committed."""
         self._cursor, self._next_start, self._is_written = None, None, False
 
     def _name(self, start_offset: int) -> None:
@@ -125,9 +125,9 @@ class Rewrite:
     def _scan(self, changed_count: int) -> list[tuple[bytes, bytes]]:
         """The next rows. It takes more than a commit adds, or it might never reach the end."""
         assert self._cursor is not None
-        found = iter(self._store.scan(self._cursor, None))
-        rows, size_bytes = list(islice(found, min(changed_count, STEP_ROWS))), 0
-        for row in found:
+        stored_rows = iter(self._store.scan(self._cursor, None))
+        rows, size_bytes = list(islice(stored_rows, min(changed_count, STEP_ROWS))), 0
+        for row in stored_rows:
             is_full = len(rows) >= STEP_ROWS + changed_count or size_bytes >= STEP_BYTES
             if is_full:
                 self._cursor = row[0]

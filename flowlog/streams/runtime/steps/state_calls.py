@@ -35,7 +35,10 @@ ROUNDS_MAX: Final = 100
 
 
 class StateCalls(CallQueue):
-    """Its own times are the step's, which trail the task's by `delay_ms`."""
+    """The queue of an async step with state.
+
+    Its own times are the step's, which trail the task's by `delay_ms`.
+    """
 
     def __init__(
         self,
@@ -208,8 +211,8 @@ class StateCalls(CallQueue):
 
     def _reached_ms(self, timer: DueTimer, until_ms: int) -> int:
         """The time that has made a timer due."""
-        at = bisect_left(self._times_ms, timer.at_ms)
-        return min(until_ms, self._times_ms[at]) if at < len(self._times_ms) else until_ms
+        index = bisect_left(self._times_ms, timer.at_ms)
+        return min(until_ms, self._times_ms[index]) if index < len(self._times_ms) else until_ms
 
     # Calls
 

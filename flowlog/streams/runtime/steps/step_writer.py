@@ -170,7 +170,7 @@ class StepWriter:
             node = left.pop()
             if node not in seen:
                 seen.add(node)
-                if any(one.name == topic for one in node.sink_topics):
+                if any(sink_topic.name == topic for sink_topic in node.sink_topics):
                     yield node
                 left += node.children
 

@@ -22,7 +22,10 @@ from .rewrite import Rewrite
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """`wall_clock` gives ms since 1970. The partition counts are updated in place."""
+    """The things that a worker hands to each of its tasks.
+
+    `wall_clock` gives ms since 1970. The partition counts are updated in place.
+    """
 
     topology: Topology
     partition_counts: Mapping[str, int]

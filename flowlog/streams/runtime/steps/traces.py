@@ -40,12 +40,17 @@ _END: Final = object()
 
 
 class TaskTraces:
-    """Used by the task thread, except `for_send` and what `around_calls` returns."""
+    """Starts and ends the spans of one task.
+
+    Used by the task thread, except `for_send` and what `around_calls` returns.
+    """
 
     def __init__(self, tracer: Tracer, app: str, sub_topology: SubTopology) -> None:
         self._tracer = tracer
         self._app = app
-        self._with_marks = {one.topic.name for one in sub_topology.sources if one.is_repartition}
+        self._with_marks = {
+            source.topic.name for source in sub_topology.sources if source.is_repartition
+        }
         self._open: dict[Place, Span] = {}
         self._of_records: dict[Place, Context] = {}
         self._of_keys: dict[tuple[str, Any], Context] = {}
@@ -79,14 +84,14 @@ class TaskTraces:
             yield
 
     def context_of(self, step: Node, key: bytes | None, message: Any) -> Context:
-        """Of a row that a step has gathered or emits; empty if it is not known."""
+        """The trace context of a row that a step has gathered or emits; empty if it is not known."""
         if message is not None and (own := self._of_records.get(_place_of(message))):
             return own
         keys = [key]
         if key is not None and step.window is not None:  # One or two times follow the key.
             keys = [key[:-START_BYTES], key[: -2 * START_BYTES], key]
-        found = (self._of_keys.get((step.name, one)) for one in keys)
-        return next(filter(None, found), Context())
+        contexts = (self._of_keys.get((step.name, candidate)) for candidate in keys)
+        return next(filter(None, contexts), Context())
 
     def for_send(self, step: Node, headers: Any, message: Any) -> Any:
         """The headers for `ctx.send`. No span is current while an operator calls its step."""
@@ -107,7 +112,10 @@ class TaskTraces:
             arguments[name] = partial(self._gather, step, arguments[name])
 
     def row_by_row(self, run: Run, origin: Node, *, reads_topic: bool) -> Run:
-        """`origin`: the step whose rows the segment gets, unless it reads a topic."""
+        """Wrap a segment, so that it runs each row within its span.
+
+        `origin`: the step whose rows the segment gets, unless it reads a topic.
+        """
         return (
             partial(self._run_messages, run)
             if reads_topic
@@ -160,7 +168,10 @@ class TaskTraces:
     def _generate(
         self, name: str, function: Callable[..., Iterable[Any]], *arguments: Any
     ) -> Iterator[Any]:
-        """The span is not the current one while later steps work on a result."""
+        """Run a generator within a span.
+
+        The span is not the current one while later steps work on a result.
+        """
         span = self._tracer.start_span(name)
         try:
             with trace.use_span(span):
@@ -207,7 +218,10 @@ def _fail(fail: Callable[..., None], error: Exception, *record: Any) -> None:
 
 
 def _write(append: Callable[[OutRow], Any], row: OutRow) -> None:
-    """In a repartition topic, the header with the writer's time has to stay the last."""
+    """Append a row with the current trace context.
+
+    In a repartition topic, the header with the writer's time has to stay the last.
+    """
     key, value, time_ms, headers, message = row
     own = list(headers or ())
     last = [own.pop()] if own and own[-1][0] == HEADER else []
