@@ -50,14 +50,14 @@ class PlacementCheck:
         }
         self._of_aggregates: set[str] = set()
         for sub_topology in topology.sub_topologies:
-            readers = (step for one in sub_topology.sources for step in one.node.children)
+            readers = (step for source in sub_topology.sources for step in source.node.children)
             if {bool(step.events) for step in readers if leads_to_state(step)} == {True}:
                 # An aggregate moves each command to its key, and checks its events.
                 self._of_aggregates.update(sub_topology.topics)
                 continue
-            sources = [one for one in sub_topology.sources if leads_to_state(one.node)]
-            external = [one.topic.name for one in sources if not one.is_repartition]
-            own = [one.topic.name for one in sources if one.is_repartition]
+            sources = [source for source in sub_topology.sources if leads_to_state(source.node)]
+            external = [source.topic.name for source in sources if not source.is_repartition]
+            own = [source.topic.name for source in sources if source.is_repartition]
             self._samples |= {topic: KeySample(partition_counts[topic]) for topic in external}
             if len(sources) > 1 and (count := sub_topology.task_count(partition_counts)) > 1:
                 self._checks |= dict.fromkeys(external, CopartitionCheck(count, external, own))
@@ -152,12 +152,16 @@ class FirstKeys:
         self._is_own = is_own
 
     def add(self, partition: int, keys: Sequence[bytes]) -> bool:
-        """Return whether any was new."""
+        """Add keys of a partition; return whether any was new."""
         before = len(self.partitions)
         for key in keys:
             if len(self.partitions) < FIRST_KEYS and key not in self.partitions:
                 self.partitions[key] = partition
-                fitting = (one for one in self.partitioners if one(key, self._count) == partition)
+                fitting = (
+                    partitioner
+                    for partitioner in self.partitioners
+                    if partitioner(key, self._count) == partition
+                )
                 self.partitioners = list(fitting)
         return len(self.partitions) > before
 
@@ -184,17 +188,19 @@ class CopartitionCheck:
         }
 
     def add(self, topic: str, partition: int, keys: Sequence[bytes]) -> None:
-        """Keys that were found in this partition.
+        """Add keys that were found in this partition, and compare the topics.
 
         Raises:
             StateError: the topics place their keys differently.
         """
-        found = self._topics[topic]
-        if not found.add(partition, keys):
+        first_keys = self._topics[topic]
+        if not first_keys.add(partition, keys):
             return
         for name, other in self._topics.items():
-            if name != topic and (found.contradicts(other) or other.contradicts(found)):
-                odd, usual = (name, topic) if partition_of in found.partitioners else (topic, name)
+            if name != topic and (first_keys.contradicts(other) or other.contradicts(first_keys)):
+                odd, usual = (
+                    (name, topic) if partition_of in first_keys.partitioners else (topic, name)
+                )
                 raise StateError(
                     f"topics {odd} and {usual} have the same keys in different partitions: most"
                     " records would not match",

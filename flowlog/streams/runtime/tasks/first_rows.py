@@ -7,10 +7,12 @@ from flowlog.streams.runtime.steps.pipeline import Pipeline
 
 
 class FirstRows:
-    """Those that a task's stores lack. The store itself says so, and so each is committed once."""
+    """The first rows that a task's stores lack. The store itself tells, so each is committed once."""
 
     def __init__(self, pipeline: Pipeline) -> None:
-        topics = [one.topic.name for one in pipeline.sub_topology.sources if one.is_repartition]
+        topics = [
+            source.topic.name for source in pipeline.sub_topology.sources if source.is_repartition
+        ]
         self._lacking = [
             (stage, key)
             for stage in pipeline.operator_stages
@@ -23,7 +25,7 @@ class FirstRows:
         return bool(self._lacking)
 
     def add(self) -> None:
-        """Like a record, it must not come while a job holds the task's input."""
+        """Add the rows. Like a record, they must not come while a job holds the task's input."""
         while self._lacking:
             stage, key = self._lacking.pop()
             assert isinstance(stage.operator, KeyedStates), stage.node.name

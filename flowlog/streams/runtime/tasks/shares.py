@@ -80,15 +80,15 @@ class Shares:
 
     def of(self, kind: type[S]) -> S:
         """The share of one job."""
-        return next(one for one in self.all if isinstance(one, kind))
+        return next(share for share in self.all if isinstance(share, kind))
 
     @property
     def is_filling(self) -> bool:
-        return any(one.is_filling for one in self.all)
+        return any(share.is_filling for share in self.all)
 
     def start(self) -> None:
-        for one in self.all:
-            one.start()
+        for share in self.all:
+            share.start()
         self.refresh()
 
     def refresh(self) -> None:
@@ -98,8 +98,8 @@ class Shares:
         self._task.pipeline.set_times(self.held_times, self.end_times)
 
     def receive(self, topic: str, messages: Sequence[Any]) -> Sequence[Any]:
-        for one in self.all:
-            messages = one.receive(topic, messages)
+        for share in self.all:
+            messages = share.receive(topic, messages)
         return messages
 
     def flush(self) -> None:
@@ -108,23 +108,25 @@ class Shares:
 
     def position_fields(self) -> dict[str, Any]:
         fields: dict[str, Any] = {}
-        for one in self.all:
-            fields.update(one.position_fields())
+        for share in self.all:
+            fields.update(share.position_fields())
         return fields
 
     def written(self) -> None:
-        for one in self.all:
-            one.written()
+        for share in self.all:
+            share.written()
 
     def _add_up(self) -> None:
-        self.holds_input = any(one.holds_input for one in self.all)
-        self.holds_time = any(one.holds_time for one in self.all)
-        self.holds_handover = any(one.holds_handover for one in self.all)
-        self.has_input_ended = any(one.has_input_ended for one in self.all)
-        self.incomplete = frozenset[str]().union(*(one.incomplete for one in self.all))
+        self.holds_input = any(share.holds_input for share in self.all)
+        self.holds_time = any(share.holds_time for share in self.all)
+        self.holds_handover = any(share.holds_handover for share in self.all)
+        self.has_input_ended = any(share.has_input_ended for share in self.all)
+        self.incomplete = frozenset[str]().union(*(share.incomplete for share in self.all))
         held_times: dict[Node, int] = {}
-        for one in self.all:
-            for node, time_ms in one.held_times().items():
+        for share in self.all:
+            for node, time_ms in share.held_times().items():
                 held_times[node] = min(time_ms, held_times.get(node, time_ms))
         self.held_times = held_times
-        self.end_times = {node: ms for one in self.all for node, ms in one.end_times().items()}
+        self.end_times = {
+            node: time_ms for share in self.all for node, time_ms in share.end_times().items()
+        }

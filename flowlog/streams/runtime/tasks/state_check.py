@@ -87,7 +87,10 @@ class Start:
 
 
 class StateCheck:
-    """Used by the task thread; `claim` also by the standbys."""
+    """Checks a task's state before the task runs.
+
+    Used by the task thread; `claim` also by the standbys.
+    """
 
     def __init__(
         self,
@@ -147,10 +150,10 @@ class StateCheck:
         last, before = start.position or TaskPosition(), start.definition
         for node in sub_topology.stores:
             self._check_migrated(node, before.stores.get(node.name), start.stores[node.name])
-        begun = [found for one in last.walks if (found := resumed_walk(one, before, now))]
+        begun = [resumed for walk in last.walks if (resumed := resumed_walk(walk, before, now))]
         due = due_walks(sub_topology, before, now, last, self._topology.refilled)
-        due = [one for one in due if _has_rows(start.stores[one.table])]
-        if len(begun) < len(last.walks) or (begun and any(one.migration for one in due)):
+        due = [walk for walk in due if _has_rows(start.stores[walk.table])]
+        if len(begun) < len(last.walks) or (begun and any(walk.migration for walk in due)):
             raise unfinished_walk(last.walks[0].table)
         if due and last.due:
             raise unfinished_results(last.due[0].step)
@@ -203,13 +206,13 @@ class StateCheck:
         """Clear the stores that have commits from which these positions do not follow."""
         for name, store in stores.items():
             number = store.position().commit_number
-            if positions and all(one.lacks(number) for one in positions.values()):
+            if positions and all(position.lacks(number) for position in positions.values()):
                 note_loss("commits")
                 log.error(_COMMITS_LOST, name, partition)
                 start_over(store, self._wall_clock())
 
     def check(self, task_id: TaskId, start: Start) -> None:
-        """Call it when the stores are restored.
+        """Check the restored stores against the offsets and the code.
 
         Raises:
             StateError: OFFSETS_MOVED, TOPIC_REPLACED, STATE_TYPE_CHANGED.
@@ -232,7 +235,7 @@ class StateCheck:
                 )
             if node.events:
                 self._check_replay(node, node.events.topic, start)
-            is_old = any(one.migration and one.table == node.name for one in start.walks)
+            is_old = any(walk.migration and walk.table == node.name for walk in start.walks)
             if isinstance(node, UserStateNode) and not is_old:
                 self._check_type(node, store)
                 old = start.definition.stores.get(node.name, StoreDefinition())
@@ -244,7 +247,7 @@ class StateCheck:
                 )
 
     def _check_replay(self, node: StoreNode, topic: str, start: Start) -> None:
-        """An aggregate without state has to read all its events."""
+        """Raise if an aggregate without state would not read all its events."""
         if start.offsets.get(topic) and node.name not in (
             start.position.stores if start.position else ()
         ):

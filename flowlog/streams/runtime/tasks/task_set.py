@@ -53,12 +53,17 @@ class DamagedStoreError(StateError):
 
 @dataclass(slots=True)
 class _Restoring:
+    """A task that waits for its restore."""
+
     job: RestoreJob
     start: Start
 
 
 class TaskSet:
-    """Used by the task thread; `running` may be read by others."""
+    """Opens, restores and closes a worker's tasks.
+
+    Used by the task thread; `running` may be read by others.
+    """
 
     def __init__(
         self,
@@ -108,9 +113,15 @@ class TaskSet:
 
     def partitions(self) -> list[TopicPart]:
         """The partitions of all running and restoring tasks."""
-        found = {task_id: task.topics for task_id, task in self.running.items()}
-        found |= {task_id: one.start.topics for task_id, one in self._restoring.items()}
-        return [(topic, task_id.partition) for task_id, topics in found.items() for topic in topics]
+        topics_by_task = {task_id: task.topics for task_id, task in self.running.items()}
+        topics_by_task |= {
+            task_id: restoring.start.topics for task_id, restoring in self._restoring.items()
+        }
+        return [
+            (topic, task_id.partition)
+            for task_id, topics in topics_by_task.items()
+            for topic in topics
+        ]
 
     def running_parts(self) -> list[TopicPart]:
         """The partitions of the running tasks."""
@@ -144,7 +155,9 @@ class TaskSet:
             if missing:
                 log.info("task %s waits for its partition of %s", task_id, ", ".join(missing))
                 del topics[task_id]
-        return [(name, one.partition) for one, here in topics.items() for name in sorted(here)]
+        return [
+            (name, task_id.partition) for task_id, here in topics.items() for name in sorted(here)
+        ]
 
     def _topics_of(self, task_id: TaskId) -> set[str]:
         """The topics that the task cannot do without.
@@ -183,7 +196,9 @@ class TaskSet:
     def _share_memory(self, incoming: Collection[TaskId] = ()) -> None:
         """Divide the memory budget among the stores of current and incoming tasks."""
         tasks = {*self.running, *self._restoring, *incoming}
-        counts = (len(self._topology.sub_topologies[one.sub_topology].stores) for one in tasks)
+        counts = (
+            len(self._topology.sub_topologies[task_id.sub_topology].stores) for task_id in tasks
+        )
         self._around.memory.store_count = max(1, sum(counts))
 
     def suspend(self) -> None:
@@ -270,12 +285,16 @@ class TaskSet:
 
     def _begin_rewrites(self, job: RestoreJob) -> None:
         around, partition = self._around, job.task_id.partition
-        for one in job.stores if around.has_transactions else ():
-            around.rewrites.pop((one.node.name, partition), None)
-            if one.store.position().changelog_id:
-                start_offset = job.start_offsets.get(one.changelog, 0)
-                around.rewrites[one.node.name, partition] = Rewrite(
-                    one.store, one.node.layout, partition, start_offset, around.wall_clock()
+        for restored in job.stores if around.has_transactions else ():
+            around.rewrites.pop((restored.node.name, partition), None)
+            if restored.store.position().changelog_id:
+                start_offset = job.start_offsets.get(restored.changelog, 0)
+                around.rewrites[restored.node.name, partition] = Rewrite(
+                    restored.store,
+                    restored.node.layout,
+                    partition,
+                    start_offset,
+                    around.wall_clock(),
                 )
 
     def _start(self, task_id: TaskId, parts: Sequence[Committed]) -> RestoreJob | None:
@@ -286,7 +305,7 @@ class TaskSet:
         if suspended is not None:
             # A walk over stored rows commits without moving the offsets.
             number = suspended.committed_position.commit_number
-            is_latest = all(one.commit_number <= number for one in positions.values())
+            is_latest = all(position.commit_number <= number for position in positions.values())
             if is_latest and suspended.committed_offsets == offsets:
                 self.running[task_id] = suspended
                 suspended.announce()  # Else nobody could end its transaction if this worker dies.
@@ -308,18 +327,18 @@ class TaskSet:
             offsets,
             position,
             moved=frozenset(topics) - positions.keys(),
-            tables={topic: one.stores for topic, one in positions.items()},
+            tables={topic: position.stores for topic, position in positions.items()},
             definition=definition,
         )
         if not stores:
             self._run(task_id, start)
             return None
         stream_time_ms = -1 if position is None else position.stream_time_ms
-        items = [
+        to_restore = [
             StoreToRestore.of(self._topology, node, task_id.partition, stores[node.name])
             for node in sub_topology.stores
         ]
-        job = RestoreJob(task_id, stream_time_ms, items)
+        job = RestoreJob(task_id, stream_time_ms, to_restore)
         self._restoring[task_id] = _Restoring(job, start)
         return job
 

@@ -154,7 +154,10 @@ class UnitCheck:
             )
 
     def _begins_in_seconds(self, time_ms: int, written_ms: int) -> bool:
-        """Small numbers are valid times, and one device in a running stream must not stop the app."""
+        """Whether a stream's first time seems to be in seconds.
+
+        Small numbers are valid times, and one device in a running stream must not stop the app.
+        """
         if time_ms % DAY_MS == 0 or not unit_advice(time_ms):
             return False
         if self._is_step:
@@ -180,7 +183,11 @@ class TimeChecks:
         self._is_kept = False
         """Whether the last record that was set aside has a dead letter."""
         sources = task.sub_topology.sources
-        self._sources = {s.topic.name: s for s in sources if s.moves_time and not s.is_repartition}
+        self._sources = {
+            source.topic.name: source
+            for source in sources
+            if source.moves_time and not source.is_repartition
+        }
         self._is_needed = any(is_awaited(source.node) for source in sources)
         self.input = self.ahead_check(None)
         """The check of the times that the task reads."""
@@ -203,8 +210,14 @@ class TimeChecks:
 
     def first_times(self) -> dict[str, int]:
         """For a commit: the first time of each stream that the next record has to confirm."""
-        waiting = {name: one.horizon for name, one in self.checks.items() if one.stream_ms < 0}
-        return {name: one.first_ms for name, one in waiting.items() if one.first_ms is not None}
+        waiting = {
+            name: check.horizon for name, check in self.checks.items() if check.stream_ms < 0
+        }
+        return {
+            name: horizon.first_ms
+            for name, horizon in waiting.items()
+            if horizon.first_ms is not None
+        }
 
     def unit_check(self, node: Node) -> UnitCheck:
         """A new check for the times of a topic or a step."""
@@ -301,7 +314,7 @@ def _time_of(source: Source, message: Any) -> int:
 
 
 def _encoded(value: Any, serde: Serde[Any] | None, message: Any) -> bytes | None:
-    """`value` is None where it is not decoded."""
+    """The value's bytes. `value` is None where it is not decoded."""
     if value is Tombstone:
         return None
     if value is not None and serde is not None:
