@@ -31,7 +31,10 @@ BACK_AFTER_S: Final = 3.0
 
 
 class CommitsLostError(FlowlogError):
-    """The worker has to start again from what the cluster has."""
+    """The cluster has lost commits of this worker.
+
+    The worker has to start again from what the cluster has.
+    """
 
     def __init__(self) -> None:
         super().__init__(
@@ -42,7 +45,10 @@ class CommitsLostError(FlowlogError):
 
 
 class CommitCheck:
-    """Used by the task thread only."""
+    """Compares a worker's last commits with those that the cluster has.
+
+    Used by the task thread only.
+    """
 
     def __init__(self, links: Links) -> None:
         self._reader = links.input
@@ -57,7 +63,9 @@ class CommitCheck:
         self._checked_error_s = None
 
     def maybe_check_idle(self, tasks: Collection[Task]) -> None:
-        """Call it if there is nothing to commit. It does not try again, and raises as `maybe_check`."""
+        """Check the commits when there is nothing to commit. It tries once, and raises as
+        `maybe_check`.
+        """
         error_s = self._reader.last_error_s
         if self._checked_error_s == error_s or not tasks:
             return
@@ -69,7 +77,7 @@ class CommitCheck:
                 self._failed_s = self._clock.monotonic_s()
 
     def maybe_check(self, tasks: Collection[Task], give_up: GiveUp) -> None:
-        """Call it before a commit. It waits for a broker that is away, as the commit would.
+        """Check the commits before the next one. Like a commit, it waits for a broker that is away.
 
         Raises:
             CommitsLostError: the cluster has an older commit of a task.

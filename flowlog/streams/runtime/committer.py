@@ -2,6 +2,21 @@
 
 A commit flushes the tasks, writes their outputs, changelogs and offsets in one transaction, and only
 then writes the stores. So the stores never hold more than the cluster has committed.
+
+A task counts clicks. At its last commit, ada had 2 and the next offset was 10. Two more of her clicks come:
+
+                        in the task's memory           committed in the cluster   in the store
+    `Task.process`      ada=4                          ada=2, offset 10           ada=2
+    `Task.flush`        ada=4, also as rows to send    ada=2, offset 10           ada=2
+    `StepRunner.send`   ada=4                          ada=2, offset 10           ada=2
+    `Output.commit`     ada=4                          ada=4, offset 12           ada=2
+    `Task.written`      ada=4                          ada=4, offset 12           ada=4
+
+If the commit is refused, `roll_back` aborts the transaction and makes the task anew from its store,
+and the task reads offsets 10 and 11 again. If the worker dies after `Output.commit`, the task's next
+owner restores ada=4 from the changelog, and reads on from offset 12.
+
+With `processing="at_least_once"` the order is the same, but no transaction takes back what was sent.
 """
 
 from __future__ import annotations
@@ -45,7 +60,7 @@ REDONE: Final = (BatchEndedError, CommitRefusedError, TableMovingError)
 
 
 class Committer:
-    """Used by the task thread only."""
+    """Commits a worker's tasks, or rolls them back. Used by the task thread only."""
 
     def __init__(self, links: Links, tasks: TaskSet, intake: Intake, steps: StepRunner) -> None:
         self.address = ""
@@ -123,7 +138,11 @@ class Committer:
         self._check.maybe_check(self._tasks.running.values(), give_up)
         marks = JointMarks()
         joint = marks if self.mark_readers.take_joint_marks else None
-        tasks = [t for t in tasks if self._flush(t, joint, started_s, t.id in released, end_s)]
+        tasks = [
+            task
+            for task in tasks
+            if self._flush(task, joint, started_s, task.id in released, end_s)
+        ]
         if not tasks:
             return True
         links.guard.check_commit()
@@ -189,7 +208,10 @@ class Committer:
         self._links.output.roll_back()
 
     def _patience(self, started_s: float, *, is_releasing: bool) -> GiveUp:
-        """A commit waits for a broker for ever, unless all tasks are leaving."""
+        """Return the test for giving up a commit.
+
+        A commit waits for a broker for ever, unless the worker stops or all tasks are leaving.
+        """
         links = self._links
         releases_all = is_releasing and not links.input.is_incremental
 
@@ -214,7 +236,10 @@ class Committer:
         is_released: bool,
         end_s: float,
     ) -> bool:
-        """False if the flush waits for async calls. A released task gets until `end_s` for them."""
+        """Flush a task. Returns False if that waits for async calls.
+
+        A released task gets until `end_s` for them.
+        """
         if not task.pipeline.is_flushing:
             task.progress.begin_commit(started_s)
         releases = self._links.guard.releases_updates or task.shares.has_input_ended
@@ -239,7 +264,7 @@ class Committer:
         definition, migrations = topics.definition_id, topics.migrations_id
         for task, position in positions.items():
             for topic, offset in task.next_offsets.items():
-                own = replace(
+                topic_position = replace(
                     position,
                     definition=definition,
                     migrations=migrations,
@@ -247,7 +272,9 @@ class Committer:
                     offset=offset,
                     at_ms=now_ms,
                 )
-                offsets.append(Committed(topic, task.partition, offset, encode_position(own)))
+                offsets.append(
+                    Committed(topic, task.partition, offset, encode_position(topic_position))
+                )
         return offsets
 
     def _flush_stores(self) -> None:
@@ -256,8 +283,8 @@ class Committer:
         tasks = [task for task in self._tasks.running.values() if not task.calls.is_waiting]
         self._note_changelog_ends(tasks)
         for task in tasks:
-            for kept in task.stores.values():
-                kept.flush(waits=False)
+            for store in task.stores.values():
+                store.flush(waits=False)
 
     def _note_changelog_ends(self, tasks: Sequence[Task]) -> None:
         """Right after a commit, record the changelog ends so that reopening needs no replay."""
@@ -280,7 +307,7 @@ class Committer:
 
 
 def _too_large(offsets: Sequence[Committed]) -> StateError:
-    longest = max((len(one.metadata or "") for one in offsets), default=0)
+    longest = max((len(entry.metadata or "") for entry in offsets), default=0)
     return StateError(
         f"a task needs {longest} bytes of commit metadata, which the cluster refuses",
         code="METADATA_TOO_LARGE",

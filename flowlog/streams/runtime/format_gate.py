@@ -39,7 +39,10 @@ BEGINNING_CHECK_S: Final = 0.2
 
 
 class FormatGate:
-    """Used by the task thread only. With `OLD_LAYOUTS` set, the worker counts as one of 0.2.0."""
+    """Tells a worker which formats it may write, and notes them in its commits.
+
+    Used by the task thread only. With `OLD_LAYOUTS` set, the worker counts as one of 0.2.0.
+    """
 
     def __init__(
         self,
@@ -89,12 +92,14 @@ class FormatGate:
 
     def _check(self, number: int) -> None:
         try:
-            found = self._admin.positions(self._app)
+            committed = self._admin.positions(self._app)
         except ClientError as error:
             log.debug("cannot read the group's committed offsets: %s", error)
         else:
-            positions = [one for (topic, _), one in found.items() if topic in self._topics]
-            has_number = [one.format >= number for one in positions]
+            positions = [
+                position for (topic, _), position in committed.items() if topic in self._topics
+            ]
+            has_number = [position.format >= number for position in positions]
             if any(has_number) or self._have_earlier_workers_left(number, positions):
                 self._announced = max(self._announced, number)
             if all(has_number):
@@ -103,9 +108,9 @@ class FormatGate:
         self._next_check_s[number] = self._clock.monotonic_s() + pause_s
 
     def _have_earlier_workers_left(self, number: int, positions: Collection[TaskPosition]) -> bool:
-        if any(one.newest_readable < number for one in positions):
+        if any(position.newest_readable < number for position in positions):
             return False
-        upgraded_ms = max((one.upgraded_ms for one in positions), default=0)
+        upgraded_ms = max((position.upgraded_ms for position in positions), default=0)
         left_ms = upgraded_ms + UPGRADE_WAIT_MS - self._clock.now_ms()
         if left_ms <= 0 or upgraded_ms <= self._finished_upgrade_ms():
             return True

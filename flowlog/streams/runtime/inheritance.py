@@ -16,13 +16,15 @@ from flowlog.streams.topology.upkeep.build_scope import steps_behind
 def inherit(
     task: Task, topology: Topology, live: str, positions: Mapping[TopicPart, TaskPosition]
 ) -> None:
-    """Call it during a handover, before the task reports that it has finished.
+    """Give a task the live version's times and command senders.
+
+    Call it during a handover, before the task reports that it has finished.
 
     Args:
         live: the application id of the live version, which has stopped at these positions.
     """
     own = task.committed_position
-    senders = {name for one in positions.values() for name in one.command_senders}
+    senders = {name for position in positions.values() for name in position.command_senders}
     behind = steps_behind(task.sub_topology)
     senders = senders & {node.name for node in behind} | set(own.command_senders)
     task.committed_position = replace(own, command_senders=tuple(sorted(senders)))
@@ -37,29 +39,32 @@ def inherit(
             task.progress.advance_to(old.stream_time_ms)
         for name, sent in task.progress.marks.sent.items():
             readers = topology.sub_topology_of(name).sources
-            if any(one.topic.name == name and one.node in topology.off for one in readers):
+            if any(source.topic.name == name and source.node in topology.off for source in readers):
                 sent.time_ms = max(sent.time_ms, old.sent.get(topology.topic_in(live, name), -1))
 
 
 def skip_expired_time(
     task: Task, topology: Topology, live: str, positions: Mapping[TopicPart, TaskPosition]
 ) -> None:
-    """For a task whose input has partly expired, perhaps with the record that had the latest time.
+    """Move the time of a task whose input has partly expired, perhaps with its latest record.
 
     Once the task has read all the rest, it takes the live version's times. That closes the windows
     which the live version has written already.
     """
     progress = task.progress
     parts = {topic: (topology.topic_in(live, topic), task.partition) for topic in task.topics}
-    olds = {topic: positions[part] for topic, part in parts.items() if part in positions}
-    if any(one.is_repartition for one in task.sub_topology.sources) or any(
-        progress.processed_offset(topic) < old.offset for topic, old in olds.items()
+    live_positions = {topic: positions[part] for topic, part in parts.items() if part in positions}
+    if any(source.is_repartition for source in task.sub_topology.sources) or any(
+        progress.processed_offset(topic) < live_position.offset
+        for topic, live_position in live_positions.items()
     ):
         return
-    for old in olds.values():
-        take_stream_time(task, old)
+    for live_position in live_positions.values():
+        take_stream_time(task, live_position)
         for name, sent in progress.marks.sent.items():
-            sent.time_ms = max(sent.time_ms, old.sent.get(topology.topic_in(live, name), -1))
+            sent.time_ms = max(
+                sent.time_ms, live_position.sent.get(topology.topic_in(live, name), -1)
+            )
 
 
 def take_stream_time(task: Task, old: TaskPosition) -> None:

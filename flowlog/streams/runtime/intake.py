@@ -206,7 +206,7 @@ class Intake:
             self._reader.resume([part])
 
     def resume_all(self) -> None:
-        """The tasks have dropped their buffers."""
+        """Fetch all partitions again, after the tasks have dropped their buffers."""
         self._reader.resume(self._paused)
         self._full.clear()
         self._stocked.clear()
@@ -215,7 +215,7 @@ class Intake:
         self._held_sizes.clear()
 
     def forget(self, parts: Collection[TopicPart]) -> None:
-        """The tasks of these partitions end; what was held back for them will be read again."""
+        """Forget the partitions of tasks that end. What was held back for them will be read again."""
         if paused := self._paused.intersection(parts):
             self._reader.resume(paused)  # A pause would last into the next assignment.
         self._full.difference_update(parts)
@@ -262,7 +262,9 @@ class Intake:
         for part, task in owners.items():
             task.progress.inputs[part[0]].is_cut_off = part in cut_off
         if wait_s := self._topics.topology.time_rules.leader_wait_ms / 1000:
-            timed = {(one, task.partition) for task in tasks for one in task.progress.timed_topics}
+            timed = {
+                (topic, task.partition) for task in tasks for topic in task.progress.timed_topics
+            }
             ends = self._reader.seen_ends(timed & fetched)
             for part in timed:
                 progress = owners[part].progress.inputs[part[0]]
@@ -311,14 +313,14 @@ class Intake:
         guard, reader, inputs = self._guard, self._reader, task.progress.inputs
         is_free = not guard.has_limits
         for part, end in reader.seen_ends(task.parts).items():
-            one = inputs[part[0]]
+            progress = inputs[part[0]]
             limit = None if is_free else guard.last_offset(part)
-            one.given_silence = None if is_free else guard.silence_of(part, one)
+            progress.given_silence = None if is_free else guard.silence_of(part, progress)
             # The guard may pause a partition for a whole rebuild, and its task must still finish.
             if limit is not None and guard.held_count(part):
-                one.sample(end, now_s, now_s, limit)
-            elif one.is_fetched:
-                one.sample(end, now_s, reader.confirmed_s(part, end), limit)
+                progress.sample(end, now_s, now_s, limit)
+            elif progress.is_fetched:
+                progress.sample(end, now_s, reader.confirmed_s(part, end), limit)
 
     def ask_leaders(self, now_s: float) -> None:
         """Have the client find out soon whether there is more, for the tasks that wait for that."""
@@ -336,8 +338,8 @@ class Intake:
             self._reader.ask_leaders([part for part in sorted(parts) if self._seems_complete(part)])
 
     def _seems_complete(self, part: TopicPart) -> bool:
-        one = task.progress.inputs[part[0]] if (task := self._task_of(part)) else None
-        return one is not None and one.is_fetched and not one.is_behind
+        progress = task.progress.inputs[part[0]] if (task := self._task_of(part)) else None
+        return progress is not None and progress.is_fetched and not progress.is_behind
 
     def _maybe_end_load(self, task: Task, part: TopicPart, next_offset: int) -> None:
         """A busy partition reports no EOF: load a table up to the first end offset seen."""
@@ -347,7 +349,10 @@ class Intake:
             task.note_end(part[0], next_offset)
 
     def _maybe_pause(self, task: Task, part: TopicPart, load: float) -> None:
-        """`load`: a count of messages, in which large ones count as several."""
+        """Pause a partition whose buffer is full.
+
+        `load`: a count of messages, in which large ones count as several.
+        """
         if load > MANY_MESSAGES and part not in self._full:
             self._full.add(part)
             self._reader.pause([part])

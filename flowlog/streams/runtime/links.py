@@ -15,7 +15,7 @@ from .version_guard import VersionGuard
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Links:
-    """See `ports`.
+    """A session's connections to the cluster; see `ports`.
 
     app: the application id, which is also the group's.
     stop: set when the worker is asked to stop.

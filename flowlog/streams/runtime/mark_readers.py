@@ -22,7 +22,7 @@ CHECK_S: Final = 5.0
 
 
 class MarkReaders:
-    """Used by the task thread only."""
+    """Checks whether all workers can read joint marks. Used by the task thread only."""
 
     def __init__(self, links: Links) -> None:
         self._links = links
@@ -37,11 +37,14 @@ class MarkReaders:
 
     @property
     def take_joint_marks(self) -> bool:
-        """Not at a rebuild's switch, which waits until no task repeats a mark."""
+        """Whether tasks may send joint marks.
+
+        Not at a rebuild's switch, which waits until no task repeats a mark.
+        """
         return self._are_current and not self._links.guard.drain_request
 
     def maybe_check(self, tasks: Collection[Task], now_s: float) -> None:
-        """Called periodically with the running tasks."""
+        """Check the other workers if that is due. Called periodically with the running tasks."""
         if now_s < self._next_check_s or not any(task.progress.marks.sent for task in tasks):
             return
         self._next_check_s = now_s + CHECK_S
@@ -63,4 +66,8 @@ class MarkReaders:
     def _have_current_commits(self) -> bool:
         topics = {topic for part in self._parts for topic in part.topics}
         positions = self._links.quick_admin.positions(self._links.app)
-        return all(at.reads_joint_marks for (topic, _), at in positions.items() if topic in topics)
+        return all(
+            position.reads_joint_marks
+            for (topic, _), position in positions.items()
+            if topic in topics
+        )

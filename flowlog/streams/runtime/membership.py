@@ -40,7 +40,7 @@ class Membership:
         links.input.may_revoke = lambda parts: committer.may_release(self._task_ids(parts))
 
     def raise_restart(self) -> None:
-        """Call it after a poll. Raises one of `REDONE` if that poll's messages must be read again."""
+        """After a poll, raise one of `REDONE` if its messages must be read again."""
         if self._restart_reason is not None:
             reason, self._restart_reason = self._restart_reason, None
             raise reason
@@ -66,7 +66,7 @@ class Membership:
         self._tasks.counters.rebalances += 1
         self._tasks.assign(partitions)
         self._committer.has_new_tasks = True
-        parts = [(one.topic, one.partition) for one in partitions]
+        parts = [(entry.topic, entry.partition) for entry in partitions]
         for task_id in self._task_ids(parts):
             self._note_start(task_id)
         running, restoring_count = self._tasks.running, len(self._tasks.restoring_jobs())
@@ -107,7 +107,9 @@ class Membership:
         return {self._tasks.task_id_of(*part) for part in parts}
 
     def _partitions_of(self, task_ids: Collection[TaskId]) -> list[TopicPart]:
-        return [p for p in self._tasks.partitions() if self._tasks.task_id_of(*p) in task_ids]
+        return [
+            part for part in self._tasks.partitions() if self._tasks.task_id_of(*part) in task_ids
+        ]
 
     def _end_open_transactions(self, parts: Sequence[TopicPart]) -> None:
         """End the transactions of previous owners that did not release these partitions.
@@ -136,7 +138,7 @@ class Membership:
         """Whether a worker has committed the task. An open transaction must not hide that."""
         parts = [(topic, task_id.partition) for topic in topics]
         try:
-            found = self._links.quick_admin.commits(self._links.app, parts) if parts else ()
+            commits = self._links.quick_admin.commits(self._links.app, parts) if parts else ()
         except ClientError:
             return False
-        return any(decode_position(part.metadata, part.offset) for part in found)
+        return any(decode_position(part.metadata, part.offset) for part in commits)

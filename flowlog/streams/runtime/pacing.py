@@ -36,7 +36,10 @@ PAUSE_S: Final = 1.0
 
 
 class PollWait(NamedTuple):
-    """gathers: the poll lets a trickle arrive for the whole time, and no message ends it early."""
+    """How long a poll waits.
+
+    gathers: the poll lets a trickle arrive for the whole time, and no message ends it early.
+    """
 
     seconds: float
     gathers: bool = False
@@ -46,7 +49,7 @@ NO_WAIT: Final = PollWait(0.0)
 
 
 class Pacing(ABC):
-    """Times are monotonic."""
+    """Decides when a worker's loop polls, works and commits. Times are monotonic."""
 
     holds_commits = False
     """Whether steps leave their work for a commit that the caller makes."""
@@ -94,7 +97,7 @@ class LivePacing(Pacing):
     ) -> None:
         super().__init__(topology)
         self._interval_s = interval_s
-        self._answers = [one.outcomes for one in topology.aggregate_topics()]
+        self._answers = [aggregate.outcomes for aggregate in topology.aggregate_topics()]
         self._gather_max_s = TIMING.arrival_s / 2 if self._has_joins else IDLE_POLL_S
         """A join compares its topics' ends over time, so it looks more often."""
         if self._answers or not has_transactions:
@@ -123,8 +126,11 @@ class LivePacing(Pacing):
         return PollWait(wait_s)
 
     def _gather_s(self, now_s: float, load: Workload) -> float:
-        """No result is visible before the next commit, and a pass for each message costs far more
-        than the message. Async calls start at once, because they take time."""
+        """How long the next poll may gather input.
+
+        No result is visible before the next commit, and a pass for each message costs far more
+        than the message. Async calls start at once, because they take time.
+        """
         if not (self._is_trickle and self._gather_max_s) or load.has_more_work:
             return 0.0
         if load.has_busy_job or load.has_async_steps:

@@ -54,9 +54,11 @@ def _is_spare(session: Session) -> bool:
         return False
     topics = topology.source_topics()  # An earlier version may have read others.
     owners = {
-        session.tasks.task_id_of(*part): one.member
-        for part, one in positions.items()
-        if one.member and part[0] in topics
+        session.tasks.task_id_of(*part): position.member
+        for part, position in positions.items()
+        if position.member and part[0] in topics
     }
-    task_count = sum(one.task_count(links.topics.counts) for one in topology.sub_topologies)
+    task_count = sum(
+        sub_topology.task_count(links.topics.counts) for sub_topology in topology.sub_topologies
+    )
     return len(owners) == len(set(owners.values())) == task_count

@@ -85,7 +85,10 @@ class SessionOptions:
     timing: Timing = TIMING
 
     def timing_of(self, topology: Topology) -> Timing:
-        """In lockstep all producers are silent between two steps, and all that they wrote has arrived."""
+        """The waits of the app's tasks.
+
+        In lockstep all producers are silent between two steps, and all that they wrote has arrived.
+        """
         if self.is_lockstep:
             return replace(self.timing, wait_s=0, arrival_s=0, join_wait_s=0)
         wait_ms = topology.time_rules.wait_ms
@@ -103,7 +106,10 @@ class SessionOptions:
 
 
 class Session:
-    """Use it as a context manager. After an error it commits nothing more."""
+    """A worker's connections, tasks and loop, from joining its group until leaving it.
+
+    Use it as a context manager. After an error it commits nothing more.
+    """
 
     def __init__(
         self, app: RunnableApp, transport: Transport, options: SessionOptions, stop: threading.Event

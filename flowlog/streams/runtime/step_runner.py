@@ -31,7 +31,7 @@ CALL_CHECK_S: Final = 0.005, 0.05
 
 
 class StepRunner:
-    """Used by the task thread only."""
+    """Runs the tasks' batches and sends their results. Used by the task thread only."""
 
     def __init__(self, links: Links, watchdog: Watchdog, pool: CallPool) -> None:
         self.pace = Pace()
@@ -169,7 +169,7 @@ class StepRunner:
         task.outputs.drain(self._outlet)
 
     def send_marks(self, marks: JointMarks) -> None:
-        """After the results of all their writers."""
+        """Send joint marks. Call it after the results of all their writers are sent."""
         for topic, row in marks.rows():
             for partition in range(self._partition_counts[topic]):
                 for error, _ in self._output.send(topic, [row], partition):

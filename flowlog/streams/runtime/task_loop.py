@@ -31,7 +31,7 @@ TABLE_AWAY_MAX_S: Final = 120.0
 
 
 class TaskLoop:
-    """Whoever calls `step` is the task thread."""
+    """The loop over a worker's tasks. Whoever calls `step` is the task thread."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class TaskLoop:
         self.pacing = pacing
         self.load = Workload(links, tasks, steps, committer, scheduler)
         parts = links.topics.topology.sub_topologies
-        self._repartitions = {one.topic.name for part in parts for one in part.writes}
+        self._repartitions = {written.topic.name for part in parts for written in part.writes}
         self._has_news = self._is_gathering = False
         self._next_turn: Task | None = None
         self._queries_failing_since_s: float | None = None
@@ -110,9 +110,14 @@ class TaskLoop:
         return polled
 
     def _has_records(self, batch: tuple[TopicPart, Sequence[Any]]) -> bool:
-        """Marks do not count: those that report a silence would keep the worker busy for as long again."""
+        """Whether a partition's messages include records.
+
+        Marks do not count: those that report a silence would keep the worker busy for as long again.
+        """
         (topic, _), messages = batch
-        return topic not in self._repartitions or any(one.key() is not None for one in messages)
+        return topic not in self._repartitions or any(
+            message.key() is not None for message in messages
+        )
 
     def _take(self, polled: Polled) -> None:
         """Hand the tasks their messages, and let the jobs learn what is new."""
@@ -152,8 +157,8 @@ class TaskLoop:
     def _from_next_turn(self, tasks: list[Task]) -> list[Task]:
         """Go on where the last `_work` ran out of time, so that slow tasks cannot starve the rest."""
         first, self._next_turn = self._next_turn, None
-        at = tasks.index(first) if first in tasks else 0
-        return tasks[at:] + tasks[:at]
+        start = tasks.index(first) if first in tasks else 0
+        return tasks[start:] + tasks[:start]
 
     def _tasks_to_run(self) -> list[Task]:
         tasks = self._free_tasks() if self.pacing.take_turn() else []
@@ -190,14 +195,22 @@ class TaskLoop:
             self._intake.ask_leaders(self._clock.monotonic_s())
 
     def _commit(self) -> None:
-        """Queries wait for the commit of a table's load, and some async calls wait for any."""
-        ends_load = any(one.is_dirty and not one.is_loaded for one in self._tasks.running.values())
+        """Commit, and note whether that frees more work.
+
+        Queries wait for the commit of a table's load, and some async calls wait for any.
+        """
+        ends_load = any(
+            task.is_dirty and not task.is_loaded for task in self._tasks.running.values()
+        )
         self.load.has_more_work |= ends_load or self.load.owes_commit
         self.pacing.note_commit(self._steps.busy_s)
         self._committer.commit()
 
     def _roll_back(self, error: FlowlogError) -> None:
-        """Raises TableMovingError if a table that a step queries has been unavailable for too long."""
+        """Start again from the last commit.
+
+        Raises TableMovingError if a table that a step queries has been unavailable for too long.
+        """
         if self.pacing.in_lockstep:
             raise error  # It would only come again.
         if isinstance(error, TableMovingError):

@@ -16,7 +16,7 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
 class Timekeeper:
-    """Used by the task thread only."""
+    """Moves the time of a worker's tasks. Used by the task thread only."""
 
     def __init__(self, links: Links, tasks: TaskSet, steps: StepRunner) -> None:
         self._links = links
@@ -30,7 +30,7 @@ class Timekeeper:
         return [task for task in tasks if task.id not in ahead]
 
     def follow(self) -> None:
-        """Called once the tasks have had their turns with what a poll has shown."""
+        """Update each task's progress, once the tasks have had their turns after a poll."""
         for task in self._tasks.running.values():
             if not task.calls.is_waiting:
                 task.progress.follow()
@@ -38,7 +38,10 @@ class Timekeeper:
                     task.progress.note_silence()
 
     def check(self, now_s: float) -> None:
-        """Called every `check_s`, after the tasks' turns."""
+        """Do what the clock makes due: timers, idle windows and a rebuild's handover.
+
+        Called every `check_s`, after the tasks' turns.
+        """
         guard = self._links.guard
         for task in self._tasks.running.values():
             if task.calls.is_waiting or task.shares.holds_time:

@@ -34,7 +34,10 @@ RETRY_S: Final = 1.0
 
 
 class _Answer(NamedTuple):
-    """The ends are from after `asked_s`, the commits from after those, and both from before `seen_s`."""
+    """The end offsets and commits that one request has fetched.
+
+    The ends are from after `asked_s`, the commits from after those, and both from before `seen_s`.
+    """
 
     asked_s: float
     ends: Mapping[Partition, int]
@@ -56,7 +59,7 @@ class _RemoteInput:
 
 
 class UpstreamWatch:
-    """Used by the task thread only."""
+    """Keeps the `WriterCommits` of each topic up to date. Used by the task thread only."""
 
     def __init__(self, links: Links, timing: Timing) -> None:
         self._links, self._timing = links, timing
@@ -82,24 +85,30 @@ class UpstreamWatch:
         self._drain_request = 0
 
     def follow_tasks(self, running: Mapping[TaskId, Task]) -> None:
-        """Called before the tasks get their messages."""
+        """Sort the writers' inputs into local and remote ones.
+
+        Called before the tasks get their messages.
+        """
         if running.keys() == self._running or not self._writers:
             return
         self._running, local, remote = set(running), set[TopicPart](), set[TopicPart]()
         for topic, writers in self._writers.items():
-            self.commits[topic].has_remote = any(one.task not in running for one in writers)
+            self.commits[topic].has_remote = any(writer.task not in running for writer in writers)
             local.update(
                 part for task in running.values() for part in task.parts if part[0] == topic
             )
-            for one in writers:
-                parts = ((name, one.task.partition) for name in one.inputs)
-                (local if one.task in running else remote).update(parts)
+            for writer in writers:
+                parts = ((name, writer.task.partition) for name in writer.inputs)
+                (local if writer.task in running else remote).update(parts)
         self.local_parts, self._remote_parts = sorted(local), sorted(remote)
         for part in self._remote.keys() - remote:
             del self._remote[part]
 
     def update(self, running: Mapping[TaskId, Task], now_s: float) -> None:
-        """Called after the tasks have got their partitions' end offsets."""
+        """Note how far each writer has committed.
+
+        Called after the tasks have got their partitions' end offsets.
+        """
         if not self._writers:
             return
         if (request := self._links.guard.drain_request) != self._drain_request:
@@ -172,14 +181,17 @@ class UpstreamWatch:
     # Requests
 
     def _maybe_ask(self, tasks: Collection[Task], now_s: float) -> None:
-        """A paused partition is not fetched, so its end offsets come from here too."""
+        """Ask for end offsets and commits in the background, if that is due.
+
+        A paused partition is not fetched, so its end offsets come from here too.
+        """
         timing = self._timing
         if self._asking or now_s < max(self._asked_s + timing.arrival_s, self._failed_s + RETRY_S):
             return
         is_due = now_s >= self._asked_s + timing.check_s
         paused = [part for task in tasks for part in self._paused(task)] if is_due else []
         wants_remote = self._remote_parts and any(
-            one.progress.wants_news if is_due else one.progress.is_waiting for one in tasks
+            task.progress.wants_news if is_due else task.progress.is_waiting for task in tasks
         )
         if paused or wants_remote:
             self._asked_s = now_s
@@ -189,7 +201,9 @@ class UpstreamWatch:
     def _paused(self, task: Task) -> list[TopicPart]:
         inputs = task.progress.inputs
         return [
-            p for p in task.parts if p[0] in self._watched_repartitions and inputs[p[0]].is_paused
+            part
+            for part in task.parts
+            if part[0] in self._watched_repartitions and inputs[part[0]].is_paused
         ]
 
     def _ask(self, remote: list[TopicPart], paused: list[TopicPart], asked_s: float) -> _Answer:
@@ -232,5 +246,5 @@ def _note_commit(remote: _RemoteInput, entry: Committed, answer: _Answer) -> Non
 def _owes_records(position: TaskPosition, topic: str) -> bool:
     """Whether a task has yet to write results of input that its offsets have passed."""
     return bool(position.due) or any(
-        topic in one.targets or one.partition >= 0 for one in position.backfills
+        topic in backfill.targets or backfill.partition >= 0 for backfill in position.backfills
     )

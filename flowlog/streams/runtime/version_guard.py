@@ -136,9 +136,9 @@ class HeldBack:
             messages = self._messages.pop(part) + messages
         if not messages or limit is None or messages[-1].offset() < limit:
             return messages
-        at = bisect_left(messages, limit, key=lambda message: message.offset())
-        self._messages[part] = messages[at:]
-        return messages[:at]
+        split = bisect_left(messages, limit, key=lambda message: message.offset())
+        self._messages[part] = messages[split:]
+        return messages[:split]
 
 
 class VersionGuard:
@@ -155,8 +155,10 @@ class VersionGuard:
         self._log = VersionLog(admin, self._app)
         self._own_topics = {topic.name for topic in topology.internal_topics}
         aggregates = topology.aggregate_topics()
-        self._commands = {one.commands for one in aggregates}
-        self._echoes = {topic for one in aggregates for topic in (one.events, one.outcomes)}
+        self._commands = {aggregate.commands for aggregate in aggregates}
+        self._echoes = {
+            topic for aggregate in aggregates for topic in (aggregate.events, aggregate.outcomes)
+        }
         """What aggregates write and read again. The live version reads it to the end."""
         self._sources = set(topology.source_topics()) - self._own_topics - self._echoes
         self._topology = topology
@@ -219,12 +221,12 @@ class VersionGuard:
             return topology
         build = self._build = self._log.versions
         records: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
-        for one in build.deferred:
-            records[one.step, one.role].add(one.record)
+        for deferred in build.deferred:
+            records[deferred.step, deferred.role].add(deferred.record)
         off = steps_off(topology, build.kept)
         if any(node.name in build.kept and node not in off for _, node in topology.stores()):
             raise ConfigError(f"{topology.app} is being built from other code than this worker has")
-        checks = {step: partial(defer, own) for step, own in records.items()}
+        checks = {step: partial(defer, step_records) for step, step_records in records.items()}
         self._topology = without_steps(topology, off, checks)
         return self._topology
 
@@ -250,7 +252,7 @@ class VersionGuard:
             return False
         live = application_id(self._app, self._log.versions.live)
         inherit(task, self._topology, live, self._live_positions)
-        if any(one.topic in task.topics for one in self._log.versions.missed):
+        if any(missed.topic in task.topics for missed in self._log.versions.missed):
             skip_expired_time(task, self._topology, live, self._live_positions)
         if (lagging := self._log.versions.lagging) in task.topics:
             part = self._topology.topic_in(live, lagging), task.partition
@@ -367,7 +369,7 @@ class VersionGuard:
             for part in parts
         )
 
-    def silence_of(self, part: TopicPart, one: InputProgress) -> bool | None:
+    def silence_of(self, part: TopicPart, progress: InputProgress) -> bool | None:
         """See `InputProgress.given_silence`; None if the clock decides.
 
         Both versions must close the same windows. So a partition is silent for the new version where
@@ -376,9 +378,9 @@ class VersionGuard:
         if self._kept and part[0] in self._kept.offsets:
             return False
         if not self._role.is_live and part[0] in self._role.followed:
-            has_all = one.fetched_offset >= self._limits.setdefault(part, 0)
+            has_all = progress.fetched_offset >= self._limits.setdefault(part, 0)
             return has_all and part in self._idle
-        return one.is_silent if self._role.drain_request else None
+        return progress.is_silent if self._role.drain_request else None
 
     def last_offset(self, part: TopicPart) -> int | None:
         """The `limit`, once it is final for this role. Until then, later records are waited for."""
@@ -427,12 +429,12 @@ class VersionGuard:
         self._follower = self._follower or self._transport.open_admin(is_quick=True)
         parts, live = set(self._limits), application_id(self._app, self._log.versions.live)
         try:
-            found = self._follower.commits(live, None if self._role.drain_request else parts)
+            commits = self._follower.commits(live, None if self._role.drain_request else parts)
         except ClientError as error:
             log.info("cannot read the live version's offsets: %s", error)
             self._next_follow_s = self._clock.monotonic_s() + FOLLOW_RETRY_S
             return
-        for entry in found:
+        for entry in commits:
             part, position = (entry.topic, entry.partition), decode_position(entry.metadata)
             if position is not None:
                 self._live_positions[part] = position
@@ -512,7 +514,9 @@ class VersionGuard:
 
 
 class _GuardedSender:
-    """Until the version is live, it drops rows for external topics, and holds dead letters back."""
+    """A sender that drops rows for external topics and holds dead letters until the version is
+    live.
+    """
 
     def __init__(self, sender: Sender, topics: AppTopics, may_write: Callable[[str], bool]) -> None:
         self._sender = sender
@@ -540,7 +544,10 @@ class _GuardedSender:
         return ()
 
     def _held(self, topic: str, rows: Sequence[OutRow]) -> Iterator[OutRow]:
-        """Only a step before state may get its letter later: the live version wrote all results."""
+        """The dead letters to hold back, each with its destination.
+
+        Only a step before state may get its letter later: the live version wrote all results.
+        """
         for key, value, time_ms, headers, origin in rows:
             if headers and (step := dict(headers).get(PREFIX + "step")) is not None:
                 destination = topic.encode() if step in self._before_state else b""

@@ -31,7 +31,7 @@ HANDOVER_S: Final = 30.0
 
 
 class WarmUp:
-    """Used by the task thread only."""
+    """Delays joining the group until the tables are copied. Used by the task thread only."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class WarmUp:
         standbys.expect(tasks)
 
     def step(self) -> None:
-        """Called in each pass."""
+        """Join the group once the copies are ready. Called in each pass."""
         now_s, standbys = self._links.clock.monotonic_s(), self._standbys
         if not self.is_copying:
             if now_s >= self._end_s:
@@ -73,19 +73,19 @@ class WarmUp:
     def _predict(self) -> set[TaskId]:
         """The tasks with stores that the worker would take from others; none if it cannot tell."""
         links = self._links
-        parts, me = links.topics.topology.sub_topologies, links.input.next_member_id
-        if not (me and any(part.stores for part in parts)):
+        parts, member_id = links.topics.topology.sub_topologies, links.input.next_member_id
+        if not (member_id and any(part.stores for part in parts)):
             return set()
         try:
             others = links.quick_admin.members(links.app)
         except ClientError as error:
             log.debug("cannot describe the group: %s", error)
             return set()
-        tasks = self._next_tasks.on_joining(others, me) if others else ()
+        tasks = self._next_tasks.on_joining(others, member_id) if others else ()
         return {task for task in tasks if parts[task.sub_topology].stores}
 
     def _record_count(self, tasks: Collection[TaskId]) -> int:
-        """At most so many are in their changelogs."""
+        """An upper bound of the records in these tasks' changelogs."""
         topology = self._links.topics.topology
         changelogs = [
             Partition(topology.changelog_of(node), task.partition)

@@ -14,7 +14,10 @@ from .step_runner import StepRunner
 
 
 class Workload:
-    """Each answer is computed when it is asked for, because most visit all tasks."""
+    """A view of the work that a worker's tasks and jobs have.
+
+    Each answer is computed when it is asked for, because most visit all tasks.
+    """
 
     def __init__(
         self,
@@ -129,9 +132,11 @@ class Workload:
 
     def changed_rows(self) -> tuple[int, int]:
         """How many rows the next commit covers, and how many of those have expired."""
-        pipelines = [t.pipeline for t in self._tasks if t.is_dirty and not t.calls.is_waiting]
-        dirty_count = sum(one.dirty_count() for one in pipelines)
-        return dirty_count, sum(one.expired_count() for one in pipelines)
+        pipelines = [
+            task.pipeline for task in self._tasks if task.is_dirty and not task.calls.is_waiting
+        ]
+        dirty_count = sum(pipeline.dirty_count() for pipeline in pipelines)
+        return dirty_count, sum(pipeline.expired_count() for pipeline in pipelines)
 
     def has_rows_for(self, topics: Collection[str]) -> bool:
         return any(task.outputs.has_rows(topic) for task in self._tasks for topic in topics)
