@@ -71,8 +71,12 @@ def late_topics(steps: Iterable[Node]) -> Iterator[Topic[Any, Any]]:
 
 def holders(node: Node, repartitions: Container[Node]) -> set[Node]:
     """The steps of the task, up to this one, that may keep results beyond a commit."""
-    found = {one for p in _parents(node, repartitions) for one in holders(p, repartitions)}
-    return found | {node} if node.time.holds_results else found
+    earlier = {
+        holder
+        for parent in _parents(node, repartitions)
+        for holder in holders(parent, repartitions)
+    }
+    return earlier | {node} if node.time.holds_results else earlier
 
 
 def input_delay_ms(node: Node, repartitions: Container[Node]) -> int | None:
@@ -81,7 +85,11 @@ def input_delay_ms(node: Node, repartitions: Container[Node]) -> int | None:
     None: it comes at once, in the order in which the task reads it.
     """
     parents = _parents(node, repartitions)
-    delays = [ms for p in parents if (ms := output_delay_ms(p, repartitions)) is not None]
+    delays = [
+        delay_ms
+        for parent in parents
+        if (delay_ms := output_delay_ms(parent, repartitions)) is not None
+    ]
     is_merge = len(node.parents) > 1 and node.pairing is None
     if is_merge and any(_comes_in_batches(parent, repartitions) for parent in parents):
         delays.append(0)  # A batch of one branch overtakes that of the other.
@@ -112,7 +120,7 @@ def _parents(node: Node, repartitions: Container[Node]) -> list[Node]:
     """The step's parents in the same task. A join with a history gets its tables' input at once."""
     if node.keeps_versions:
         left, *tables = node.parents
-        return [left, *(one for table in tables for one in _parents(table, repartitions))]
+        return [left, *(parent for table in tables for parent in _parents(table, repartitions))]
     return [
         parent for parent in node.parents if not (parent in repartitions and leads_to_state(node))
     ]

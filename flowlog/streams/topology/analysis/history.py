@@ -10,26 +10,30 @@ from .delays import is_awaited
 
 def history_topics(topology: Topology) -> list[str]:
     """The topics of the sources with `history=True`."""
-    return [c.name for c in topology.connectors if c.kind == "source" and c.is_history]
+    return [
+        connector.name
+        for connector in topology.connectors
+        if connector.kind == "source" and connector.is_history
+    ]
 
 
 def carriers_of(topology: Topology, history: str) -> set[str]:
     """The topic, and the repartition topics that are written by the tasks behind it."""
-    found, left = {history}, [history] if history in topology.source_topics() else []
+    carriers, left = {history}, [history] if history in topology.source_topics() else []
     while left:
-        written = {one.topic.name for one in topology.sub_topology_of(left.pop()).writes}
-        left += written - found
-        found |= written
-    return found
+        written = {write.topic.name for write in topology.sub_topology_of(left.pop()).writes}
+        left += written - carriers
+        carriers |= written
+    return carriers
 
 
 def history_inputs(topology: Topology, sub_topology: SubTopology) -> dict[str, list[str]]:
     """For each history that reaches these tasks, the topics through which it comes."""
-    found = {}
+    inputs = {}
     for history in history_topics(topology):
         if topics := sorted(carriers_of(topology, history).intersection(sub_topology.topics)):
-            found[history] = [one for one in topics if not topology.is_in_loop(one)]
-    return found
+            inputs[history] = [topic for topic in topics if not topology.is_in_loop(topic)]
+    return inputs
 
 
 def check_history_ends(topology: Topology) -> None:
@@ -37,7 +41,7 @@ def check_history_ends(topology: Topology) -> None:
     for history in history_topics(topology):
         for topic in sorted(carriers_of(topology, history) - {history}):
             sources = topology.sub_topology_of(topic).sources
-            if topology.is_in_loop(topic) and any(is_awaited(one.node) for one in sources):
+            if topology.is_in_loop(topic) and any(is_awaited(source.node) for source in sources):
                 raise TopologyError(
                     f"the end of the history of {history} cannot be followed through {topic},"
                     " whose records come back to the tasks that wrote them",

@@ -43,25 +43,27 @@ def waiting_pairs(
     topology: Topology, sub_topology: SubTopology, written: Repartition
 ) -> list[tuple[Node, Node]]:
     """The task's steps before a loop that wait for stream time, each with such a step behind it."""
-    second = next((one for one in steps_after(written.node) if one.time.waits), None)
+    second = next((step for step in steps_after(written.node) if step.time.waits), None)
     if second is None or not inputs_behind(topology, sub_topology, written):
         return []
-    own = [one for one in (written.node, *steps_before(written.node)) if one in sub_topology.stores]
+    own = [
+        step for step in (written.node, *steps_before(written.node)) if step in sub_topology.stores
+    ]
     return [(first, second) for first in own if first.time.waits]
 
 
 def steps_before(node: Node) -> list[Node]:
-    """The nearest first."""
-    return _walk(node, lambda one: one.parents)
+    """The steps before this one, the nearest first."""
+    return _walk(node, lambda step: step.parents)
 
 
 def steps_after(node: Node) -> list[Node]:
-    """The nearest first."""
-    return _walk(node, lambda one: one.children)
+    """The steps after this one, the nearest first."""
+    return _walk(node, lambda step: step.children)
 
 
 def _walk(start: Node, neighbours: Callable[[Node], Iterable[Node]]) -> list[Node]:
-    found = list(neighbours(start))
-    for node in found:
-        found += [other for other in neighbours(node) if other not in found]
-    return found
+    steps = list(neighbours(start))
+    for node in steps:
+        steps += [other for other in neighbours(node) if other not in steps]
+    return steps

@@ -52,7 +52,7 @@ def plan_progress(
     """
     sub_topology = topology.sub_topologies[task_id.sub_topology]
     sources = [source for source in sub_topology.sources if source.is_repartition]
-    reads = {s.topic.name: _read(topology, s, topics, counts) for s in sources}
+    reads = {source.topic.name: _read(topology, source, topics, counts) for source in sources}
     follows_marks = topology.needs_marks(sub_topology, counts)
     for read in reads.values():
         if follows_marks and len(read.writers) > WRITERS_MAX:
@@ -63,7 +63,7 @@ def plan_progress(
     return Plan(
         task=task_id,
         reads=reads,
-        writes=[_written(topology, task_id, one, counts) for one in sub_topology.writes],
+        writes=[_written(topology, task_id, written, counts) for written in sub_topology.writes],
         partition_counts=counts,
         follows_marks=follows_marks,
         needs_time=any(is_awaited(source.node) for source in sub_topology.sources),
@@ -74,17 +74,19 @@ def plan_progress(
             if sub_topology.shares_time
         ],
         plain_writes=[
-            one.topic.name
-            for one in sub_topology.writes
-            if len(topics) == 1 and not (sources or one.holders or one.delay_ms)
-            if topology.is_merged_by_time(one.topic.name)
+            written.topic.name
+            for written in sub_topology.writes
+            if len(topics) == 1 and not (sources or written.holders or written.delay_ms)
+            if topology.is_merged_by_time(written.topic.name)
         ],
         tables={
             source.topic.name
             for source in sub_topology.sources
             if not source.moves_time and not any(node.events for node in source.node.children)
         },
-        lookups=sub_topology.topics_only_looked_up([one.node for one in sub_topology.writes]),
+        lookups=sub_topology.topics_only_looked_up(
+            [written.node for written in sub_topology.writes]
+        ),
         idle_close=_idle_close(topology, sub_topology),
         timing=timing,
         reach_ms=_reach_ms(sub_topology),
@@ -118,10 +120,17 @@ def _read(
 
 
 def _backdating(topology: Topology, topic: str) -> Backdating | None:
-    writes = [w for one in topology.writers_of(topic) for w in one.writes if w.topic.name == topic]
-    if not (records_ms := max((backdated_ms(one.node, max) for one in writes), default=0)):
+    writes = [
+        written
+        for writer in topology.writers_of(topic)
+        for written in writer.writes
+        if written.topic.name == topic
+    ]
+    if not (records_ms := max((backdated_ms(written.node, max) for written in writes), default=0)):
         return None
-    marks_ms = min(max(backdated_ms(one.node, min), one.delay_ms or 0) for one in writes)
+    marks_ms = min(
+        max(backdated_ms(written.node, min), written.delay_ms or 0) for written in writes
+    )
     return Backdating(records_ms=records_ms, marks_ms=min(marks_ms, records_ms))
 
 
@@ -184,14 +193,14 @@ def _idle_waits_ms(sub_topology: SubTopology) -> dict[Node, int]:
 
 def _holding_writers(topology: Topology, topics: Collection[str]) -> dict[str, str]:
     """See `IdleClose.holders`. Timers do not count: they hold no records."""
-    found = {}
+    by_topic = {}
     for sub_topology in topology.sub_topologies:
         for written in sub_topology.writes:
-            steps = [one for one in holders(written.node, ()) if not one.time.has_timers]
+            steps = [step for step in holders(written.node, ()) if not step.time.has_timers]
             if steps and written.topic.name in topics:
-                endless = (one.name for one in steps if not one.idle_close_ms)
-                found[written.topic.name] = min(endless, default="")
-    return found
+                endless = (step.name for step in steps if not step.idle_close_ms)
+                by_topic[written.topic.name] = min(endless, default="")
+    return by_topic
 
 
 def plan_input(topology: Topology, source: Source) -> InputPlan:
@@ -199,7 +208,9 @@ def plan_input(topology: Topology, source: Source) -> InputPlan:
     node, topic = source.node, source.topic
     kind: InputKind = "plain"
     if node.owner is not None:
-        has_commands = any(topic.name == one.commands for one in topology.aggregate_topics())
+        has_commands = any(
+            topic.name == aggregate.commands for aggregate in topology.aggregate_topics()
+        )
         kind = "commands" if has_commands else "events"
     elif node.mirrors_topic and not source.moves_time:
         kind = "timeless table"

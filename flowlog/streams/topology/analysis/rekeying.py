@@ -33,5 +33,5 @@ def grace_behind_ms(node: Node) -> int | None:
 
 
 def _least(nodes: Sequence[Node]) -> int | None:
-    found = [grace_ms for node in nodes if (grace_ms := least_grace_ms(node)) is not None]
-    return min(found, default=None)
+    graces_ms = [grace_ms for node in nodes if (grace_ms := least_grace_ms(node)) is not None]
+    return min(graces_ms, default=None)

@@ -16,7 +16,7 @@ Repartitions = Mapping[Node, Topic[Any, Any]]
 
 
 def time_fields(topic: Topic[Any, Any]) -> Set[str] | None:
-    """Those that the event time is taken from."""
+    """The fields that the event time is taken from."""
     if topic.timestamp_of is None:
         return set()
     ts = declared_ts(topic.timestamp_of)
@@ -26,7 +26,7 @@ def time_fields(topic: Topic[Any, Any]) -> Set[str] | None:
 def used_fields(
     source: SourceNode, serde: Serde[Any], repartitions: Repartitions
 ) -> Set[str] | None:
-    """Those that the source and the steps after it read, up to the next topics."""
+    """The fields that the source and the steps after it read, up to the next topics."""
     used: set[str] = set()
     for fields in time_fields(source.topic), *_fields_after(source, serde, repartitions):
         if fields is None:
@@ -38,7 +38,10 @@ def used_fields(
 def _fields_after(
     node: Node, serde: Serde[Any], repartitions: Repartitions
 ) -> Iterator[Set[str] | None]:
-    """A topic with the same serde gets the bytes, and needs no field."""
+    """The fields that each later step reads.
+
+    A topic with the same serde gets the bytes, and needs no field.
+    """
     topic = repartitions.get(node)
     if topic is not None and topic.value_serde != serde:
         yield None

@@ -34,7 +34,7 @@ def watched_writers(
 
     A topic comes after those that its writers wait for.
     """
-    found: dict[str, list[WatchedWriter]] = {}
+    by_topic: dict[str, list[WatchedWriter]] = {}
     visited: set[str] = set()
     streams = topology.stream_topics() if with_own_inputs else set()
     own_inputs = {
@@ -52,7 +52,7 @@ def watched_writers(
         for name in sorted({name for writer in writers for name in writer.inputs}):
             add(name)
         if writers or topology.writers_of(topic):
-            found[topic] = writers
+            by_topic[topic] = writers
 
     for part in topology.sub_topologies:
         follows_clock = any(stage.node.time.has_wall_timers for stage in part.stages)
@@ -65,7 +65,7 @@ def watched_writers(
                     add(name)
             elif needs_time and part.shares_time:
                 add(name)
-    return found
+    return by_topic
 
 
 def writer_inputs(topology: Topology, topic: str) -> dict[int, list[str]]:
