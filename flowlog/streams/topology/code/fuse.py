@@ -181,7 +181,7 @@ class Fuser(TimeWriter):
             elif topic.timestamp_of is not None or self._reads_value(source, cursor.serde):
                 used = used_fields(source, _known(cursor.serde, source), self._repartitions)
                 cursor = self._decode(
-                    cursor, used, is_stored=any(x.is_side for x in source.children)
+                    cursor, used, is_stored=any(child.is_side for child in source.children)
                 )
             cursor = self._source_time(
                 cursor, moved, source, condition="leads and " * is_repartition
@@ -321,9 +321,11 @@ class Fuser(TimeWriter):
         if not node.children:
             self._line("pass")
         # The other children read the repartition topic.
-        children = [c for c in only or node.children if topic is None or not leads_to_state(c)]
-        for at, child in enumerate(children, 1):
-            later = children[at:]
+        children = [
+            child for child in only or node.children if topic is None or not leads_to_state(child)
+        ]
+        for number, child in enumerate(children, 1):
+            later = children[number:]
             is_shared = cursor.is_shared or not all(map(_only_counts, later))
             # A record that fails in one branch still goes to the others.
             with self._on_exception(self._fail if later else None):
@@ -373,7 +375,9 @@ class Fuser(TimeWriter):
     def _delete(self, source: SourceNode, cursor: Cursor, clock: str | None) -> None:
         """A record without a value goes to topics, and to the functions that take None."""
         repartition = self._repartitions.get(source)
-        here = [c for c in source.children if repartition is None or not leads_to_state(c)]
+        here = [
+            child for child in source.children if repartition is None or not leads_to_state(child)
+        ]
         children = list(past_merges(replace(source, children=here)))
         is_sent = repartition is not None and sends_deletes(source)
         takers = [child for child in children if child.takes_deletes or keeps_deletes(child)]
@@ -579,7 +583,10 @@ class Fuser(TimeWriter):
         return replace(cursor, time=time)
 
     def _regroup(self, node: TableKeyNode, cursor: Cursor) -> None:
-        """Always directly follows a table: `raw` and `old` are the row's new and old bytes."""
+        """Write the lines that group a table's rows by a new key.
+
+        Always directly follows a table: `raw` and `old` are the row's new and old bytes.
+        """
         outside = self._indent
         key, change = self._name_for("key"), self._name_for("change")
         keys = _known(node.key_serde, node)
@@ -607,7 +614,10 @@ class Fuser(TimeWriter):
         self._indent = outside
 
     def _subscribe(self, node: SubscribeNode, cursor: Cursor) -> None:
-        """Always directly follows a table, like `_regroup`."""
+        """Write the lines that subscribe a row to its foreign key.
+
+        Always directly follows a table, like `_regroup`.
+        """
         outside = self._indent
         key, subscription = self._name_for("key"), self._name_for("subscription")
         function = self._constant(
@@ -684,7 +694,10 @@ class Fuser(TimeWriter):
         self._line(f"{append}(({key}, {value}, {cursor.time}, {cursor.headers}, {cursor.message}))")
 
     def _repartition(self, node: Node, topic: Topic[Any, Any], cursor: Cursor) -> None:
-        """Records without a key belong to no task and have no state: they are left out."""
+        """Write the lines that send a record to a repartition topic.
+
+        Records without a key belong to no task and have no state: they are left out.
+        """
         outside = self._indent
         if cursor.may_delete and not sends_deletes(node):
             cursor = self._value_only(cursor)

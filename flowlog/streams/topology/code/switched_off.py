@@ -42,8 +42,8 @@ def without_steps(topology: Topology, off: frozenset[Node], checks: RecordChecks
     parts = tuple(
         replace(
             sub,
-            sources=tuple(source_of(sub, one) for one in sub.sources),
-            stages=tuple(stage_of(sub, one) for one in sub.stages),
+            sources=tuple(source_of(sub, source) for source in sub.sources),
+            stages=tuple(stage_of(sub, stage) for stage in sub.stages),
         )
         for sub in topology.sub_topologies
     )
@@ -62,15 +62,17 @@ class PartialFuser(Fuser):
         checks: RecordChecks | None = None,
     ) -> None:
         parts = topology.sub_topologies
-        written = {one.node: one.topic for sub in parts for one in sub.writes}
+        written = {write.node: write.topic for sub in parts for write in sub.writes}
         super().__init__(
             name,
             written,
-            has_marks=any(s.is_repartition for s in sub_topology.sources),
+            has_marks=any(source.is_repartition for source in sub_topology.sources),
             shares_time=sub_topology.shares_time,
         )
         self._off, self._checks = off, checks or {}
-        self._unread = {one.topic.name for sub in parts for one in sub.sources if one.node in off}
+        self._unread = {
+            source.topic.name for sub in parts for source in sub.sources if source.node in off
+        }
 
     def fuse_input(self, source: Source) -> Segment:
         """See `fuse_source`."""

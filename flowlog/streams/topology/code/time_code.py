@@ -27,7 +27,7 @@ from .writer import CodeWriter, Cursor
 
 
 class TimeWriter(CodeWriter):
-    """A part of `Fuser`."""
+    """The part of `Fuser` that writes the lines about time."""
 
     _is_routed = False
     """Whether a router has judged the times of the messages. A dead letter has no such verdict."""
@@ -144,7 +144,7 @@ class TimeWriter(CodeWriter):
         return late_at
 
     def _read_gathered_time(self, node: Node, cursor: Cursor) -> Cursor:
-        """For the results of such a row."""
+        """Write the line that reads the mark of `_gathered_time` from a step's results."""
         if not _passes_ahead_on(node):
             return cursor
         is_ahead, mark = self._name_for("is_ahead"), self._constant("ahead_mark", AheadMark)

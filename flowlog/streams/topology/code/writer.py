@@ -195,9 +195,9 @@ class CodeWriter:
         for name in names:
             word = re.compile(rf"\b{name}\b")
             if sum(bool(word.search(line)) for line in self._lines) == 1:
-                at = next(i for i, line in enumerate(self._lines) if word.search(line))
-                if self._lines[at].strip().startswith(f"{name} = "):
-                    del self._lines[at], self._steps[at], self._inputs[at]
+                index = next(number for number, line in enumerate(self._lines) if word.search(line))
+                if self._lines[index].strip().startswith(f"{name} = "):
+                    del self._lines[index], self._steps[index], self._inputs[index]
 
     def _finish(self) -> Segment:
         self._drop_unused("headers", "key")
@@ -239,7 +239,10 @@ class CodeWriter:
 
 
 def _shown_name(step: Node | None) -> str | None:
-    """Users know neither sinks nor the sides of a join as steps."""
+    """The name that users see for a step.
+
+    Users know neither sinks nor the sides of a join as steps.
+    """
     if step is None:
         return None
     if step.written_topic:
