@@ -76,8 +76,8 @@ def class_of(value_type: Any) -> type | None:
         return class_of(value_type.__origin__)
     if typing.is_typeddict(value_type):
         return dict
-    found = typing.get_origin(value_type) or value_type
-    return found if isinstance(found, type) else None
+    origin = typing.get_origin(value_type) or value_type
+    return origin if isinstance(origin, type) else None
 
 
 def check_arguments(
@@ -91,16 +91,22 @@ def check_arguments(
     """
     if function.parameters is None:
         return
-    positional = [p for p in function.parameters if p.is_positional]
-    values = [p for p in positional[: len(given)] if not p.is_injected]
-    takes_all = any(p.kind is p.kind.VAR_POSITIONAL for p in function.parameters)
+    positional = [parameter for parameter in function.parameters if parameter.is_positional]
+    values = [parameter for parameter in positional[: len(given)] if not parameter.is_injected]
+    takes_all = any(
+        parameter.kind is parameter.kind.VAR_POSITIONAL for parameter in function.parameters
+    )
     if len(values) < len(given) and not takes_all:
         raise ConfigError(
             f"{function.name} gets {len(given)} values and takes {len(values)}",
             hint=f"def {function.name}({', '.join(_parameter(source) for source, _ in given)})",
         )
     _check_types(function, values, given)
-    _check_others(function, [p for p in function.parameters if p not in values], injectable)
+    _check_others(
+        function,
+        [parameter for parameter in function.parameters if parameter not in values],
+        injectable,
+    )
 
 
 def _check_types(function: Function, values: Sequence[Parameter], given: Sequence[Given]) -> None:

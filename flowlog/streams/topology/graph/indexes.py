@@ -71,11 +71,17 @@ class TableIndex:
     @property
     def has_open_types(self) -> bool:
         """Whether only its entries tell if a value has the right type."""
-        return any(one.kind in ("json", "datetime") for part in self.parts for one in part.types)
+        return any(
+            data_type.kind in ("json", "datetime")
+            for part in self.parts
+            for data_type in part.types
+        )
 
     def listed(self) -> ListedIndex:
         head = "state." if self.is_of_state else ""
-        fields = tuple(None if callable(x.by) else (head + x.by).rstrip(".") for x in self.parts)
+        fields = tuple(
+            None if callable(part.by) else (head + part.by).rstrip(".") for part in self.parts
+        )
         return ListedIndex(self.name, fields, self.per_window, self.top, self.groups, self.lowest)
 
 
@@ -86,15 +92,18 @@ def declared_type(serde: Serde[Any]) -> DataType:
 
 
 def index_part(table: str, row: DataType, by: IndexedBy) -> IndexPart:
-    """Raises ConfigError if the rows have no such field, or if its values have no order."""
+    """Make the part of an index for a field or a function.
+
+    Raises ConfigError if the rows have no such field, or if its values have no order.
+    """
     if callable(by):
-        read, found = by, _result_type(by)
+        read, value_type = by, _result_type(by)
     elif isinstance(by, str):
-        read, found = _field_reader(table, row, by)
+        read, value_type = _field_reader(table, row, by)
     else:
         raise ConfigError(f"{by!r} is neither the name of a field nor a function")
-    types = found.items if found.kind == "tuple" and callable(by) else (found,)
-    for member in (member for one in types for member in members_of(one)):
+    types = value_type.items if value_type.kind == "tuple" and callable(by) else (value_type,)
+    for member in (member for data_type in types for member in members_of(data_type)):
         if member.kind not in (*SCALAR_CLASSES, "json", "null"):
             what = getattr(by, "__name__", by) or "a row"
             raise ConfigError(
@@ -118,23 +127,23 @@ def _result_type(function: Callable[[Any], Any]) -> DataType:
 
 def _field_reader(table: str, row: DataType, path: str) -> tuple[Callable[[Any], Any], DataType]:
     names = path.split(".") if path else []
-    found, is_always_there = row, bool(names)
+    value_type, is_always_there = row, bool(names)
     for name in names:
-        members = members_of(found)
-        fields = [one for member in members for one in member.fields]
-        named = [one for one in fields if one.name == name]
-        if not named and not any(one.kind in ("map", "json", "reference") for one in members):
-            known = ", ".join(dict.fromkeys(one.name for one in fields))
+        members = members_of(value_type)
+        fields = [member_field for member in members for member_field in member.fields]
+        named = [member_field for member_field in fields if member_field.name == name]
+        if not named and not any(member.kind in ("map", "json", "reference") for member in members):
+            known = ", ".join(dict.fromkeys(member_field.name for member_field in fields))
             raise ConfigError(
                 f"the rows of table {table} have no field {path!r}",
                 hint=f"the fields are {known}" if known else "name no field to use the whole value",
             )
-        may_lack = found.is_optional or len(named) < len(members)
-        may_lack |= any(one.may_be_unset for one in named)
-        is_always_there &= not (may_lack or found.cls is None or is_dict(found.cls))
-        found = union_of(one.type for one in named) if named else ANY_JSON
-        found = found.optional(found.is_optional or may_lack)
-    return attrgetter(path) if is_always_there else partial(_read_path, names), found
+        may_lack = value_type.is_optional or len(named) < len(members)
+        may_lack |= any(member_field.may_be_unset for member_field in named)
+        is_always_there &= not (may_lack or value_type.cls is None or is_dict(value_type.cls))
+        value_type = union_of(member_field.type for member_field in named) if named else ANY_JSON
+        value_type = value_type.optional(value_type.is_optional or may_lack)
+    return attrgetter(path) if is_always_there else partial(_read_path, names), value_type
 
 
 def _read_path(names: list[str], value: Any) -> Any:

@@ -30,35 +30,38 @@ class StateMigration:
 
     @cached_property
     def id(self) -> str:
-        """That of the type that it takes."""
+        """The id of the type that it takes."""
         return TypeForm.of(self.old).id
 
 
 def chained(
     table: str, migrations: Sequence[StateMigration], state: Serde[Any]
 ) -> list[StateMigration]:
-    """Oldest first. Raises TopologyError unless they lead to the state's type, one after the other."""
+    """Put the migrations in order.
+
+    Oldest first. Raises TopologyError unless they lead to the state's type, one after the other.
+    """
     left, wanted, seen = list(migrations), state.type, {TypeForm.of(state).id: state.type}
     chain: list[StateMigration] = []
     while left:
-        found = next((one for one in left if one.new.type == wanted), None)
-        if found is None:
+        migration = next((candidate for candidate in left if candidate.new.type == wanted), None)
+        if migration is None:
             raise TopologyError(
                 f"a migration of {table} returns {type_name(left[-1].new.type)}, but"
                 f" {type_name(wanted)} is needed",
                 code="TYPE_MISMATCH",
                 hint="each migration returns what the next one takes, and the last one the state",
             )
-        if found.id in seen:
+        if migration.id in seen:
             raise TopologyError(
-                f"{type_name(found.old.type)} and {type_name(seen[found.id])} have the same fields,"
+                f"{type_name(migration.old.type)} and {type_name(seen[migration.id])} have the same fields,"
                 f" so it would be unknown whether {table} is migrated",
                 code="CANNOT_MIGRATE",
                 hint="give a field whose meaning changes a new name",
             )
-        left.remove(found)
-        chain.insert(0, found)
-        wanted = seen[found.id] = found.old.type
+        left.remove(migration)
+        chain.insert(0, migration)
+        wanted = seen[migration.id] = migration.old.type
     return chain
 
 
@@ -68,7 +71,10 @@ def migrating_decoder(
     """Reads values of the first migration's type, and gives the last one's results. It may raise anything."""
     decode = with_round_trips(chain[0].old, "state", table, keeps_shapes=True).decode
     decode_quickly = strict_form(chain[0].old.decode)
-    steps = [(one.function, _class_of(one.new.type), one.new.type) for one in chain]
+    steps = [
+        (migration.function, _class_of(migration.new.type), migration.new.type)
+        for migration in chain
+    ]
 
     def migrate(values: Sequence[bytes]) -> list[Any]:
         try:

@@ -49,11 +49,14 @@ def _is_generator(function: Callable[..., Any]) -> bool:
 def read_resource(
     function: Callable[..., Any], locals_: Mapping[str, Any], earlier: Sequence[DeclaredResource]
 ) -> DeclaredResource:
-    """Raises ConfigError or TopologyError if the function cannot open a resource."""
+    """Read a resource's declaration from its function.
+
+    Raises ConfigError or TopologyError if the function cannot open a resource.
+    """
     name = getattr(function, "__name__", "")
     if not callable(function) or not name:
         raise ConfigError(f"{function!r} is not a function", hint=_NO_FUNCTION)
-    if any(one.name == name for one in earlier):
+    if any(resource.name == name for resource in earlier):
         raise TopologyError(
             f"two resources are named {name}",
             code="NAME_TAKEN",
@@ -92,20 +95,20 @@ def find_resource(
         TopologyError: none fits, or several do.
     """
     wanted = (*typing.get_args(parameter.type), Any)[0]
-    fitting = [one for one in declared if _fits(one.type, wanted)]
-    named = [one for one in fitting if one.name == parameter.name]
-    found = named or [one for one in fitting if one.type == wanted] or fitting
-    if len(found) == 1:
-        return found[0]
+    fitting = [resource for resource in declared if _fits(resource.type, wanted)]
+    named = [resource for resource in fitting if resource.name == parameter.name]
+    best = named or [resource for resource in fitting if resource.type == wanted] or fitting
+    if len(best) == 1:
+        return best[0]
     asks = f"{user} asks for {parameter.name}: fl.Resource[{shown(wanted)}]"
-    if found:
-        names = ", ".join(one.name for one in found)
+    if best:
+        names = ", ".join(resource.name for resource in best)
         raise TopologyError(
             f"{asks}, and several resources fit: {names}",
             code="RESOURCE_UNKNOWN",
             hint="name the parameter after one of them",
         )
-    others = ", ".join(f"{one.name} -> {shown(one.type)}" for one in declared)
+    others = ", ".join(f"{resource.name} -> {shown(resource.type)}" for resource in declared)
     raise TopologyError(
         f"{asks}, and no resource fits" + (f"; there are: {others}" if others else ""),
         code="RESOURCE_UNKNOWN",
@@ -114,7 +117,10 @@ def find_resource(
 
 
 def _fits(given: Any, wanted: Any) -> bool:
-    """Unlike `function_checks.fits`, false if in doubt: a step must not get the wrong object."""
+    """Whether a resource's type fits a parameter.
+
+    Unlike `function_checks.fits`, false if in doubt: a step must not get the wrong object.
+    """
     if wanted is Any or given == wanted:
         return True
     given_class = class_of(given)
@@ -128,12 +134,19 @@ def _fits(given: Any, wanted: Any) -> bool:
 
 
 def with_fakes(declared: Sequence[DeclaredResource], fakes: Fakes) -> tuple[DeclaredResource, ...]:
-    """Raises ConfigError if a fake is for no resource."""
+    """The resources, with these fakes in place.
+
+    Raises ConfigError if a fake is for no resource.
+    """
     replaced = list(declared)
     for target, fake in fakes.items():
-        places = [at for at, one in enumerate(declared) if target in (one.name, one.function)]
+        places = [
+            index
+            for index, resource in enumerate(declared)
+            if target in (resource.name, resource.function)
+        ]
         if not places:
-            names = ", ".join(one.name for one in declared) or "none"
+            names = ", ".join(resource.name for resource in declared) or "none"
             raise ConfigError(
                 f"{getattr(target, '__name__', target)!r} is not a resource; the app has: {names}",
                 hint="resources={http: fake}, with the function under @app.resource or its name",

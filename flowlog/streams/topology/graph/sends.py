@@ -21,12 +21,15 @@ from .topics import Topic
 def sent_topics(function: Callable[..., Any]) -> Iterator[str | None]:
     """The names of the topics; None for each that only the running function knows."""
     parameters = signature_of(function).parameters.values()
-    contexts = [one.name for one in parameters if "Ctx" in str(one.annotation)]
+    contexts = [parameter.name for parameter in parameters if "Ctx" in str(parameter.annotation)]
     return _sent_by(function, contexts[0], ()) if contexts else iter([None])
 
 
 def _sent_by(function: Any, context: str, callers: Collection[Any]) -> Iterator[str | None]:
-    """`context` is the parameter that gets the `fl.Ctx`. Functions that it is passed to count too."""
+    """The topics that a function sends to.
+
+    `context` is the parameter that gets the `fl.Ctx`. Functions that it is passed to count too.
+    """
     if function in callers:
         return
     try:
@@ -44,7 +47,9 @@ def _sent_by(function: Any, context: str, callers: Collection[Any]) -> Iterator[
         if not isinstance(call, ast.Call):
             yield None
         elif call.func is parent:
-            named = (one.value for one in call.keywords if one.arg in ("topic", "aggregate"))
+            named = (
+                keyword.value for keyword in call.keywords if keyword.arg in ("topic", "aggregate")
+            )
             for target in body.values(next(named, call.args[0] if call.args else call)):
                 topic = inspect.getattr_static(target, "commands", target)  # of an aggregate
                 name = topic.name if isinstance(topic, Topic) else topic
@@ -59,7 +64,7 @@ def _parameter_for(argument: ast.expr, call: ast.Call, function: Any) -> str | N
     if not isinstance(function, FunctionType):
         return None
     names = zip(signature_of(function).parameters, call.args, strict=False)
-    given = [*names, *((one.arg, one.value) for one in call.keywords)]
+    given = [*names, *((keyword.arg, keyword.value) for keyword in call.keywords)]
     return next((name for name, value in given if value is argument), None)
 
 
@@ -88,9 +93,15 @@ class _Body:
             case ast.IfExp(_, first, second):
                 return self.values(first) + self.values(second)
             case ast.Attribute(owner, name):
-                return [inspect.getattr_static(one, name, None) for one in self.values(owner)]
+                return [
+                    inspect.getattr_static(instance, name, None) for instance in self.values(owner)
+                ]
             case ast.Subscript(owner, index):
-                return [item for one in self.values(owner) for item in _items(one, index)]
+                return [
+                    element
+                    for container in self.values(owner)
+                    for element in _items(container, index)
+                ]
         return [None]
 
 

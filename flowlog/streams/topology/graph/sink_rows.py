@@ -39,9 +39,11 @@ def _chains(table: StoreNode) -> list[list[StateMigration]]:
 
 def _migrating(table: StoreNode) -> Callable[[bytes, Any], Any]:
     chain = table.migrations
-    decoders = [migrating_decoder(table.name, chain[at:]) for at in range(len(chain))]
+    decoders = [migrating_decoder(table.name, chain[index:]) for index in range(len(chain))]
     decoders.append(lambda values: list(map(table.result_serde.decode, values)))
-    after = {one.id.encode(): later for one, later in zip(chain, decoders[1:], strict=True)}
+    after = {
+        migration.id.encode(): later for migration, later in zip(chain, decoders[1:], strict=True)
+    }
 
     def decode(value: bytes, headers: Any) -> Any:
         known = after.get(dict(headers).get(MIGRATED_HEADER, b""))
@@ -51,24 +53,24 @@ def _migrating(table: StoreNode) -> Callable[[bytes, Any], Any]:
 
 
 def _first_reader(chain: Sequence[StateMigration], value: bytes) -> int:
-    for at, one in enumerate(chain):
+    for index, migration in enumerate(chain):
         with suppress(Exception):  # A serde may raise anything on a value of another type.
-            one.old.decode(value)
-            return at
+            migration.old.decode(value)
+            return index
     return len(chain)
 
 
 def _skipping(table: StoreNode) -> Callable[[bytes, Any], Any]:
     current = [id_ for _, id_ in migrated_headers(table)]
-    known = {one.id.encode() for chain in _chains(table) for one in chain}
+    known = {migration.id.encode() for chain in _chains(table) for migration in chain}
 
     def decode(value: bytes, headers: Any) -> Any:
         try:
             return table.result_serde.decode(value)
         except Exception as error:
-            found = [id_ for name, id_ in headers if name == MIGRATED_HEADER]
+            row_ids = [id_ for name, id_ in headers if name == MIGRATED_HEADER]
             # A window that has expired is not written again.
-            if found != current and known.issuperset(found) and table.window_of_rows is None:
+            if row_ids != current and known.issuperset(row_ids) and table.window_of_rows is None:
                 raise SupersededRowError from error
             raise
 

@@ -58,19 +58,19 @@ class TypeForm(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def id(self) -> str:
-        """The same for types with the same fields, whatever their defaults."""
-        kinds = {path: one.kinds for path, one in self.fields.items()}
+        """A hash that is the same for types with the same fields, whatever their defaults."""
+        kinds = {path: form.kinds for path, form in self.fields.items()}
         return sha256(msgspec.json.encode(kinds, order="sorted")).hexdigest()[:12]
 
     def __str__(self) -> str:
-        named = [f"{path}: {_text(one)}" for path, one in self.fields.items() if path]
+        named = [f"{path}: {_text(form)}" for path, form in self.fields.items() if path]
         return ", ".join(named) or _text(self.fields[""])
 
     def after(self, before: TypeForm | None) -> TypeForm:
         """This form, with the fields that it lacks of an earlier one."""
         known = {} if before is None else before.removed | before.fields
         return TypeForm(
-            self.fields, {at: one for at, one in known.items() if at not in self.fields}
+            self.fields, {path: form for path, form in known.items() if path not in self.fields}
         )
 
 
@@ -92,8 +92,10 @@ def retyped_fields(before: TypeForm, now: TypeForm, *, may_narrow: bool = False)
 def misread_fields(before: TypeForm, now: TypeForm) -> Iterator[str]:
     """Why values of the earlier type would fail as the new one, or get a default in place of their data."""
     yield from retyped_fields(before, now)
-    read = {at for path, one in now.fields.items() for at in (path, *one.other_paths)}
-    gone = {one.record: path for path, one in before.fields.items() if path not in read}
+    read = {
+        read_path for path, form in now.fields.items() for read_path in (path, *form.other_paths)
+    }
+    gone = {form.record: path for path, form in before.fields.items() if path not in read}
     for path, new in now.fields.items():
         is_known = not before.fields.keys().isdisjoint((path, *new.other_paths))
         if is_known or not _is_record(before.fields, new.record):
@@ -107,7 +109,9 @@ def misread_fields(before: TypeForm, now: TypeForm) -> Iterator[str]:
 def removed_classes(before: TypeForm, now: TypeForm) -> list[str]:
     """The tags that the new type does not know, also those of types before the earlier one."""
     known = before.removed | before.fields
-    return [at for at, one in known.items() if one.kinds == ("class",) and at not in now.fields]
+    return [
+        path for path, form in known.items() if form.kinds == ("class",) and path not in now.fields
+    ]
 
 
 def _is_record(fields: Mapping[str, FieldForm], path: str | None) -> bool:
@@ -125,8 +129,8 @@ def _is_read(kind: str, field: FieldForm) -> bool:
     )
 
 
-def _overlaps(one: FieldForm, other: FieldForm) -> bool:
-    return any(_is_read(kind, other) for kind in one.kinds)
+def _overlaps(form: FieldForm, other: FieldForm) -> bool:
+    return any(_is_read(kind, other) for kind in form.kinds)
 
 
 def _text(field: FieldForm) -> str:
@@ -135,12 +139,12 @@ def _text(field: FieldForm) -> str:
 
 def _places(path: str, data_type: DataType, field: FieldForm) -> Iterator[tuple[str, FieldForm]]:
     members = data_type.items if data_type.kind == "union" else (data_type,)
-    kinds = {kind for one in members for kind in _kinds(one)}
+    kinds = {kind for member in members for kind in _kinds(member)}
     if data_type.is_optional and "json" not in kinds:
         kinds.add("null")
     yield path, msgspec.structs.replace(field, kinds=tuple(sorted(kinds)))
-    for one in members:
-        yield from _inner_places(path, one)
+    for member in members:
+        yield from _inner_places(path, member)
 
 
 def _kinds(data_type: DataType) -> list[str]:
@@ -156,16 +160,20 @@ def _inner_places(path: str, data_type: DataType) -> Iterator[tuple[str, FieldFo
     if data_type.tag is not None:
         path = _joined(path, str(data_type.tag[1]))
         yield path, FieldForm(("class",))
-    for at, item in enumerate(data_type.items):
-        if data_type.kind == "map" and item.kind == "text" and not (at or item.symbols):
+    for position, item_type in enumerate(data_type.items):
+        if (
+            data_type.kind == "map"
+            and item_type.kind == "text"
+            and not (position or item_type.symbols)
+        ):
             continue  # Every key can be read as text.
-        index = {"tuple": str(at), "map": "" if at else "key"}.get(data_type.kind, "")
-        yield from _places(f"{path}[{index}]", item, FieldForm(()))
-    for at, one in enumerate(data_type.fields):
-        name = f"{one.name}[{at}]" if data_type.form == "array" else one.stored_name
-        others = tuple(_joined(path, other) for other in one.other_names)
+        index = {"tuple": str(position), "map": "" if position else "key"}.get(data_type.kind, "")
+        yield from _places(f"{path}[{index}]", item_type, FieldForm(()))
+    for position, field in enumerate(data_type.fields):
+        name = f"{field.name}[{position}]" if data_type.form == "array" else field.stored_name
+        others = tuple(_joined(path, other) for other in field.other_names)
         yield from _places(
-            _joined(path, name), one.type, FieldForm((), path, one.is_required, others)
+            _joined(path, name), field.type, FieldForm((), path, field.is_required, others)
         )
 
 

@@ -67,18 +67,18 @@ def skips_old_events(step: Node) -> bool:
 def reaches(node: Node, other: Node) -> bool:
     """Whether a step's results flow into another. A join with a history only looks its table up."""
     if node.mirrors_topic:
-        return any(reaches(c, other) for c in node.children if not c.keeps_versions)
+        return any(reaches(child, other) for child in node.children if not child.keeps_versions)
     return node is other or any(reaches(child, other) for child in node.children)
 
 
 def reachable(start: Iterable[Node], neighbours: Callable[[Node], Iterable[Node]]) -> set[Node]:
     """These steps, their neighbours, the neighbours of those, and so on."""
-    left, found = list(start), set[Node]()
+    left, reached = list(start), set[Node]()
     while left:
-        if (node := left.pop()) not in found:
-            found.add(node)
+        if (node := left.pop()) not in reached:
+            reached.add(node)
             left += neighbours(node)
-    return found
+    return reached
 
 
 def steps_from(*steps: Node) -> set[Node]:
@@ -93,7 +93,9 @@ def steps_in_task(root: Node, writers: Container[Node]) -> set[Node]:
     """
     return reachable(
         [root],
-        lambda node: (c for c in node.children if node not in writers or not leads_to_state(c)),
+        lambda node: (
+            child for child in node.children if node not in writers or not leads_to_state(child)
+        ),
     )
 
 

@@ -41,6 +41,8 @@ class Named(Fact):
 
 @dataclass(frozen=True)
 class RowsOf(Fact):
+    """The store is computed from the rows of this table."""
+
     form = "rows of {table}"
     table: str
 
@@ -64,6 +66,8 @@ class OnSide(Fact):
 
 @dataclass(frozen=True)
 class ViewSql(Fact):
+    """The store belongs to an SQL view with this plan."""
+
     form = "the SQL of view {view} with the plan {digest}"
     view: str
     digest: str
@@ -74,12 +78,17 @@ class ViewSql(Fact):
 
 @dataclass(frozen=True)
 class EmitsEvery(Fact):
+    """The table holds its updates back with `emit=fl.every()`."""
+
     form = "emit=fl.every()"
 
 
 @dataclass(frozen=True)
 class ClosesAfter(Fact):
-    """With another wait, windows would close twice or never."""
+    """Windows are emitted when they close, after this wait.
+
+    With another wait, windows would close twice or never.
+    """
 
     form = 'emit="close" and {window} with a total grace of {grace}'
     window: str
@@ -88,17 +97,23 @@ class ClosesAfter(Fact):
 
 @dataclass(frozen=True)
 class MapKeys(Fact):
+    """The type of the keys in an `fl.StateMap`."""
+
     form = "fl.StateMap keys of type {type_name}"
     type_name: str
 
 
 @dataclass(frozen=True)
 class Events(Fact):
+    """The store is that of an aggregate of events."""
+
     form = "events"
 
 
 @dataclass(frozen=True)
 class Erasable(Fact):
+    """The aggregate is erasable."""
+
     form = "erasable=True"
 
 
@@ -107,12 +122,16 @@ class Erasable(Fact):
 
 @dataclass(frozen=True)
 class JoinOption(Fact):
+    """The option by which a join pairs records in time."""
+
     form = "{option}="
     option: Literal["history", "within"]
 
 
 @dataclass(frozen=True)
 class HeldToJoin(Fact):
+    """How long a join holds the records of each side."""
+
     form = "records held for {left_ms} and {right_ms} ms"
     left_ms: int
     right_ms: int
@@ -120,12 +139,16 @@ class HeldToJoin(Fact):
 
 @dataclass(frozen=True)
 class VersionsOf(Fact):
+    """The tables whose earlier rows a join keeps."""
+
     form = "versions of {tables}"
     tables: str
 
 
 @dataclass(frozen=True)
 class JoinedTables(Fact):
+    """The two tables of a join by key, and the kind of join."""
+
     form = '{left} and {right}, how="{how}"'
     left: str
     right: str
@@ -134,12 +157,16 @@ class JoinedTables(Fact):
 
 @dataclass(frozen=True)
 class ForeignKey(Fact):
+    """The field that holds a join's foreign key."""
+
     form = 'fk="{field}"'
     field: str
 
 
 @dataclass(frozen=True)
 class ForeignTable(Fact):
+    """The table that a foreign key refers to, and the kind of join."""
+
     form = '{table}, how="{how}"'
     table: str
     how: str
@@ -150,41 +177,55 @@ class ForeignTable(Fact):
 
 @dataclass(frozen=True)
 class HeldToSort(Fact):
+    """How long a sorter holds its records."""
+
     form = "records held for {wait_ms} ms, to be sorted"
     wait_ms: int
 
 
 @dataclass(frozen=True)
 class IdsIn(Fact):
+    """The field that holds the id of each record."""
+
     form = "ids in {field}"
     field: str
 
 
 @dataclass(frozen=True)
 class Lag(Fact):
+    """How many records a `lag` looks back."""
+
     form = "lag({distance})"
     distance: int
 
 
 @dataclass(frozen=True)
 class OverAllTimes(Fact):
+    """A running aggregate covers all earlier times."""
+
     form = "all earlier times"
 
 
 @dataclass(frozen=True)
 class OverDuration(Fact):
+    """A running aggregate covers this duration."""
+
     form = "over={duration}"
     duration: str
 
 
 @dataclass(frozen=True)
 class OverRows(Fact):
+    """A running aggregate covers these rows."""
+
     form = "rows={rows}"
     rows: int | str
 
 
 @dataclass(frozen=True)
 class CountWindows(Fact):
+    """The size and the step of windows that count records."""
+
     form = "windows of {size} records, every {every}"
     size: int
     every: int
@@ -195,18 +236,24 @@ class CountWindows(Fact):
 
 @dataclass(frozen=True)
 class RowJoin(Fact):
+    """The kind of a join of changing rows."""
+
     form = 'how="{how}"'
     how: str
 
 
 @dataclass(frozen=True)
 class RowJoinWithCondition(Fact):
+    """The kind of a join of changing rows that also has a condition."""
+
     form = 'how="{how}" and a condition'
     how: str
 
 
 @dataclass(frozen=True)
 class TopRows(Fact):
+    """How many top rows a step emits, and how it breaks ties."""
+
     form = "{size} rows, among equals the {first} key first"
     size: int
     first: Literal["least", "greatest"]
@@ -214,6 +261,8 @@ class TopRows(Fact):
 
 @dataclass(frozen=True)
 class TopRowsWithRanks(Fact):
+    """Like `TopRows`, for a step that also emits the ranks."""
+
     form = "{size} rows and ranks, among equals the {first} key first"
     size: int
     first: Literal["least", "greatest"]
@@ -221,17 +270,23 @@ class TopRowsWithRanks(Fact):
 
 @dataclass(frozen=True)
 class RankingBy(Fact):
+    """The fields that rows are ranked by."""
+
     form = "a ranking by {fields}"
     fields: str
 
 
 @dataclass(frozen=True)
 class GrowingInput(Fact):
+    """The step's input never retracts a row."""
+
     form = "input that only grows"
 
 
 @dataclass(frozen=True)
 class MergeInput(Fact):
+    """The place of a table among the inputs of a merge."""
+
     form = "{table} as input {number} of {merge}"
     table: str
     number: int
@@ -240,12 +295,16 @@ class MergeInput(Fact):
 
 @dataclass(frozen=True)
 class DropsEmpty(Fact):
+    """Whether a group is deleted with its last row."""
+
     form = "drop_empty={drops}"
     drops: bool
 
 
 @dataclass(frozen=True)
 class SortedList(Fact):
+    """The fold keeps a sorted list of this column's values."""
+
     form = "a sorted list for {column}"
     column: str
 

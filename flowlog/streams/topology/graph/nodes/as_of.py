@@ -31,7 +31,9 @@ _UNRANKED: Final = (
 
 @dataclass(eq=False, kw_only=True)
 class AsOfJoinNode(StreamJoinNode):
-    """Its parents after the first are the `base_tables` of its table, without a `JoinInputNode`.
+    """A join with `history=`.
+
+    Its parents after the first are the `base_tables` of its table, without a `JoinInputNode`.
 
     The generated code hands it each record of a table's topic. It watches a fold for its rows.
     """
@@ -61,7 +63,9 @@ class AsOfJoinNode(StreamJoinNode):
 
     def build(self, context: StepContext) -> Operator:
         tables = self.derived_from
-        serdes = [self.checked_serde(context, x.result_serde, keeps_shapes=True) for x in tables]
+        serdes = [
+            self.checked_serde(context, table.result_serde, keeps_shapes=True) for table in tables
+        ]
         delay_ms = context.delays_ms[self] or 0
         join = AsOfJoin(
             self.name,
@@ -144,7 +148,9 @@ def _add_unless_outranked(
     is_tie, held = join.version_of(table, key, timestamp_ms)
     if is_tie:
         try:
-            new, old = (rank(None if one is None else decode(one)) for one in (row, held))
+            new, old = (
+                rank(None if version is None else decode(version)) for version in (row, held)
+            )
             if not new > old:
                 return
         except Exception:  # The user's `ties=` may raise anything.

@@ -60,7 +60,9 @@ SORT_FIRST: Final = 'put .in_order(grace="1m", name="...") before it, after any 
 
 @dataclass(frozen=True, slots=True)
 class RecordNeeds:
-    """A view's step would count other records differently than SQL does, so they fail.
+    """What a view's step needs of each record.
+
+    It would count other records differently than SQL does, so they fail.
 
     earliest_ms: an earlier record belongs to a window that starts before 1970.
     """
@@ -69,7 +71,7 @@ class RecordNeeds:
     earliest_ms: int = 0
 
     def error_of(self, key: bytes | None, time_ms: int) -> ValueError | None:
-        """None if such a record is fine."""
+        """The error for a record that does not meet the needs; None if it does."""
         if key is None and self.has_key:
             return ValueError(
                 "the record has no key, and _key alone cannot be a NULL group: write"
@@ -226,7 +228,7 @@ class Node:
 
     @property
     def store(self) -> StoreNode | None:
-        """The facts of its store are attributes of the step itself."""
+        """The step itself, if it has a store."""
         return None
 
     # Records
@@ -383,13 +385,13 @@ class Node:
     @property
     def tables_of_rows(self) -> list[StoreNode]:
         """The stores whose rows it regroups or copies."""
-        found: list[StoreNode] = []
+        tables: list[StoreNode] = []
         for parent in self.parents:
             if parent.store:
-                found += [parent.store] if self.carries_rows or parent.emits_changes else []
+                tables += [parent.store] if self.carries_rows or parent.emits_changes else []
             elif parent.carries_rows or parent.emits_changes:
-                found += parent.tables_of_rows
-        return found
+                tables += parent.tables_of_rows
+        return tables
 
     @property
     def reads_old_rows(self) -> bool:
@@ -410,7 +412,7 @@ class Node:
     def window_bytes(self) -> int:
         """How many bytes at the end of the keys that it gets are the times of earlier windows."""
         sizes = [0]
-        for parent in (one for one in self.parents if not one.changes_key):
+        for parent in (parent for parent in self.parents if not parent.changes_key):
             size = SPAN_BYTES if isinstance(parent.window, SessionWindow) else START_BYTES
             sizes.append(parent.window_bytes + (0 if parent.window is None else size))
         return max(sizes)
@@ -577,7 +579,10 @@ class StoreNode(OperatorNode, ABC):
 
     @cached_property
     def shared_decode(self) -> Callable[[bytes], Any]:
-        """For the steps that `only_reads`. They get a change in turn, so it keeps one old and one new row."""
+        """A cached decoder of its rows.
+
+        For the steps that `only_reads`. They get a change in turn, so it keeps one old and one new row.
+        """
         return lru_cache(2)(self.result_serde.decode)
 
     @property
@@ -645,7 +650,7 @@ class StoreNode(OperatorNode, ABC):
 
     @property
     def uses_panes(self) -> bool:
-        """An index needs each open window as a row."""
+        """Whether it stores panes. An index needs each open window as a row."""
         return self.can_use_panes and not self.indexes
 
     def visible(
@@ -671,9 +676,9 @@ class StoreNode(OperatorNode, ABC):
         """The keys in the store's order; one with several windows may come several times."""
         if self.window is not None:
             windows = find_windows(self.visible(store), self.window)
-            return (found.key for _, found in windows if found is not None)
+            return (window.key for _, window in windows if window is not None)
         main = self.layout.main
-        return (self.layout.emitted_key(at) for at, _ in store.scan(main.begin, main.end))
+        return (self.layout.emitted_key(row_key) for row_key, _ in store.scan(main.begin, main.end))
 
     @property
     def stores_results(self) -> bool:

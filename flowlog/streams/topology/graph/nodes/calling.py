@@ -29,7 +29,10 @@ class CallingNode(FunctionNode):
 
     @property
     def concurrency(self) -> int:
-        """A plain function need not be safe in threads, unless it says `concurrency=`."""
+        """How many calls may run at once.
+
+        A plain function need not be safe in threads, unless it says `concurrency=`.
+        """
         if not self.uses_pool:
             return 0
         is_async = self.function.form is Form.COROUTINE

@@ -50,7 +50,7 @@ class ChangesNode(Node):
     @property
     def only_grows(self) -> bool:
         """Whether it never retracts a row."""
-        return all(isinstance(one, ChangesNode) and one.only_grows for one in self.parents)
+        return all(isinstance(parent, ChangesNode) and parent.only_grows for parent in self.parents)
 
     @property
     def repeated_functions(self) -> list[Callable[..., Any]]:
@@ -66,7 +66,7 @@ class ChangesNode(Node):
         return self.row_serde
 
     def decoder(self) -> Callable[[bytes], Any]:
-        """For its own rows."""
+        """The function that decodes its own rows."""
         return self.row_serde.decode
 
     @property
@@ -75,13 +75,15 @@ class ChangesNode(Node):
         return self.children[0].public_name if is_part else super().public_name
 
     def check(self) -> None:
-        for child in (one for one in self.children if not one.takes_changes):
+        for child in (child for child in self.children if not child.takes_changes):
             raise TopologyError(f"{self.name} emits changing rows: {child.name} cannot follow it")
 
 
 @dataclass(eq=False, kw_only=True)
 class ChangeStepNode(ChangesNode):
-    """The generated code calls its `changer` for each record.
+    """A step over changing rows that needs no operator.
+
+    The generated code calls its `changer` for each record.
 
     gives_several: it may turn one row into any number of rows.
     """
@@ -151,7 +153,7 @@ class RowKeyNode(ChangeStepNode):
 
     @property
     def reads_old_rows(self) -> bool:
-        return self.key_of is not None or any(one.reads_old_rows for one in self.children)
+        return self.key_of is not None or any(child.reads_old_rows for child in self.children)
 
     @property
     def repeated_functions(self) -> list[Callable[..., Any]]:
@@ -165,7 +167,9 @@ class RowKeyNode(ChangeStepNode):
             return lambda key, change: ((key or NO_KEY + change[2], change),)
         if self.key_of is None:
             spell = _respeller(self.key_serde) if self.has_sql_nulls else lambda key: key
-            return lambda key, one: () if one[0] is one[1] is None else ((spell(key), one),)
+            return lambda key, change: (
+                () if change[0] is change[1] is None else ((spell(key), change),)
+            )
         key_of, encode = self.repeatable(self.key_of), self.key_serde.encode
         decode, keyless = self.decoder(), NO_KEY if self.keeps_keyless else None
         has_sql_nulls = self.has_sql_nulls
@@ -208,7 +212,7 @@ def one_spelling(value: Any) -> Any:
 
 
 def _respeller(serde: Serde[Any]) -> Callable[[bytes], bytes]:
-    """For the keys of a table. One that cannot be read stays as it is."""
+    """A function that gives a table's key its `one_spelling`. An unreadable key stays as it is."""
 
     def spell(key: bytes) -> bytes:
         with suppress(Exception):  # A serde may raise anything.
@@ -231,7 +235,8 @@ def _by_identity(
 
 @dataclass(eq=False, kw_only=True)
 class TableRowsNode(RowKeyNode):
-    """Directly follows a table. A row's identity is its key there.
+    """Turns the updates of the table before it into changing rows. A row's identity is its key
+    there.
 
     window_bytes_in_key: so many last bytes of that key follow the new one, so each window has its groups.
     """
@@ -249,7 +254,9 @@ class TableRowsNode(RowKeyNode):
         rekey, size = super().changer(), self.window_bytes_in_key
         if not size:
             return rekey
-        return lambda key, change: ((new + key[-size:], one) for new, one in rekey(key, change))
+        return lambda key, change: (
+            (new + key[-size:], rekeyed) for new, rekeyed in rekey(key, change)
+        )
 
 
 @dataclass(eq=False, kw_only=True)
@@ -274,7 +281,9 @@ class RowMapNode(ChangeStepNode):
     @property
     def rows(self) -> RowFacts:
         if self.gives_several:
-            return super().rows._replace(split_identity=lambda one: [placed_identity(one)])
+            return super().rows._replace(
+                split_identity=lambda identity: [placed_identity(identity)]
+            )
         return super().rows._replace(split_identity=None if self.tag is None else self._untagged)
 
     def _untagged(self, identity: bytes) -> list[bytes | None]:
@@ -283,8 +292,11 @@ class RowMapNode(ChangeStepNode):
 
     @property
     def reads_old_rows(self) -> bool:
-        """If no later step does, the function is not called again, and need not be repeatable."""
-        return self.gives_several or any(one.reads_old_rows for one in self.children)
+        """Whether it or a later step needs retracted rows.
+
+        If no later step does, the function is not called again, and need not be repeatable.
+        """
+        return self.gives_several or any(child.reads_old_rows for child in self.children)
 
     @property
     def repeated_functions(self) -> list[Callable[..., Any]]:
@@ -311,7 +323,7 @@ class RowMapNode(ChangeStepNode):
             if row is None:
                 return []
             given = (decode(row),) if decode_key is None else (decode(row), decode_key(key))
-            return [encode(one) for one in function(*given)]
+            return [encode(result) for result in function(*given)]
 
         if self.gives_several:
             return partial(_replace_rows, all_mapped)
@@ -348,9 +360,9 @@ def _replace_rows(
     before, now, identity, count = change
 
     def changes(old: list[bytes], new: list[bytes]) -> Iterator[tuple[Any, RowChange]]:
-        for place, (one, other) in enumerate(zip_longest(old, new)):
-            if one != other:
-                yield key, (one, other, pack((identity, place)), count)
+        for place, (old_row, new_row) in enumerate(zip_longest(old, new)):
+            if old_row != new_row:
+                yield key, (old_row, new_row, pack((identity, place)), count)
 
     try:
         old = rows_of(key, before)

@@ -34,7 +34,8 @@ class ClockRowsNode(PrivateRowsNode):
     @property
     def rows(self) -> RowFacts:
         return super().rows._replace(
-            record_sides=self.growing_sides, split_identity=lambda one: [ranked_identity(one)]
+            record_sides=self.growing_sides,
+            split_identity=lambda identity: [ranked_identity(identity)],
         )
 
     def declare_rows(self) -> StoreLayout:

@@ -44,6 +44,6 @@ class CronNode(StoreNode):
 def clock_stops(nodes: Iterable[Node], *, start_ms: int, end_ms: int) -> Iterator[int]:
     """Where a test's clock stops on its way from start to end: at every tick, and at the end."""
     crons = [node.cron for node in nodes if isinstance(node, CronNode)]
-    while (start_ms := min((c.next_after(start_ms) for c in crons), default=end_ms)) < end_ms:
+    while (start_ms := min((cron.next_after(start_ms) for cron in crons), default=end_ms)) < end_ms:
         yield start_ms
     yield end_ms

@@ -94,7 +94,7 @@ class DeciderNode(UserStateNode):
         return int(row[row.index(b":") + 1 : row.index(b",")])
 
     def user_serde(self, app: str) -> Serde[Any]:
-        """For the state in a snapshot or an outcome."""
+        """The serde of the state in a snapshot or an outcome."""
         return super().stored_serde(app)
 
     def stored_serde(self, app: str) -> Serde[Any]:
@@ -121,7 +121,10 @@ class DeciderNode(UserStateNode):
         return row_per_key(Expiry.NEVER)
 
     def build(self, context: StepContext) -> Decider:
-        raw = {n: Topic[Any, Any](n, key_serde=BYTES, value_serde=BYTES) for n in self.model.topics}
+        raw = {
+            name: Topic[Any, Any](name, key_serde=BYTES, value_serde=BYTES)
+            for name in self.model.topics
+        }
         if secrets := self.model.secrets_topic:
             raw[secrets] = Topic(
                 secrets, key_serde=BYTES, value_serde=BYTES, partitioner=lambda *_: 0

@@ -29,8 +29,8 @@ def excuses_failure(step: Node, origin: Node, value: Any, time_ms: int) -> bool:
         return False
     if origin.in_view:
         for name, empty in origin.in_view.empty_row:
-            found = value.get(name) if isinstance(value, dict) else getattr(value, name, empty)
-            if found != empty:
+            actual = value.get(name) if isinstance(value, dict) else getattr(value, name, empty)
+            if actual != empty:
                 return False
     log.warning(
         "%s fails on a row of %s, and leaves it out until a total has input",

@@ -86,7 +86,7 @@ class CodeFacts(NamedTuple):
 
 
 class KeyingFacts(NamedTuple):
-    """Of a `by`, `group_by` or `repartition`. Its function is the `key_of` of its `CodeFacts`."""
+    """The facts of a `by`, `group_by` or `repartition`. Its function is `CodeFacts.key_of`."""
 
     takes: Literal["records", "table rows", "changing rows"]
     partitions: int | None
@@ -99,7 +99,7 @@ class KeyingFacts(NamedTuple):
 
 
 class FoldFacts(NamedTuple):
-    """Of a step that folds its input into rows, and emits the rows."""
+    """The facts of a step that folds its input into rows, and emits the rows."""
 
     aggregation: ReadyAggregation | None
     subtracts: bool
@@ -109,14 +109,14 @@ class FoldFacts(NamedTuple):
 
 
 class PairingFacts(NamedTuple):
-    """Of a join that pairs records by their times: with `within=` or `history=`."""
+    """The facts of a join that pairs records by their times: with `within=` or `history=`."""
 
     grace_ms: int
     is_inner: bool
 
 
 class RowFacts(NamedTuple):
-    """Of a step that takes or emits changing rows; see `api/row_steps.py`."""
+    """The facts of a step that takes or emits changing rows; see `api/row_steps.py`."""
 
     only_grows: bool = False
     """It never retracts a row."""
@@ -135,7 +135,7 @@ class RowFacts(NamedTuple):
 
 
 class EventFacts(NamedTuple):
-    """Of an aggregate, which emits its earlier events again when it starts without state.
+    """The facts of an aggregate, which emits its earlier events again when it starts without state.
 
     Its results move stream time, and its topics do not. So a replay sees the same times.
     """

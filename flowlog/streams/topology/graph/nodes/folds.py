@@ -536,13 +536,17 @@ def without_expired_rows(node: StoreNode, table: Table, context: StepContext) ->
 
 
 def _without_shapes(then: Callable[[Results], None]) -> Callable[[Results], None]:
-    """Updates carry the stored bytes of the new and the old state, which topics get as they are."""
+    """Wrap `then`, so that it gets states without their shapes.
+
+    Updates carry the stored bytes of the new and the old state, which topics get as they are.
+    """
 
     def emit(updates: Results) -> None:
         both = chain(map(itemgetter(3), updates), map(itemgetter(4), updates))
         if any(map(contains, filter(None, both), repeat(0))):
             updates = [
-                (*row[:3], *(one and without_shape(one) for one in row[3:])) for row in updates
+                (*row[:3], *(state and without_shape(state) for state in row[3:]))
+                for row in updates
             ]
         then(updates)
 

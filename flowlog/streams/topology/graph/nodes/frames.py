@@ -17,7 +17,9 @@ if TYPE_CHECKING:
 
 @dataclass(eq=False, kw_only=True)
 class FrameNode(FunctionNode, OperatorNode):
-    """Any result may have a new key, so state after it is behind a repartition topic.
+    """Calls a function with each batch as a frame.
+
+    Any result may have a new key, so state after it is behind a repartition topic.
 
     library: "polars" or "pyarrow".
     extras: the record's columns that it wants beside `_key` and `_timestamp`.

@@ -125,9 +125,12 @@ class StreamJoinNode(FunctionNode, StoreNode):
 
     def build(self, context: StepContext) -> Operator:
         left, right = (
-            self.checked_serde(context, one, keeps_shapes=True) for one in self.side_serdes
+            self.checked_serde(context, serde, keeps_shapes=True) for serde in self.side_serdes
         )
-        sides = [(x, fields_read(self.function.call, at)) for at, x in enumerate((left, right))]
+        sides = [
+            (serde, fields_read(self.function.call, side))
+            for side, serde in enumerate((left, right))
+        ]
         return StreamJoin(
             context.stores[self.name],
             left,
@@ -207,8 +210,10 @@ class TableJoinNode(StoreNode):
         return rows_layout(self.window_of_rows)
 
     def build(self, context: StepContext) -> Table:
-        tables = (context.operator_of(one, Table) for one in self.tables)
-        left, right = (one.shared_value_of if self.only_reads else one.value_of for one in tables)
+        tables = (context.operator_of(table, Table) for table in self.tables)
+        left, right = (
+            table.shared_value_of if self.only_reads else table.value_of for table in tables
+        )
         join = TableJoin(
             context.stores[self.name],
             self.checked_serde(context, self.state_serde),
@@ -281,7 +286,7 @@ class SubscriptionsNode(StoreNode):
 
     def wiring_facts(self, delay_ms: int) -> Iterator[wiring.Fact]:
         yield from super().wiring_facts(delay_ms)
-        fields = (one.key_field for one in self.parents if isinstance(one, SubscribeNode))
+        fields = (parent.key_field for parent in self.parents if isinstance(parent, SubscribeNode))
         yield from (wiring.ForeignKey(field) for field in fields if field)
         yield wiring.ForeignTable(self.table.name, self.how)
 

@@ -52,7 +52,7 @@ class RowStoreNode(StoreNode):
 
     @property
     def own_functions(self) -> list[Callable[..., Any]]:
-        """Those that it calls again for a retraction."""
+        """The functions that it calls again for a retraction."""
         return []
 
     @property
@@ -70,7 +70,9 @@ class RowStoreNode(StoreNode):
 
 
 def _repeated_up_to(store: RowStoreNode) -> list[Callable[..., Any]]:
-    earlier = (one for step in steps_since_stores(store) for one in step.repeated_functions)
+    earlier = (
+        function for step in steps_since_stores(store) for function in step.repeated_functions
+    )
     return [*store.own_functions, *earlier]
 
 
@@ -122,7 +124,7 @@ class UnreportedNode(SideStoreNode):
 def _lists_layout(window: WindowKind | None) -> StoreLayout:
     if window is None:
         return StoreLayout(RowKind("sorted entry", leading_key, Expiry.NEVER))
-    expiry = Retention(window.retention_ms, lambda at: int.from_bytes(at[-START_BYTES:]))
+    expiry = Retention(window.retention_ms, lambda row_key: int.from_bytes(row_key[-START_BYTES:]))
     return StoreLayout(RowKind("sorted entry", leading_key, expiry))
 
 
@@ -148,7 +150,11 @@ class PrivateRowsNode(ChangesNode, RowStoreNode):
     @property
     def growing_sides(self) -> tuple[int, ...]:
         parents = enumerate(self.parents)
-        return tuple(side for side, x in parents if isinstance(x, ChangesNode) and x.only_grows)
+        return tuple(
+            side
+            for side, parent in parents
+            if isinstance(parent, ChangesNode) and parent.only_grows
+        )
 
 
 @dataclass(eq=False, kw_only=True)
@@ -175,7 +181,8 @@ class TopRowsNode(PrivateRowsNode):
     @property
     def rows(self) -> RowFacts:
         return super().rows._replace(
-            record_sides=self.growing_sides, split_identity=lambda one: [ranked_identity(one)]
+            record_sides=self.growing_sides,
+            split_identity=lambda identity: [ranked_identity(identity)],
         )
 
     @property
@@ -227,7 +234,8 @@ class OverRowsNode(PrivateRowsNode):
     @property
     def rows(self) -> RowFacts:
         return super().rows._replace(
-            record_sides=self.growing_sides, split_identity=lambda one: [ranked_identity(one)]
+            record_sides=self.growing_sides,
+            split_identity=lambda identity: [ranked_identity(identity)],
         )
 
     def declare_rows(self) -> StoreLayout:
@@ -278,7 +286,7 @@ class RowJoinNode(PrivateRowsNode):
 
     @property
     def rows(self) -> RowFacts:
-        serdes = [one.row_serde for one in self.parents if isinstance(one, ChangesNode)]
+        serdes = [parent.row_serde for parent in self.parents if isinstance(parent, ChangesNode)]
         return super().rows._replace(
             record_sides=self.growing_sides,
             split_identity=joined_identities,
@@ -331,8 +339,12 @@ class RowJoinNode(PrivateRowsNode):
         if self.condition is None:
             return None
         condition = self.repeatable(self.condition)
-        left, right = (one.row_serde.decode for one in self.parents if isinstance(one, ChangesNode))
-        return context.pulse.before(lambda one, other: condition(left(one), right(other)))
+        left, right = (
+            parent.row_serde.decode for parent in self.parents if isinstance(parent, ChangesNode)
+        )
+        return context.pulse.before(
+            lambda left_row, right_row: condition(left(left_row), right(right_row))
+        )
 
 
 @dataclass(eq=False, kw_only=True)

@@ -113,7 +113,9 @@ class StatefulNode(CallingNode, UserStateNode):
 
     def build(self, context: StepContext) -> StatefulStep:
         ctx, state = context.new_ctx(self.state_key_serde), State[Any]()
-        maps = {name: context.operator_of(one, StateMaps) for name, one in self.maps.items()}
+        maps = {
+            name: context.operator_of(map_node, StateMaps) for name, map_node in self.maps.items()
+        }
         guard = StateGuard(self.running_serde(context)) if self.needs_guard(context) else None
         check: Callable[[Any], object] | None = None
         if context.goes_on:
@@ -149,7 +151,7 @@ class StatefulNode(CallingNode, UserStateNode):
         if handlers := self.timers | self.wall_timers:
             ctx.timers = all_timers = Timers(filter(None, (timers, wall_timers)))
             call = all_timers.dispatcher(
-                call, {name: inject(one) for name, one in handlers.items()}
+                call, {name: inject(handler) for name, handler in handlers.items()}
             )
         bind = ctx.bind if self.function.takes_context or handlers else None
         return self._step_class(context)(
@@ -189,7 +191,7 @@ class StatefulNode(CallingNode, UserStateNode):
     def _step_class(self, context: StepContext) -> Callable[..., StatefulStep]:
         if self.ttl_ms is None:
             return StatefulStep
-        maps = [context.operator_of(one, ExpiringMaps) for one in self.maps.values()]
+        maps = [context.operator_of(map_node, ExpiringMaps) for map_node in self.maps.values()]
 
         def expiring(*arguments: Any, **options: Any) -> StatefulStep:
             step = ExpiringStep(
@@ -224,8 +226,8 @@ def set_ttl(step: Node, ttl: Duration) -> None:
 def _bind_with_maps(context: Ctx, maps: Mapping[str, StateMaps]) -> Bind:
     def bind(message: Any, key: bytes, timestamp_ms: int) -> None:
         context.bind(message, key, timestamp_ms)
-        for one in maps.values():
-            one.begin(key, timestamp_ms)
+        for state_maps in maps.values():
+            state_maps.begin(key, timestamp_ms)
 
     return bind
 
@@ -246,18 +248,18 @@ def _with_injected(
     `check`: raises for a state that cannot be stored.
     """
     injected = [
-        StateMap(maps[p.name], node.maps[p.name].entry_key_serde)
-        if p.origin is StateMap
-        else resource(p)
-        if p.is_resource
-        else {Ctx: context, State: state}[p.origin]
-        for p in function.parameters or ()
-        if p.is_injected
+        StateMap(maps[parameter.name], node.maps[parameter.name].entry_key_serde)
+        if parameter.origin is StateMap
+        else resource(parameter)
+        if parameter.is_resource
+        else {Ctx: context, State: state}[parameter.origin]
+        for parameter in function.parameters or ()
+        if parameter.is_injected
     ]
     user_function = function.call
     is_generator = function.form is Form.GENERATOR
     # Results are emitted after the batch. If one refers to the state, the next record changes it.
-    kept = (node.state_serde, *(one.state_serde for one in node.maps.values()))
+    kept = (node.state_serde, *(map_node.state_serde for map_node in node.maps.values()))
     needs_copy = not all(serde.is_immutable for serde in kept) and not (
         node.value_serde and node.value_serde.is_immutable
     )
@@ -275,8 +277,10 @@ def _with_injected(
             if check is not None and state.value is not None:
                 check(state.value)
             if maps:  # All are encoded first, because that may fail.
-                for one, changes in [(one, one.changes()) for one in maps.values()]:
-                    one.apply(changes)
+                for state_maps, changes in [
+                    (state_maps, state_maps.changes()) for state_maps in maps.values()
+                ]:
+                    state_maps.apply(changes)
             return results
         except Exception:
             context.take_back()

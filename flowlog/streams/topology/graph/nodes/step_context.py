@@ -22,7 +22,7 @@ OperatorT = TypeVar("OperatorT", bound=Operator)
 
 
 class Pulse(Protocol):
-    """Lets the worker act between two calls of the app's functions; see `runtime.tasks.pulse`."""
+    """Lets the worker act between two calls of the app's functions; see `runtime.steps.pulse`."""
 
     is_due: bool
 
@@ -37,7 +37,7 @@ class Pulse(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepContext:
-    """One step in one task.
+    """What one step gets from its task.
 
     now_ms: the step's time as of the last commit; -1 before any record.
     goes_on: whether the step goes on after a record has failed.
