@@ -32,7 +32,7 @@ def code_checksums(sub_topology: SubTopology) -> dict[str, list[str]]:
     for node in sub_topology.stores:
         sinks = sorted(topic.name for topic in node.sink_topics)
         steps = list(_definition(node))
-        choices = [sinks, *([one for one in sinks if one != other] for other in sinks), []]
+        choices = [sinks, *([sink for sink in sinks if sink != other] for other in sinks), []]
         texts = dict.fromkeys(repr((topics, steps)).encode() for topics in choices)
         checksums[node.name] = [f"{sys.version_info.minor}:{crc32(text):x}" for text in texts]
     return checksums
@@ -48,9 +48,9 @@ def _definition(node: Node) -> Iterator[str]:
         yield from (node.in_view.fact.text, *_user_code(node.in_view.functions))
     cells = getattr(function, "__closure__", None) or ()  # A table's filter is wrapped.
     with suppress(ValueError):  # An empty cell.
-        for one in (function, *(cell.cell_contents for cell in cells), *code.options):
-            if isinstance(one, FunctionType):
-                yield code_text(one.__code__)
+        for candidate in (function, *(cell.cell_contents for cell in cells), *code.options):
+            if isinstance(candidate, FunctionType):
+                yield code_text(candidate.__code__)
     for parent in node.parents:
         if parent.decodes_stream or parent.has_store:
             yield parent.name
@@ -71,7 +71,11 @@ def row_functions(node: StoreNode) -> dict[str, str]:
         return {"function": f"{python}:{crc32(code):x}"}
     if rows := node.rows:
         repeated = rows.repeated_functions
-        fields = [x.__reduce__()[1] for x in repeated if isinstance(x, attrgetter | itemgetter)]
+        fields = [
+            function.__reduce__()[1]
+            for function in repeated
+            if isinstance(function, attrgetter | itemgetter)
+        ]
         code = repr(list(_user_code(repeated))).encode()
         return {
             KEY_FUNCTION: f"{python}:{crc32(code):x}",
@@ -86,16 +90,16 @@ def row_functions(node: StoreNode) -> dict[str, str]:
     }
     # A getter has no code. The field of `fk="field"` is part of the wiring.
     is_wired = any(parent.code.key_field for parent in node.parents)
-    getters = [one for one in keys if isinstance(one, attrgetter | itemgetter)]
+    getters = [key_of for key_of in keys if isinstance(key_of, attrgetter | itemgetter)]
     if getters and not is_wired:
-        checksums[KEY_FIELD] = f"any:{[one.__reduce__()[1] for one in getters]}"
+        checksums[KEY_FIELD] = f"any:{[getter.__reduce__()[1] for getter in getters]}"
     return checksums
 
 
 def time_origins(node: Node) -> dict[str, str]:
     """For each topic that a step gets records from, the `origin_of` its `ts=`."""
     if (topic := node.read_topic) is None:
-        return {name: ts for one in node.parents for name, ts in time_origins(one).items()}
+        return {name: ts for parent in node.parents for name, ts in time_origins(parent).items()}
     reader = topic.timestamp_of
     written = "" if reader is None or reader is before_all_records else ts_as_written(reader)
     return {topic.name: origin_of(written)}
@@ -106,7 +110,7 @@ def topics_with_keys_of(node: Node) -> set[str]:
     if topic := node.read_topic:
         return {topic.name}
     parents = () if node.code.key_of else node.parents
-    return {name for one in parents for name in topics_with_keys_of(one)}
+    return {name for parent in parents for name in topics_with_keys_of(parent)}
 
 
 def origin_of(choice: object) -> str:

@@ -36,7 +36,10 @@ _LIBRARIES: Final = {*sys.stdlib_module_names, "flowlog", "msgspec", "pydantic",
 
 
 class CodeDigest:
-    """`is_complete` is False if a function reads an object whose content cannot be compared."""
+    """The digest of some objects, and of all that they refer to.
+
+    `is_complete` is False if a function reads an object whose content cannot be compared.
+    """
 
     followed_max = FOLLOWED_MAX
 
@@ -47,7 +50,10 @@ class CodeDigest:
         self.digest = sha256(self._text(parts).encode()).digest()
 
     def _text(self, value: Any, names: Collection[str] = ()) -> str:
-        """`names`: the attributes that may be read from a module."""
+        """The text that stands for a value.
+
+        `names`: the attributes that may be read from a module.
+        """
         if isinstance(value, Enum):
             return self._text((value.name, value.value))
         if isinstance(value, _CONSTANTS):
@@ -55,7 +61,7 @@ class CodeDigest:
         if isinstance(value, re.Pattern):
             return repr((value.pattern, value.flags))
         if isinstance(value, tuple):
-            return f"({','.join(self._text(one, names) for one in value)})"
+            return f"({','.join(self._text(element, names) for element in value)})"
         if isinstance(value, set | frozenset):
             return ",".join(sorted(map(self._text, value)))
         if isinstance(value, ModuleType):
@@ -92,9 +98,12 @@ class CodeDigest:
         return code_text(function.__code__) + self._text((*read, *defaults), names)
 
     def _class_text(self, cls: type) -> str:
-        """Libraries put many objects into a class. These do not make the digest incomplete."""
+        """The text of a class's members.
+
+        Libraries put many objects into a class. These do not make the digest incomplete.
+        """
         was_complete, members = self.is_complete, []
-        for base in (one for one in cls.__mro__ if not _is_of_library(one)):
+        for base in (ancestor for ancestor in cls.__mro__ if not _is_of_library(ancestor)):
             for name, member in sorted(vars(base).items()):
                 if isinstance(member, property | cached_property):
                     member = member.fget if isinstance(member, property) else member.func

@@ -36,7 +36,9 @@ MIGRATED_AWAY: Final = "rows were migrated from the type that this code has"
 
 
 class StoreDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An empty field is unknown, or does not apply.
+    """What one store's state depends on.
+
+    An empty field is unknown, or does not apply.
 
     form: see `state_form`.
     wiring: the texts of its facts; see `graph/wiring.py`.
@@ -140,9 +142,9 @@ def define(
         return Definition()
     stores, inputs, watched = {}, {}, set(own)
     keys = {
-        one.name: origin_of(one.info.keyed_by)
-        for one in topology.connectors
-        if one.kind == "source" and one.info.keyed_by is not None
+        connector.name: origin_of(connector.info.keyed_by)
+        for connector in topology.connectors
+        if connector.kind == "source" and connector.info.keyed_by is not None
     }
     for sub_topology in topology.sub_topologies:
         facts, code = wiring_of(sub_topology), code_checksums(sub_topology)
@@ -159,8 +161,14 @@ def define(
                 inputs[source.topic.name] = TypeForm.of(source.topic.value_serde)
     topics = {topic_checksum(name): topic_ids.get(name, "")[:8] for name in sorted(watched)}
     # The store of a view's failed rows may begin empty, so the state fits with it and without it.
-    failed = {x.name: topology.changelog_of(x) for _, x in topology.stores() if x.failing_steps}
-    state = {name: (one.form, one.wiring) for name, one in stores.items() if name not in failed}
+    failed = {
+        node.name: topology.changelog_of(node)
+        for _, node in topology.stores()
+        if node.failing_steps
+    }
+    state = {
+        name: (store.form, store.wiring) for name, store in stores.items() if name not in failed
+    }
     own_ids = {name: topic_ids.get(name, "") for name in own if name not in failed.values()}
     definition_id = f"{_hash(state, own_ids)}.{_hash(stores, topics, inputs)}"
     for _, node in topology.stores():
@@ -171,14 +179,14 @@ def define(
 def wiring_of(sub_topology: SubTopology) -> dict[str, tuple[str, ...]]:
     """By store, the texts of its facts."""
     delays_ms = {stage.node: stage.delay_ms or 0 for stage in sub_topology.stages}
-    found = {}
+    texts = {}
     for node in sub_topology.stores:
         facts = [
             *node.wiring_facts(delays_ms[node]),
             *([node.in_view.fact] if node.in_view else []),
         ]
-        found[node.name] = tuple(sorted({fact.text for fact in facts}))
-    return found
+        texts[node.name] = tuple(sorted({fact.text for fact in facts}))
+    return texts
 
 
 def _define_store(
@@ -186,7 +194,9 @@ def _define_store(
 ) -> StoreDefinition:
     form, aggregation = state_form(node), node.folding.aggregation if node.folding else None
     has_type = (form or node.is_table) and aggregation is None
-    migrations = {one.id: state_form(node, one.old) for one in node.migrations if form}
+    migrations = {
+        migration.id: state_form(node, migration.old) for migration in node.migrations if form
+    }
     return StoreDefinition(
         form,
         facts,
@@ -212,7 +222,10 @@ def output_topics(table: StoreNode) -> tuple[str, ...]:
 
 
 def _remembering(old: StoreDefinition, new: StoreDefinition) -> StoreDefinition:
-    """A migration writes every row, so no removed field is left after it."""
+    """The new definition, with the removed fields and retired types of the old one.
+
+    A migration writes every row, so no removed field is left after it.
+    """
     keeps_rows = new.form and not first_migration(old, new)
     return replace(
         new,
@@ -279,7 +292,9 @@ def compare(before: Definition, now: Definition) -> Iterator[Change]:
             yield Change(name, "output")
         if old.outputs is not None:
             yield from (
-                Change(name, "output", x) for x in new.outputs or () if x not in old.outputs
+                Change(name, "output", topic)
+                for topic in new.outputs or ()
+                if topic not in old.outputs
             )
 
 
@@ -297,11 +312,11 @@ def changed_dependencies(old: StoreDefinition, new: StoreDefinition) -> list[str
 
 def stores_with_edits(before: Definition, now: Definition) -> dict[str, list[str]]:
     """By store, its `changed_dependencies`, if it has any."""
-    found = {}
+    edits = {}
     for store in before.stores.keys() & now.stores.keys():
         if names := changed_dependencies(before.stores[store], now.stores[store]):
-            found[store] = names
-    return found
+            edits[store] = names
+    return edits
 
 
 def topic_checksum(topic: str) -> str:

@@ -48,8 +48,8 @@ def dependency_checksums(store: Node) -> dict[str, str]:
     for function in user_functions(_functions_before(store)):
         if function not in _texts_by_function:
             _texts_by_function[function] = _Search(function).texts
-        for name, found in _texts_by_function[function].items():
-            texts[name] |= found
+        for name, function_texts in _texts_by_function[function].items():
+            texts[name] |= function_texts
     python = f"{sys.hexversion:x}.{sys.flags.optimize}"
     return {
         name: f"{python}:{crc32(repr(sorted(texts[name])).encode()):x}" for name in sorted(texts)
@@ -165,11 +165,11 @@ def _bindings(namespace: Namespace, name: str) -> Collection[ast.stmt]:
 
 @lru_cache(maxsize=16)
 def _bindings_in(source: bytes) -> Mapping[str, list[ast.stmt]]:
-    found = defaultdict[str, list[ast.stmt]](list)
+    bindings = defaultdict[str, list[ast.stmt]](list)
     for statement in ast.parse(source).body:
         for name in _names_bound_by(statement):
-            found[name].append(statement)
-    return found
+            bindings[name].append(statement)
+    return bindings
 
 
 def _names_bound_by(statement: ast.stmt) -> list[str]:

@@ -50,13 +50,16 @@ def part_of(connector: DeclaredConnector) -> str:
 
 
 def parts_of(connector: DeclaredConnector) -> list[str]:
-    """The pattern of a source of files has a digest of its own."""
+    """A connector's names among the digests.
+
+    The pattern of a source of files has a digest of its own.
+    """
     has_pattern = connector.kind == "source" and isinstance(connector.source, CorrectedSource)
     return [part_of(connector), *[part_of(connector) + PATTERN] * has_pattern]
 
 
 class StepDigests:
-    """Make them before the app's code has run.
+    """The digests of an app's parts. Make them before the app's code has run.
 
     parts: by names such as "step revenue" or "source sales".
     """
@@ -65,34 +68,42 @@ class StepDigests:
         stores = [node for _, node in topology.stores()]
         nodes = dict.fromkeys([*all_steps(topology), *stores, *topology.global_tables])
         self._steps = {node: _StepDigest(_description(node)) for node in nodes}
-        found: dict[str, list[_StepDigest]] = defaultdict(list)
-        found[WHOLE_APP] = [
-            _StepDigest(one) for one in (topology.app, topology.on_error, topology.time_rules)
+        by_part: dict[str, list[_StepDigest]] = defaultdict(list)
+        by_part[WHOLE_APP] = [
+            _StepDigest(setting)
+            for setting in (topology.app, topology.on_error, topology.time_rules)
         ]
         for node, digest in self._steps.items():
-            found[f"step {node.name}"].append(digest)
-        for one in topology.connectors:
-            outside = (one.source, one.is_history) if one.kind == "source" else one.sink
+            by_part[f"step {node.name}"].append(digest)
+        for connector in topology.connectors:
+            outside = (
+                (connector.source, connector.is_history)
+                if connector.kind == "source"
+                else connector.sink
+            )
             pattern = None
-            for name in parts_of(one)[1:]:
-                found[name].append(_StepDigest(pattern := one.info.description))
-            declared = outside, one.on_error, _declaration(one.topic)
-            found[part_of(one)].append(_StepDigest(declared, left_out=pattern))
+            for name in parts_of(connector)[1:]:
+                by_part[name].append(_StepDigest(pattern := connector.info.description))
+            declared = outside, connector.on_error, _declaration(connector.topic)
+            by_part[part_of(connector)].append(_StepDigest(declared, left_out=pattern))
         for resource in topology.resources:
-            found[f"resource {resource.name}"].append(_StepDigest(resource.function))
-        self.parts = {name: _joined(digests) for name, digests in found.items()}
+            by_part[f"resource {resource.name}"].append(_StepDigest(resource.function))
+        self.parts = {name: _joined(digests) for name, digests in by_part.items()}
 
     def undo_run(self, before: StepDigests, after: StepDigests) -> None:
         """Take back what a run in this process has changed, such as a list that a step appends to."""
-        for name in (one for one in self.parts if self.parts[one] == after.parts.get(one)):
+        for name in (part for part in self.parts if self.parts[part] == after.parts.get(part)):
             self.parts[name] = before.parts[name]
-        for node, one in after._steps.items():
-            if node in self._steps and self._steps[node].digest == one.digest:
+        for node, step_digest in after._steps.items():
+            if node in self._steps and self._steps[node].digest == step_digest.digest:
                 self._steps[node] = before._steps[node]
 
     def of_steps(self, steps: Iterable[Node]) -> str:
-        """Unlike `parts`, it tells apart steps of the same name, such as filters."""
-        return _joined(self._steps[one] for one in steps if one in self._steps)
+        """The digest of these steps.
+
+        Unlike `parts`, it tells apart steps of the same name, such as filters.
+        """
+        return _joined(self._steps[step] for step in steps if step in self._steps)
 
     def named_by(self, step: Node) -> Collection[Node]:
         """The steps that its options and its functions refer to, such as a table that it queries."""
@@ -100,14 +111,22 @@ class StepDigests:
 
 
 def _joined(digests: Iterable[_StepDigest]) -> str:
-    return "".join(sorted(one.digest.hex()[:16] for one in digests))
+    return "".join(sorted(step_digest.digest.hex()[:16] for step_digest in digests))
 
 
 def _description(node: Node) -> object:
-    own = {x.name: getattr(node, x.name) for x in fields(node) if x.name not in _NOT_RESULTS}
+    own = {
+        field.name: getattr(node, field.name)
+        for field in fields(node)
+        if field.name not in _NOT_RESULTS
+    }
     if node.in_view is not None:
         own = {name: own[name] for name in _VIEW_FIELDS}
-    return type(node), own, [_declaration(one) for one in own.values() if isinstance(one, Topic)]
+    return (
+        type(node),
+        own,
+        [_declaration(value) for value in own.values() if isinstance(value, Topic)],
+    )
 
 
 def _declaration(topic: Topic[Any, Any]) -> list[object]:
@@ -115,7 +134,10 @@ def _declaration(topic: Topic[Any, Any]) -> list[object]:
 
 
 class _StepDigest(CodeDigest):
-    """Other steps count by their names, because each has a digest of its own."""
+    """The digest of one step.
+
+    Other steps count by their names, because each has a digest of its own.
+    """
 
     followed_max = sys.maxsize
 
@@ -158,14 +180,17 @@ class _StepDigest(CodeDigest):
         return super()._function_text(function) + self._text(imported)
 
     def _class_text(self, cls: type) -> str:
-        members: list[object] = [cls.__name__, *(getattr(cls, x, None) for x in _FIELD_OPTIONS)]
+        members: list[object] = [
+            cls.__name__,
+            *(getattr(cls, option, None) for option in _FIELD_OPTIONS),
+        ]
         if (config := getattr(cls, "__struct_config__", None)) is not None:
             members.append((config.tag, config.tag_field, config.forbid_unknown_fields))
         try:
             members.append(typing.get_type_hints(cls, include_extras=True))
         except Exception:  # An annotation may name a local class, or be any expression.
             members.append(vars(cls).get("__annotations__"))
-        for base in (one for one in cls.__mro__ if not is_installed(one.__module__)):
+        for base in (ancestor for ancestor in cls.__mro__ if not is_installed(ancestor.__module__)):
             for name, member in sorted(vars(base).items()):
                 if isinstance(member, property | cached_property):
                     member = member.fget if isinstance(member, property) else member.func
@@ -182,14 +207,16 @@ class _StepDigest(CodeDigest):
         if is_ours and getattr(cls, "has_secrets", False):  # A new password changes no result.
             return repr(value)
         if is_ours or not is_installed(cls.__module__):
-            slots = [x for base in cls.__mro__ for x in getattr(base, "__slots__", ())]
+            slots = [slot for base in cls.__mro__ for slot in getattr(base, "__slots__", ())]
             names = {*getattr(value, "__dict__", ()), *slots} - {"__dict__", "__weakref__"}
             names -= {*getattr(cls, "undigested_fields", ())}
-            return self._text((cls, *((x, getattr(value, x, None)) for x in sorted(names))))
+            return self._text(
+                (cls, *((name, getattr(value, name, None)) for name in sorted(names)))
+            )
         if (wrapped := getattr(value, "__dict__", {}).get("__wrapped__")) is not None:
             return self._text(wrapped)
         if cls.__module__.partition(".")[0] in _ARRAY_LIBRARIES:  # Their texts leave out items.
-            for method in (one for one in _CONTENT_METHODS if hasattr(cls, one)):
+            for method in (name for name in _CONTENT_METHODS if hasattr(cls, name)):
                 return repr(getattr(value, method)())
         if cls.__name__ == "SimpleNamespace":
             return self._text(vars(value))
@@ -231,7 +258,11 @@ def _imported_inside(code: CodeType) -> Iterator[str]:
 
 
 def _imports(code: CodeType) -> Iterator[str]:
-    yield from (one.argval for one in dis.get_instructions(code) if one.opname == "IMPORT_NAME")
+    yield from (
+        instruction.argval
+        for instruction in dis.get_instructions(code)
+        if instruction.opname == "IMPORT_NAME"
+    )
     for inner in code.co_consts:
         if isinstance(inner, CodeType):
             yield from _imports(inner)

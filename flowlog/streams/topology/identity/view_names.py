@@ -12,12 +12,15 @@ from .definition import StoreDefinition
 
 
 class ViewNames:
-    """`earlier`: the stores of earlier code, whose views may have had other parts."""
+    """Finds the view that each step or store belongs to.
+
+    `earlier`: the stores of earlier code, whose views may have had other parts.
+    """
 
     def __init__(
         self, topology: Topology, earlier: Mapping[str, StoreDefinition] | None = None
     ) -> None:
-        facts = ((name, fact) for name, one in (earlier or {}).items() for fact in one.wiring)
+        facts = ((name, fact) for name, store in (earlier or {}).items() for fact in store.wiring)
         old = {name: fact for name, fact in facts if view_in(fact)}
         self._views = {name: view_in(fact) for name, fact in old.items()}
         self.edited: set[str] = set()
@@ -26,21 +29,26 @@ class ViewNames:
         steps = list(all_steps(topology))
         for step in steps:
             if (part := step.in_view) is not None:
-                self._views |= {one.name: part.view for one in (step, *step.side_stores)}
+                self._views |= {node.name: part.view for node in (step, *step.side_stores)}
                 if was.get(part.view) not in (None, part.fact.text):
                     self.edited.add(part.view)
-        self._known = {one.name for one in steps}
+        self._known = {step.name for step in steps}
 
     def view_of(self, name: str) -> str:
-        """ "" if it is no part of a view. A part that the code no longer has is known by its name."""
+        """The view of a step or a store; "" if it has none.
+
+        A part that the code no longer has is known by its name.
+        """
         if name in self._views or name in self._known:
             return self._views.get(name, "")
         parts = (
             r"(-[a-z]+)+-\d+(-.+)?|-(key|copies|identities|groups)|(-copies)?-unreported(-rows)?"
         )
         views = sorted({*self._views.values()}, key=len, reverse=True)
-        return next((x for x in views if re.fullmatch(f"{re.escape(x)}({parts})", name)), "")
+        return next(
+            (view for view in views if re.fullmatch(f"{re.escape(view)}({parts})", name)), ""
+        )
 
     def shown(self, names: Iterable[str]) -> list[str]:
-        """With the parts of each view replaced by its name."""
-        return list(dict.fromkeys(self.view_of(one) or one for one in names))
+        """The names, with the parts of each view replaced by the view's name."""
+        return list(dict.fromkeys(self.view_of(name) or name for name in names))
