@@ -33,7 +33,7 @@ from .compilation import Compilation
 def check_backfills(app: Compilation) -> None:
     """Refuse a table or a sink that a backfill would not get right."""
     topology = app.topology
-    written = {one.node for part in topology.sub_topologies for one in part.writes}
+    written = {write.node for part in topology.sub_topologies for write in part.writes}
     for sub_topology, table in topology.stores():
         obstacles = (
             _row_obstacles(topology, sub_topology, table)
@@ -79,12 +79,14 @@ def _row_obstacles(
             yield f"its rows are results of {parent.name}, which does not keep them"
         if parent.schedule is not None:
             yield f"emit=fl.every() of {parent.name} holds back rows, which it would get twice"
-    targets = {one.topic.name: targets_of(sub_topology, one) for one in sub_topology.sources}
-    inputs = [one.topic.name for one in sub_topology.sources if not one.is_repartition]
+    targets = {
+        source.topic.name: targets_of(sub_topology, source) for source in sub_topology.sources
+    }
+    inputs = [source.topic.name for source in sub_topology.sources if not source.is_repartition]
     for topic in (topic for topic, names in targets.items() if table.name in names):
         if topology.is_in_loop(topic):
             yield "its rows come back to the task that they come from"
-        if others := [name for one in inputs for name in targets[one]]:
+        if others := [name for input_topic in inputs for name in targets[input_topic]]:
             yield f"{others[0]} in the same task has backfill=True too"
 
 
@@ -98,8 +100,8 @@ def _obstacles(
             yield f"its earlier results would be late for {later.name}"
     yield from _obstacles_before(table, written, is_repartitioned=False)
     sources = sub_topology.sources
-    feeding = [one for one in sources if table.name in targets_of(sub_topology, one)]
-    if len(sources) > 1 and any(one.is_repartition for one in feeding):
+    feeding = [source for source in sources if table.name in targets_of(sub_topology, source)]
+    if len(sources) > 1 and any(source.is_repartition for source in feeding):
         yield "it is behind a repartition topic, and is joined or merged with other input there"
     if len(feeding) > 1 and table.needs_order:
         yield "its fold would not get the records of several topics in the order of time"
@@ -136,7 +138,7 @@ def _origins(node: Node) -> set[Node]:
 
 
 def _others(steps: Iterator[Node]) -> Iterator[Node]:
-    """Those of these steps, and of the ones after them, that are not on the way to a backfill."""
+    """The steps among and after these that are not on the way to a backfill."""
     for step in steps:
         if not leads_to_backfill(step):
             yield step

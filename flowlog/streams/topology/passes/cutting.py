@@ -42,16 +42,19 @@ def group_sources(app: Compilation) -> None:
             else:
                 members, stores = part[0] + members, part[1] | stores
         parts = [*separate, (members, stores)]
-    order = {root: at for at, root in enumerate(roots)}
-    found = [sorted(members, key=order.__getitem__) for members, _ in parts]
-    app.parts = sorted(found, key=lambda members: order[members[0]])
+    order = {root: index for index, root in enumerate(roots)}
+    groups = [sorted(members, key=order.__getitem__) for members, _ in parts]
+    app.parts = sorted(groups, key=lambda members: order[members[0]])
 
 
 def check_aggregates_alone(app: Compilation) -> None:
-    """An aggregate's topics are not read in the order of time, which a join would need."""
+    """Refuse other input in an aggregate's task.
+
+    An aggregate's topics are not read in the order of time, which a join would need.
+    """
     for roots in app.parts:
         owners = {root.owner for root in roots}
-        for step in (one for one in app.steps_behind(roots) if one.events and owners != {one}):
+        for step in (node for node in app.steps_behind(roots) if node.events and owners != {node}):
             raise TopologyError(
                 f"the events of {step.name} are combined with other input in the same task",
                 hint=f'use {step.name}.events.repartition(name="...") there. For its states, join in'

@@ -23,36 +23,49 @@ from .loops import warn_of_order
 
 
 def find_external_topics(app: Compilation) -> None:
-    """List each once, the used ones first."""
-    found: dict[str, Topic[Any, Any]] = {}
+    """List each external topic once, the used ones first."""
+    by_name: dict[str, Topic[Any, Any]] = {}
     # An aggregate's steps read bytes; the declared topics have the types.
-    steps = [one for one in (*app.steps, *app.topology.global_tables) if one.owner is None]
-    used = (x for one in steps for x in (one.read_topic, one.written_topic, one.late_topic) if x)
+    steps = [step for step in (*app.steps, *app.topology.global_tables) if step.owner is None]
+    used = (
+        topic
+        for step in steps
+        for topic in (step.read_topic, step.written_topic, step.late_topic)
+        if topic
+    )
     for topic in (*used, *app.declared):
         if not isinstance(topic, TopicPattern):
-            found.setdefault(topic.name, topic)
-    app.update(external_topics=tuple(found.values()))
+            by_name.setdefault(topic.name, topic)
+    app.update(external_topics=tuple(by_name.values()))
 
 
 def find_error_policies(app: Compilation) -> None:
     """Note where failed records go."""
     topology = app.topology
     of_steps = [topology.on_error, *(step.on_error for step in app.steps)]
-    policies = [*of_steps, *(one.on_error for one in topology.connectors)]
-    topics = {one.topic or dlq_topic(topology.app) for one in policies if isinstance(one, Dlq)}
+    policies = [*of_steps, *(connector.on_error for connector in topology.connectors)]
+    topics = {
+        policy.topic or dlq_topic(topology.app) for policy in policies if isinstance(policy, Dlq)
+    }
     app.update(dead_letter_topics=frozenset(topics), may_skip=SKIP in of_steps)
 
 
 def find_combined_topics(app: Compilation) -> None:
     """Note the inputs that a step orders against each other by time."""
-    found = {topic: step.name for step, topics in _combining_steps(app.steps) for topic in topics}
-    app.update(combined_topics=found)
+    combined = {
+        topic: step.name for step, topics in _combining_steps(app.steps) for topic in topics
+    }
+    app.update(combined_topics=combined)
 
 
 def check_aggregate_topics(app: Compilation) -> None:
-    """No step may write them: a result keeps its record's headers, such as a command's id, and a reset
-    writes it again."""
-    owners = {x.read_topic.name: x.owner for x in app.steps if x.owner and x.read_topic}
+    """Refuse a step that writes a topic of an aggregate.
+
+    A result keeps its record's headers, such as a command's id, and a reset writes it again.
+    """
+    owners = {
+        step.read_topic.name: step.owner for step in app.steps if step.owner and step.read_topic
+    }
     for topic, sinks in _sinks_by_topic(app.steps).items():
         if owner := owners.get(topic):
             raise TopologyError(
@@ -67,7 +80,7 @@ def check_own_topics(app: Compilation) -> None:
     Such a topic has no marks. On a backlog it looks empty while the other topic is read to its end.
     """
     sinks = _sinks_by_topic(app.steps)
-    writers = {topic: found[-1].parents[0].name for topic, found in sinks.items()}
+    writers = {topic: topic_sinks[-1].parents[0].name for topic, topic_sinks in sinks.items()}
     for step, topics in _combining_steps(app.steps):
         if topic := min(topics & writers.keys(), default=None):
             raise TopologyError(
@@ -77,7 +90,7 @@ def check_own_topics(app: Compilation) -> None:
                 hint=f"read the step {writers[topic]} instead of the topic; for a table, fold"
                 " that step with @app.table, or keep the value in an fl.State",
             )
-    for step in (one for one in app.steps if one.needs_order):
+    for step in (node for node in app.steps if node.needs_order):
         topics = set(source_topics(step))
         for topic in sorted(topics & writers.keys()):
             if len(topics) > 1 or len(sinks[topic]) > 1 or _mixes_partitions(sinks[topic][0]):
@@ -130,6 +143,6 @@ def _combining_steps(steps: Iterable[Node]) -> Iterator[tuple[Node, set[str]]]:
     """The steps that order several input topics by time, with those topics."""
     for step in steps:
         tables = tables_looked_up([step])
-        topics = {name for one in (step, *tables) for name in source_topics(one)}
+        topics = {name for node in (step, *tables) for name in source_topics(node)}
         if len(topics) > 1 and (tables or step.time.affects_results):
             yield step, topics

@@ -40,8 +40,8 @@ def routable_inputs(sub_topology: SubTopology) -> list[str]:
     """The inputs that it reads directly, except the topics of patterns, crons, aggregates and routers."""
     if sub_topology.pattern or any(node.is_clock or node.events for node in sub_topology.stores):
         return []
-    direct = (one for one in sub_topology.sources if not one.is_repartition)
-    return [one.topic.name for one in direct if not one.node.is_router]
+    direct = (source for source in sub_topology.sources if not source.is_repartition)
+    return [source.topic.name for source in direct if not source.node.is_router]
 
 
 def with_placement(topology: Topology, placement: Placement) -> Topology:
@@ -60,15 +60,15 @@ def with_placement(topology: Topology, placement: Placement) -> Topology:
         _check_partitioners(topology.app, part, placement)
         routes |= {name: routed_topic(topology.app, name) for name in sorted(names)}
         parts[part.number] = _behind_routers(topology, part, routes)
-        for source in (one for one in part.sources if one.topic.name in names):
+        for source in (source for source in part.sources if source.topic.name in names):
             parts.append(_router(topology, source, placement, len(parts)))
     internal = [
         InternalTopic(route, "repartition", REPARTITION_CONFIG, (name,), _given(topology, name))
         for name, route in routes.items()
     ]
     internal += [
-        replace(one, like=tuple(routes.get(name, name) for name in one.like))
-        for one in topology.internal_topics
+        replace(topic, like=tuple(routes.get(name, name) for name in topic.like))
+        for topic in topology.internal_topics
     ]
     return replace(
         topology, sub_topologies=tuple(parts), internal_topics=tuple(internal), placement=placement
@@ -79,14 +79,17 @@ def checks_key_order(topology: Topology, source: Source) -> bool:
     """Whether a task stops if the records of a key in this routed input overtake each other."""
     topic = source.node.topic.name
     return topic not in topology.accepted_grown and (
-        topic in topology.table_topics() or any(one.needs_order for one in steps_from(source.node))
+        topic in topology.table_topics()
+        or any(step.needs_order for step in steps_from(source.node))
     )
 
 
 def _given(topology: Topology, topic: str) -> int | None:
     """The `partitions=` of a repartition topic that is read together with this input."""
     together = topology.sub_topology_of(topic).topics
-    return next((one.partitions for one in topology.internal_topics if one.name in together), None)
+    return next(
+        (topic.partitions for topic in topology.internal_topics if topic.name in together), None
+    )
 
 
 def _check_partitioners(app: str, part: SubTopology, placement: Placement) -> None:
@@ -104,7 +107,7 @@ def _check_partitioners(app: str, part: SubTopology, placement: Placement) -> No
 
 def _behind_routers(topology: Topology, part: SubTopology, routes: dict[str, str]) -> SubTopology:
     """Its code is generated again, because marks now move its time."""
-    written = {one.node: one.topic for sub in topology.sub_topologies for one in sub.writes}
+    written = {write.node: write.topic for sub in topology.sub_topologies for write in sub.writes}
     sources = []
     for source in part.sources:
         topic = source.topic
@@ -119,7 +122,7 @@ def _behind_routers(topology: Topology, part: SubTopology, routes: dict[str, str
                 )
                 source = replace(source, is_repartition=True, route=route)
         sources.append(source)
-    stages = tuple(compile_stage(one.node, written, has_marks=True) for one in part.stages)
+    stages = tuple(compile_stage(stage.node, written, has_marks=True) for stage in part.stages)
     return replace(part, sources=tuple(sources), stages=stages)
 
 
@@ -142,6 +145,8 @@ def _router(topology: Topology, source: Source, placement: Placement, number: in
 
 
 class _RouterFuser(Fuser):
+    """Writes the code of a router."""
+
     def fuse(self, node: RouterNode, route: Topic[Any, Any]) -> Segment:
         self._step, self._input = node, UNREAD
         self._open("def run(messages, stream_time):")
@@ -166,7 +171,10 @@ class _RouterFuser(Fuser):
 
 
 def _event_time(topic: Topic[Any, Any], message: Any, router_ms: int) -> int:
-    """A delete or an unreadable record has no time in its value, and must not move the router's."""
+    """A record's time for the router.
+
+    A delete or an unreadable record has no time in its value, and must not move the router's.
+    """
     if topic.timestamp_of is None:
         return int(message.timestamp()[1])
     try:

@@ -40,10 +40,14 @@ def update_joined_tables_at_once(app: Compilation) -> None:
     """Have a topic's table emit each row where a joined table needs that; warn of other tables."""
     # A foreign-key join orders a row's changes by their commit, so it needs one change in each.
     tables = app.steps_of(TableSourceNode)
-    able = [one for one in tables if not any(child.orders_by_commit for child in one.children)]
+    able = [
+        topic_table
+        for topic_table in tables
+        if not any(child.orders_by_commit for child in topic_table.children)
+    ]
     for join, table in _lookups(app):
         origins = set(_origins_of(table))
-        for origin in (one for one in able if one in origins):
+        for origin in (topic_table for topic_table in able if topic_table in origins):
             origin.emits_each_row = True
         if not origins.issubset(able):
             log.warning(
@@ -61,21 +65,35 @@ def load_looked_up_files_first(app: Compilation) -> None:
     they are read, and no older record would find them.
     """
     joins, connectors = dict(_lookups(app)), app.topology.connectors
-    of_sinks = {x.topic.name for x in connectors if x.kind == "sink" and x.owns_topic}
-    files = {x.name for x in connectors if x.kind == "source" and x.info.has_backlog}
-    files -= {x.topic.name for x in connectors if x.kind == "sink"}
+    of_sinks = {
+        connector.topic.name
+        for connector in connectors
+        if connector.kind == "sink" and connector.owns_topic
+    }
+    files = {
+        connector.name
+        for connector in connectors
+        if connector.kind == "source" and connector.info.has_backlog
+    }
+    files -= {connector.topic.name for connector in connectors if connector.kind == "sink"}
     roots = app.steps_of(SourceNode)
-    timed = {x.topic.name for x in roots if x.topic.timestamp_of not in (None, before_all_records)}
-    for root in (one for one in roots if one.topic.name in files - timed):
+    timed = {
+        root.topic.name
+        for root in roots
+        if root.topic.timestamp_of not in (None, before_all_records)
+    }
+    for root in (root for root in roots if root.topic.name in files - timed):
         later = in_order([root])
-        has_old_records = any(joins[x] in later and timed & {*source_topics(x)} for x in joins)
+        has_old_records = any(
+            joins[join] in later and timed & {*source_topics(join)} for join in joins
+        )
         needs_times = any(
-            x.time.refuses_ahead
-            or x.senders
-            or x in joins
-            or source_topics(x) != [root.topic.name]
-            or (x.written_topic is not None and x.written_topic.name not in of_sinks)
-            for x in later
+            step.time.refuses_ahead
+            or step.senders
+            or step in joins
+            or source_topics(step) != [root.topic.name]
+            or (step.written_topic is not None and step.written_topic.name not in of_sinks)
+            for step in later
         )
         root.topic.timestamp_of = (
             before_all_records if has_old_records and not needs_times else None

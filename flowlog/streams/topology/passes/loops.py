@@ -60,7 +60,7 @@ def keep_earlier_rows(app: Compilation) -> None:
     """Have the joins behind a loop look rows up by time, in one history for each table."""
     late = set(_late_joins(app.topology))
     histories: dict[StoreNode, HistoryNode] = {}
-    for join in (one for one in app.steps_of(MapNode) if one in late):
+    for join in (node for node in app.steps_of(MapNode) if node in late):
         [table] = join.tables_read
         history = HistoryNode(
             name=f"{table.name}-history",
@@ -81,7 +81,7 @@ def _late_joins(topology: Topology) -> Iterator[Node]:
     for sub_topology in topology.sub_topologies:
         writers = loop_inputs(topology, sub_topology).values()
         looped = [node for writer in writers for node in steps_after(writer)]
-        for join in (one for one in looped if not one.has_store):
+        for join in (node for node in looped if not node.has_store):
             for table in join.tables_read:
                 is_plain = table.mirrors_topic or (table.folding and table.ttl_ms is None)
                 is_beside = table in sub_topology.stores and table not in looped
@@ -98,7 +98,7 @@ def _check_order(topology: Topology, written: Repartition) -> None:
     after, name = steps_after(written.node), written.node.name
     if written.delay_ms is not None or not topology.is_in_loop(written.topic.name):
         return
-    if not (steps := [one for one in after if one.needs_order]):
+    if not (steps := [node for node in after if node.needs_order]):
         return
     if not any(node.tables_read or node.pairing for node in after):
         raise TopologyError(
@@ -107,7 +107,7 @@ def _check_order(topology: Topology, written: Repartition) -> None:
             code="ORDER_IN_LOOP",
             hint='put .repartition(name="...") on the branch that keeps its key, before the merge',
         )
-    if step := next((one for one in steps if one.time.measures_gaps), None):
+    if step := next((node for node in steps if node.time.measures_gaps), None):
         raise TopologyError(
             f"{step.name} needs its records in order for its timers or ttl, but a topic or table is"
             f" joined both before and after the new key of {name}",
@@ -118,7 +118,10 @@ def _check_order(topology: Topology, written: Repartition) -> None:
 
 
 def warn_of_order(step: Node, reason: str) -> None:
-    """For apps that cannot be refused: the step may not depend on the order after all."""
+    """Warn that a step gets its records out of order.
+
+    For apps that cannot be refused: the step may not depend on the order after all.
+    """
     log.warning(
         "on a backlog, %s gets a key's records out of timestamp order: %s", step.name, reason
     )

@@ -18,20 +18,23 @@ from flowlog.streams.topology.graph.nodes.row_stores import UnreportedNode
 def unreported_stores(steps: Sequence[Node]) -> Iterator[UnreportedNode]:
     """For the steps of one task, one store for each view that needs it."""
     views = defaultdict[str, list[Node]](list)
-    for step in (one for one in steps if one.in_view):
+    for step in (node for node in steps if node.in_view):
         views[step.public_name].append(step)
     for own in views.values():
-        risky = (one for one in own if one.in_view and one.in_view.may_fail)
-        if failing := tuple(one for one in risky if _gets_passing_rows(one, own)):
+        risky = (node for node in own if node.in_view and node.in_view.may_fail)
+        if failing := tuple(node for node in risky if _gets_passing_rows(node, own)):
             yield UnreportedNode(name=_name(own), steps=failing)
 
 
 def _name(steps: Collection[Node]) -> str:
-    """After a step that runs in no other task. A store may have the name of the step before it."""
+    """Name the store after a step that runs in no other task.
+
+    A store may have the name of the step before it.
+    """
     by_name, (of_store, of_rows) = attrgetter("name"), UNREPORTED_SUFFIXES
-    if stores := [one for one in steps if one.has_store]:
+    if stores := [step for step in steps if step.has_store]:
         return min(stores, key=by_name).name + of_store
-    return min((one for one in steps if one.carries_rows), key=by_name).name + of_rows
+    return min((step for step in steps if step.carries_rows), key=by_name).name + of_rows
 
 
 def _gets_passing_rows(step: Node, here: Collection[Node]) -> bool:
@@ -46,7 +49,11 @@ def _gets_passing_rows(step: Node, here: Collection[Node]) -> bool:
         seen.add(node)
         # A step behind a union runs in the task of each branch.
         is_split = node.is_merge and node in here
-        left += (x for x in (*node.parents, *node.tables_read) if x in here or not is_split)
+        left += (
+            earlier
+            for earlier in (*node.parents, *node.tables_read)
+            if earlier in here or not is_split
+        )
     return False
 
 

@@ -39,7 +39,9 @@ Changes = Mapping[str, tuple[str, int]]
 
 def check_patterns(app: Compilation) -> None:
     """State must be behind a repartition topic, and no input that is declared by name may match."""
-    topics = (one for step in app.steps for one in (step.written_topic, step.late_topic) if one)
+    topics = (
+        topic for step in app.steps for topic in (step.written_topic, step.late_topic) if topic
+    )
     written = {*app.topology.dead_letter_topics, *(topic.name for topic in topics)}
     for node in app.steps:
         if not isinstance(pattern := node.read_topic, TopicPattern):
@@ -66,19 +68,19 @@ def pattern_of(topology: Topology, topic: str) -> TopicPattern | None:
     Raises:
         TopologyError: two patterns match.
     """
-    found = [pattern for pattern in topology.patterns if pattern.regex.fullmatch(topic)]
+    matching = [pattern for pattern in topology.patterns if pattern.regex.fullmatch(topic)]
     is_internal = topic.startswith("__") or topic.endswith(
         (CONNECTORS_SUFFIX, ERASURES_SUFFIX, RESET_SUFFIX, PLACEMENT_SUFFIX, TYPES_SUFFIX)
     )
-    if not found or is_internal or _is_own(topology, topic):
+    if not matching or is_internal or _is_own(topology, topic):
         return None
-    if len(found) > 1:
+    if len(matching) > 1:
         raise TopologyError(
-            f"{topic} matches both {found[0].name} and {found[1].name}",
+            f"{topic} matches both {matching[0].name} and {matching[1].name}",
             code="PATTERN_OVERLAPS",
             hint="use one pattern, and tell its topics apart by ctx.topic",
         )
-    return found[0]
+    return matching[0]
 
 
 def _is_own(topology: Topology, topic: str) -> bool:
@@ -98,13 +100,13 @@ def with_changes(matches: Matches, changes: Changes) -> Matches:
     A place is not freed and taken at once: its old task may still run in another worker.
     """
     places = dict(enumerate(matches))
-    for at, match in enumerate(matches):
+    for place, match in enumerate(matches):
         if match is not None and match.topic in changes:
             topic_id, partition_count = changes[match.topic]
             is_same = topic_id == match.topic_id
             if (is_same and not partition_count) or (partition_count and not is_same):
-                places[at] = None
-    free = (at for at in count() if at >= len(matches) or matches[at] is None)
+                places[place] = None
+    free = (place for place in count() if place >= len(matches) or matches[place] is None)
     known = set(matches)
     for topic, (topic_id, partition_count) in sorted(changes.items()):
         for partition in range(partition_count):
@@ -121,7 +123,7 @@ def with_matches(topology: Topology, matches: Matches) -> Topology:
     """
     topics = sorted({match.topic for match in matches if match is not None})
     # Earlier code may have had other patterns.
-    patterns = {topic: found for topic in topics if (found := pattern_of(topology, topic))}
+    patterns = {topic: pattern for topic in topics if (pattern := pattern_of(topology, topic))}
     copies = [
         _copy(topology.sub_topology_of(pattern.name), pattern.topic(topic), number)
         for number, (topic, pattern) in enumerate(patterns.items(), len(topology.sub_topologies))

@@ -29,17 +29,17 @@ def match_regrouped_windows(app: Compilation) -> None:
     """Set `FoldNode.takes_windows` and `KeyNode.moves_to_window_start`, or else warn."""
     folds, key_steps = app.steps_of(WindowedFoldNode), app.steps_of(KeyNode)
     rekeyings: dict[WindowedFoldNode, set[Node | None]] = {}
-    for fold in (one for one in folds if not one.folds_rows):
+    for fold in (fold for fold in folds if not fold.folds_rows):
         window = fold.window
         if isinstance(window, HoppingWindow) and window.every_ms < window.size_ms:
-            found = set(_rekeyings_of_windows(fold, window))
-            rekeyings |= {fold: found} if any(found) else {}
+            fold_rekeyings = set(_rekeyings_of_windows(fold, window))
+            rekeyings |= {fold: fold_rekeyings} if any(fold_rekeyings) else {}
     # Another step behind the same `by` must keep its times, and a function may set its own.
     matched = set(rekeyings)
     while unfit := {
         fold
         for fold in matched
-        if not all(x in key_steps and _leads_only_to(x, matched) for x in rekeyings[fold])
+        if not all(step in key_steps and _leads_only_to(step, matched) for step in rekeyings[fold])
     }:
         matched -= unfit
     for step in key_steps:

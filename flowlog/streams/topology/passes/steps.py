@@ -31,7 +31,7 @@ def check_names(app: Compilation) -> None:
 def check_unique(steps: Iterable[Node]) -> None:
     """Raises TopologyError if two steps have one name, unless one is the other's `by=`."""
     seen: dict[str, Node] = {}
-    for step in (one for one in steps if one.has_own_name):
+    for step in (node for node in steps if node.has_own_name):
         other = seen.setdefault(step.name, step)
         if other is not step and not (other.keying and step in other.children):
             raise TopologyError(
@@ -49,6 +49,6 @@ def check_steps(app: Compilation) -> None:
 
 def check_resources(app: Compilation) -> None:
     """Each parameter `fl.Resource[T]` needs one resource that fits."""
-    for function in (one for step in app.steps for one in step.functions):
+    for function in (function for step in app.steps for function in step.functions):
         for parameter in function.resources:
             find_resource(app.topology.resources, parameter, function.name)

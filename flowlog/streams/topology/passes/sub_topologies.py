@@ -39,12 +39,12 @@ log: Final = logging.getLogger("flowlog.streams.topology")
 
 def generate_code(app: Compilation) -> None:
     """Turn each group of sources into a sub-topology."""
-    app.update(sub_topologies=tuple(_sub_topology(app, at) for at in range(len(app.parts))))
-    check_unique([*app.steps, *(one for _, one in app.topology.stores() if one.failing_steps)])
+    app.update(sub_topologies=tuple(_sub_topology(app, number) for number in range(len(app.parts))))
+    check_unique([*app.steps, *(node for _, node in app.topology.stores() if node.failing_steps)])
 
 
 def warn_of_borrowed_time(app: Compilation) -> None:
-    """A table's rows do not move time if a stream meets the table."""
+    """Warn of a step that waits for time and gets only a table's rows, if a stream moves that time."""
     for part in app.topology.sub_topologies:
         if all(source.moves_time for source in part.sources):
             continue
