@@ -49,27 +49,27 @@ def origin_of(source: Source) -> Node | None:
 
 
 def targets_of(sub_topology: SubTopology, source: Source) -> dict[str, Node]:
-    """By name; for a repartition topic, the step that writes it."""
-    written = {one.node: one.topic.name for one in sub_topology.writes}
-    found: dict[str, Node] = {}
+    """A source's targets by name. For a repartition topic, it gives the step that writes the topic."""
+    written = {write.node: write.topic.name for write in sub_topology.writes}
+    targets: dict[str, Node] = {}
     origin = origin_of(source)
     left = [] if origin is None else [origin]
     while left:
         node = left.pop()
         for child in filter(leads_to_backfill, node.children):
             if node in written and leads_to_state(child):
-                found[written[node]] = node
+                targets[written[node]] = node
             elif child.backfill:
-                found[child.name] = child
+                targets[child.name] = child
             else:
                 left.append(child)
-    return found
+    return targets
 
 
 def compile_path(sub_topology: SubTopology, source: Source, names: Collection[str]) -> Path:
     """The code that carries a source's records to these targets, and nowhere else."""
     targets = {node for name, node in targets_of(sub_topology, source).items() if name in names}
-    written = {one.node: one.topic for one in sub_topology.writes}
+    written = {write.node: write.topic for write in sub_topology.writes}
     repartitions: dict[Node, Topic[Any, Any]] = {}
     originals: dict[Node | None, Node] = {}
     origin = origin_of(source)
@@ -92,7 +92,7 @@ def compile_path(sub_topology: SubTopology, source: Source, names: Collection[st
 
     root = pruned(origin)
     assert root is not None, names
-    has_marks = any(one.is_repartition for one in sub_topology.sources)
+    has_marks = any(source.is_repartition for source in sub_topology.sources)
     fuser = Fuser(f"backfill {source.topic.name}", repartitions, has_marks=has_marks)
     fuser.skips_old_events = False
     if root.decodes_stream:
@@ -119,16 +119,21 @@ def steps_left_out(
     if not only and not filled:
         return frozenset()
     parts = topology.sub_topologies
-    sources = {one.topic.name: one.node for part in parts for one in part.sources}
-    written = {one.node: one.topic.name for part in parts for one in part.writes}
+    sources = {source.topic.name: source.node for part in parts for source in part.sources}
+    written = {write.node: write.topic.name for part in parts for write in part.writes}
     off: set[Node] = set()
 
     def visit(node: Node, target: str) -> bool:
         if target or node.buffers:
             is_on = target in only if only else node is step or target not in filled
         else:
-            here = [c for c in node.children if node not in written or not leads_to_state(c)]
-            reached = [visit(c, c.name if c.has_store or c.written_topic else "") for c in here]
+            here = [
+                child for child in node.children if node not in written or not leads_to_state(child)
+            ]
+            reached = [
+                visit(child, child.name if child.has_store or child.written_topic else "")
+                for child in here
+            ]
             reached += [visit(sources[written[node]], written[node])] if node in written else []
             is_on = any(reached) or not only
         if not is_on:

@@ -21,14 +21,18 @@ def kept_stores(topology: Topology, recomputed: Collection[str]) -> frozenset[st
     steps, stores = all_steps(topology), [node for _, node in topology.stores()]
 
     def readers(node: Node) -> list[Node]:
-        return [*node.children, *(one for one in steps if node in one.tables_read)]
+        return [*node.children, *(step for step in steps if node in step.tables_read)]
 
     changed = {
-        node for node in stores if any(one.name in recomputed for one in (node, *node.side_stores))
+        node
+        for node in stores
+        if any(store.name in recomputed for store in (node, *node.side_stores))
     }
     while True:
         running = _needed_for(topology, reachable(changed, readers))
-        derived = {one for one in stores if not running.isdisjoint(one.derived_from)} - running
+        derived = {
+            store for store in stores if not running.isdisjoint(store.derived_from)
+        } - running
         if not derived:
             return frozenset(node.name for node in stores if node not in running)
         changed |= derived
@@ -43,8 +47,10 @@ def steps_off(topology: Topology, kept: Collection[str]) -> frozenset[Node]:
 
 def steps_left_out(topology: Topology, calling: Collection[str]) -> frozenset[Node]:
     """The steps that do not run while a recompute leaves out these calls; see `KeptResults`."""
-    found = (one for one in all_steps(topology) if one.record_function and one.name in calling)
-    return frozenset(steps_from(*found))
+    callers = (
+        step for step in all_steps(topology) if step.record_function and step.name in calling
+    )
+    return frozenset(steps_from(*callers))
 
 
 def steps_behind(sub_topology: SubTopology) -> set[Node]:
@@ -67,14 +73,14 @@ def _needed_for(topology: Topology, targets: Iterable[Node]) -> set[Node]:
     behind = [(sub, steps_behind(sub)) for sub in topology.sub_topologies]
 
     def needs(node: Node) -> Iterator[Node]:
-        yield from (one for one in steps if node in one.children)
+        yield from (step for step in steps if node in step.children)
         yield from (*node.tables_read, *node.side_stores)
-        yield from (one for one in histories if one.served_step is node)
-        yield from (one for one in failures if node in one.failing_steps)
+        yield from (history for history in histories if history.served_step is node)
+        yield from (store for store in failures if node in store.failing_steps)
         yield from (writer for reader, writer in writers.items() if reader is node)
-        yield from (one.served_step for one in histories if one is node)
+        yield from (history.served_step for history in histories if history is node)
         for sub, later in behind if node.time.affects_results else ():
             if node in later:
                 yield from (source.node for source in sub.sources if source.moves_time)
 
-    return reachable((one for one in targets if one.has_store), needs)
+    return reachable((target for target in targets if target.has_store), needs)

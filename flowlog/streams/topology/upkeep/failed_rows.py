@@ -31,7 +31,7 @@ def is_packed_row(serde: Serde[Any]) -> bool:
 def packed_topics(sub_topology: SubTopology) -> dict[str, Serde[Any]]:
     """The serdes of its repartition topics whose values are such tuples."""
     topics = (source.topic for source in sub_topology.sources if source.is_repartition)
-    return {one.name: one.value_serde for one in topics if is_packed_row(one.value_serde)}
+    return {topic.name: topic.value_serde for topic in topics if is_packed_row(topic.value_serde)}
 
 
 def readable_row(step: Node, given: Given, message: Any) -> tuple[bytes | None, bytes, int] | None:

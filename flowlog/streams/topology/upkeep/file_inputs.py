@@ -14,7 +14,7 @@ from .upstream import Upstream, looked_up_by, topics_read_by
 
 
 class FileInputs:
-    """For one topology. The sets hold the names of sources.
+    """How one app uses its sources of files. The sets hold the names of sources.
 
     tables: those of which the app needs only the last row of each of the source's own keys.
     looked_up: those in whose rows the records of other input are looked up.
@@ -25,9 +25,10 @@ class FileInputs:
 
     def __init__(self, topology: Topology) -> None:
         self.sources = {
-            one.name: one
-            for one in topology.connectors
-            if isinstance(one, DeclaredSource) and isinstance(one.source, CorrectedSource)
+            connector.name: connector
+            for connector in topology.connectors
+            if isinstance(connector, DeclaredSource)
+            and isinstance(connector.source, CorrectedSource)
         }
         self.tables, self.looked_up, self._ordered = set[str](), set[str](), set[str]()
         self.held = set[Node]()
@@ -58,34 +59,44 @@ class FileInputs:
         return source in self._ordered or source in self.tables
 
     def _find_tables(self, topology: Topology) -> None:
-        sinks = [one for one in topology.connectors if one.kind == "sink" and not one.is_table]
-        appending = {one.node for one in sinks}
-        streams = {one.topic.name for one in sinks if not one.owns_topic}
+        sinks = [
+            connector
+            for connector in topology.connectors
+            if connector.kind == "sink" and not connector.is_table
+        ]
+        appending = {sink.node for sink in sinks}
+        streams = {sink.topic.name for sink in sinks if not sink.owns_topic}
         for root in (*self._steps, *topology.global_tables):
             if not (names := topics_read_by([root]) & self.sources.keys()):
                 continue
-            latest = [x for x in root.children if x.folding and x.folding.keeps_last_record]
+            latest = [
+                child
+                for child in root.children
+                if child.folding and child.folding.keeps_last_record
+            ]
             is_table = not root.decodes_stream
             is_table = is_table or (
                 bool(latest) and latest == root.children and not root.changes_key
             )
-            if is_table and not any(one.has_history for one in (root, *latest)):
-                self.tables |= {one for one in names if self.sources[one].info.keyed_by}
+            if is_table and not any(node.has_history for node in (root, *latest)):
+                self.tables |= {name for name in names if self.sources[name].info.keyed_by}
             else:
                 streams |= names
             behind = steps_from(root)
             shows_updates = is_table and not appending.isdisjoint(behind)
             if (
                 shows_updates
-                or any(one.needs_order for one in behind - {*latest})
+                or any(step.needs_order for step in behind - {*latest})
                 or ((latest or is_table) and not names <= self.tables)
             ):
                 self._ordered |= names
         self.tables -= streams
-        self._ordered |= {x for x in self.tables if self.sources[x].topic.timestamp_of is not None}
+        self._ordered |= {
+            name for name in self.tables if self.sources[name].topic.timestamp_of is not None
+        }
 
     def _find_lookups(self) -> None:
-        for join in (one for one in self._steps if not one.has_store):
+        for join in (step for step in self._steps if not step.has_store):
             if tables := looked_up_by(join):
                 rows = topics_read_by(self._upstream.of(tables)) & self.sources.keys()
                 records = topics_read_by(self._upstream.of(join.parents))
@@ -94,13 +105,13 @@ class FileInputs:
 
     def _find_held(self, topology: Topology) -> None:
         streams = topology.stream_topics()
-        with_gaps = self._upstream.of(one for one in self._steps if one.time.measures_gaps)
+        with_gaps = self._upstream.of(step for step in self._steps if step.time.measures_gaps)
         for node in (
-            one for one in self._steps if one.time.affects_results and one not in with_gaps
+            step for step in self._steps if step.time.affects_results and step not in with_gaps
         ):
             before = self._upstream.of([node])
             read = topics_read_by(before) & streams
-            if read and read <= self.sources.keys() and not any(one.events for one in before):
+            if read and read <= self.sources.keys() and not any(step.events for step in before):
                 self.held.add(node)
 
 
@@ -110,6 +121,9 @@ def ranks_of(upstream: Upstream, steps: set[Node]) -> dict[Node, int]:
 
     @cache
     def rank(node: Node) -> int:
-        return max((rank(one) + 1 for one in before[node] if node not in before[one]), default=0)
+        return max(
+            (rank(earlier) + 1 for earlier in before[node] if node not in before[earlier]),
+            default=0,
+        )
 
     return {node: rank(node) for node in steps}

@@ -43,7 +43,10 @@ class TableIndexer:
 
     @cached_property
     def _digest(self) -> CodeDigest:
-        """With a function it includes the name, so that a user can force a new build."""
+        """The digest of all that the index's values depend on.
+
+        With a function it includes the name, so that a user can force a new build.
+        """
         node, index = self._node, self._index
         aggregation = node.folding.aggregation if node.folding else None
         serde = node.state_serde if index.is_of_state else node.result_serde
@@ -53,7 +56,9 @@ class TableIndexer:
             (index.name, sys.version_info.minor) if index.functions else None,
             (serde.name, node.state_serde.name, repr(declared_type(serde))),
             aggregation and aggregation.formula,
-            tuple(one for one in types_in(serde.type) if isinstance(one, type)),
+            tuple(
+                inner_type for inner_type in types_in(serde.type) if isinstance(inner_type, type)
+            ),
         )
 
     def values_of(self, keys: list[bytes], stored: list[bytes]) -> Sequence[bytes | str]:
@@ -85,13 +90,17 @@ class TableIndexer:
 
 
 def indexers_of(node: StoreNode) -> dict[str, TableIndexer]:
-    """By the name of the index."""
+    """A table's indexers, by the name of the index."""
     return {name: TableIndexer(node, index) for name, index in node.indexes.items()}
 
 
 def index_checksums(index: TableIndex) -> tuple[str, str]:
-    """Of its fields and of its functions, for `is_other_code`. Processes compare them in a query."""
+    """Checksums of an index's fields and functions, for `is_other_code`. Queries compare them."""
     fields = index.listed().fields, index.per_window
-    code = [code_text(one.__code__) for one in index.functions if isinstance(one, FunctionType)]
+    code = [
+        code_text(function.__code__)
+        for function in index.functions
+        if isinstance(function, FunctionType)
+    ]
     python = f"{sys.hexversion:x}.{sys.flags.optimize}"
     return f"any:{crc32(repr(fields).encode()):x}", f"{python}:{crc32(repr(code).encode()):x}"

@@ -33,14 +33,14 @@ def unerasable_records(node: Node) -> Node | None:
             continue
         if rows.only_grows:
             return parent
-        if not parent.has_store and (found := unerasable_records(parent)):
-            return found
+        if not parent.has_store and (origin := unerasable_records(parent)):
+            return origin
     return None
 
 
 def has_packed_keys(node: StoreNode) -> bool:
     """Whether a view has made its keys of several values."""
-    joins_by_time = any(one.pairing for one in (node, *node.children))
+    joins_by_time = any(step.pairing for step in (node, *node.children))
     is_packed = record_sides(node) or (node.in_view and joins_by_time)
     return bool(is_packed) and node.state_key_serde == BYTES
 
@@ -68,7 +68,11 @@ def origins_of(node: Node) -> set[str]:
 
 def stream_sinks(topology: Topology) -> list[DeclaredSink]:
     """The sinks of streams and of topics."""
-    return [x for x in topology.connectors if isinstance(x, DeclaredSink) and not x.is_table]
+    return [
+        connector
+        for connector in topology.connectors
+        if isinstance(connector, DeclaredSink) and not connector.is_table
+    ]
 
 
 def origins_of_sink(sink: DeclaredSink) -> set[str]:
@@ -160,6 +164,10 @@ def _key_name(node: Node) -> str:
     code = getattr(node.code.key_of, "__code__", None) if takes_records else None
     if code is None or code.co_freevars:
         return node.name
-    fields = [one for one in code.co_consts if isinstance(one, str) and one.isidentifier()]
-    is_indexed = any(isinstance(one, int) for one in code.co_consts)
+    fields = [
+        constant
+        for constant in code.co_consts
+        if isinstance(constant, str) and constant.isidentifier()
+    ]
+    is_indexed = any(isinstance(constant, int) for constant in code.co_consts)
     return ("" if is_indexed else ".".join([*code.co_names, *fields])) or node.name

@@ -21,12 +21,14 @@ def routes(sub_topology: SubTopology, sources: Iterable[Node]) -> Iterator[tuple
     writers = {written.node for written in sub_topology.writes}
     left, seen = [(source, True) for source in sources], set[tuple[Node, bool]]()
     while left:
-        if (found := left.pop()) not in seen:
-            seen.add(found)
-            yield found
-            node, is_unchanged = found
+        if (route := left.pop()) not in seen:
+            seen.add(route)
+            yield route
+            node, is_unchanged = route
             is_unchanged &= node.keeps_values or node.decodes_stream
-            children = (c for c in node.children if node not in writers or not leads_to_state(c))
+            children = (
+                child for child in node.children if node not in writers or not leads_to_state(child)
+            )
             left += [(child, is_unchanged) for child in children]
 
 
@@ -50,8 +52,14 @@ def steps_done(
     """
     if not counted and not has_results:
         return frozenset()
-    sources = {s.topic.name: s.node for sub in topology.sub_topologies for s in sub.sources}
-    readers = {w.node: sources[w.topic.name] for sub in topology.sub_topologies for w in sub.writes}
+    sources = {
+        source.topic.name: source.node for sub in topology.sub_topologies for source in sub.sources
+    }
+    readers = {
+        written.node: sources[written.topic.name]
+        for sub in topology.sub_topologies
+        for written in sub.writes
+    }
 
     @cache
     def owed(node: Node) -> frozenset[bool]:
@@ -76,7 +84,9 @@ def steps_done(
             ):
                 return None
             reader = readers.get(node)
-            left += [c for c in node.children if reader is None or c not in reader.children]
+            left += [
+                child for child in node.children if reader is None or child not in reader.children
+            ]
             left += [reader] if reader else []
     return frozenset(done)
 
@@ -102,6 +112,8 @@ def replay_segment(
 
 
 class _ReplayFuser(PartialFuser):
+    """Writes a segment that begins at the step of a dead letter."""
+
     def fuse(self, step: Node, serde: Serde[Any] | None) -> Segment:
         self._step, self._fail = step, "fail(error, message, (key, raw, time))"
         self._open("def run(rows, stream_time):")

@@ -16,8 +16,8 @@ def compile_rows(sub_topology: SubTopology, table: StoreNode, steps: Collection[
     """The code that carries updates of a table to these of its children, and to no others."""
     own = table.as_updates()
     own.children = [child for child in table.children if child in steps]
-    has_marks = any(one.is_repartition for one in sub_topology.sources)
-    repartitions = {one.node: one.topic for one in sub_topology.writes}
+    has_marks = any(source.is_repartition for source in sub_topology.sources)
+    repartitions = {written.node: written.topic for written in sub_topology.writes}
     name = f"rows of {table.name} for {', '.join(child.name for child in own.children)}"
     return Fuser(
         name, repartitions, has_marks=has_marks, shares_time=sub_topology.shares_time
@@ -34,7 +34,7 @@ def steps_to_stores(step: Node) -> list[Node]:
     if step.has_store:
         return []
     later = (child for child in step.children if step.emits_changes)
-    return [step, *(one for child in later for one in steps_to_stores(child))]
+    return [step, *(node for child in later for node in steps_to_stores(child))]
 
 
 def stores_of_changes(node: StoreNode) -> list[StoreNode]:
@@ -46,23 +46,23 @@ def stores_of_changes(node: StoreNode) -> list[StoreNode]:
 
 def stores_behind(step: Node) -> list[StoreNode]:
     """The stores that a child of a table keeps in line with that table's rows."""
-    found = [step, *(child for one in steps_to_stores(step) for child in one.children)]
+    candidates = [step, *(child for node in steps_to_stores(step) for child in node.children)]
     table = step.parents[0]
-    return [one.store for one in found if one.store and table in one.store.derived_from]
+    return [node.store for node in candidates if node.store and table in node.store.derived_from]
 
 
 def following_steps(table: StoreNode) -> list[Node]:
     """The children of a table that may get a row twice, and so get all rows after a migration."""
     if table.emits_results:
         return []
-    steps = (one for one in table.children if not one.carries_rows)
-    return [one for one in steps if one.written_topic or stores_behind(one)]
+    steps = (step for step in table.children if not step.carries_rows)
+    return [step for step in steps if step.written_topic or stores_behind(step)]
 
 
 def following_tables(table: StoreNode) -> list[StoreNode]:
     """The stores in its task that are computed from its rows, however indirectly."""
-    direct = [one for step in following_steps(table) for one in stores_behind(step)]
-    return [*direct, *(one for store in direct for one in following_tables(store))]
+    direct = [follower for step in following_steps(table) for follower in stores_behind(step)]
+    return [*direct, *(follower for store in direct for follower in following_tables(store))]
 
 
 def backfilled_steps(table: StoreNode) -> list[Node]:
@@ -70,10 +70,10 @@ def backfilled_steps(table: StoreNode) -> list[Node]:
     if table.emits_changes:
         return []
     return [
-        one
-        for one in table.children
-        if (one.written_topic and one.name in table.backfilled_outputs)
-        or any(store.backfill for store in stores_behind(one))
+        step
+        for step in table.children
+        if (step.written_topic and step.name in table.backfilled_outputs)
+        or any(store.backfill for store in stores_behind(step))
     ]
 
 
@@ -83,23 +83,32 @@ def has_walks(sub_topology: SubTopology) -> bool:
 
 
 def migrations_id(topology: Topology) -> str:
-    """It stands for the last migration of each table; "" if the app has none."""
-    last = sorted((n.name, n.migrations[-1].id) for _, n in topology.stores() if n.migrations)
+    """A checksum of the last migration of each table; "" if the app has none."""
+    last = sorted(
+        (node.name, node.migrations[-1].id) for _, node in topology.stores() if node.migrations
+    )
     return f"{crc32(repr(last).encode()):x}" if last else ""
 
 
 def table_and_parents(table: StoreNode) -> list[StoreNode]:
     """The table, and those in its task that its rows are computed from."""
-    return [table, *(one for parent in table.tables_read for one in table_and_parents(parent))]
+    return [
+        table,
+        *(ancestor for parent in table.tables_read for ancestor in table_and_parents(parent)),
+    ]
 
 
 def row_types(table: StoreNode) -> frozenset[tuple[str, str]]:
     """The name and type id of each table whose migration would change the rows of this one."""
-    tables = (one for one in table_and_parents(table) if one.can_migrate)
-    return frozenset((one.name, TypeForm.of(one.state_serde).id) for one in tables)
+    tables = (store for store in table_and_parents(table) if store.can_migrate)
+    return frozenset((store.name, TypeForm.of(store.state_serde).id) for store in tables)
 
 
 def retired_types(table: StoreNode) -> frozenset[tuple[str, str]]:
     """Like `row_types`, for the types that the code's migrations replace."""
-    found = {(one.name, x.id) for one in table_and_parents(table) for x in one.migrations}
-    return frozenset(found) - row_types(table)
+    types = {
+        (store.name, migration.id)
+        for store in table_and_parents(table)
+        for migration in store.migrations
+    }
+    return frozenset(types) - row_types(table)

@@ -16,7 +16,7 @@ from .build_scope import steps_behind
 
 
 class Upstream:
-    """For one topology.
+    """Finds the steps that lie before a step, also across topics.
 
     writers: by topic, the steps that write it. None stands for those that only a running function knows.
     """
@@ -32,8 +32,10 @@ class Upstream:
             for written in part.writes:
                 self.writers[written.topic.name].append(written.node)
                 self._repartitions[written.node] = written.topic.name
-            for node in (one for one in steps_behind(part) if one.time.affects_results):
-                self._time_givers[node] += (one.node for one in part.sources if one.moves_time)
+            for node in (step for step in steps_behind(part) if step.time.affects_results):
+                self._time_givers[node] += (
+                    source.node for source in part.sources if source.moves_time
+                )
 
     def of(
         self, steps: Iterable[Node], more: Callable[[Node], Iterable[Node]] = lambda node: ()
@@ -54,7 +56,7 @@ class Upstream:
     def topics_between(self, steps: set[Node]) -> set[str]:
         """The topics that these steps read, and the repartition topics that they write."""
         return topics_read_by(steps) | {
-            self._repartitions[x] for x in steps & {*self._repartitions}
+            self._repartitions[step] for step in steps & {*self._repartitions}
         }
 
     def _before(self, node: Node) -> Iterator[Node]:
@@ -68,7 +70,10 @@ def topics_by_hop(topology: Topology, number: int) -> list[list[str]]:
     """The topics that lead to a sub-topology, the farthest first. A loop is gone round a few times."""
     inputs = defaultdict[str, set[str]](set)
     for part in topology.sub_topologies:
-        segments = [*(one.segment for one in part.sources), *(one.segment for one in part.stages)]
+        segments = [
+            *(source.segment for source in part.sources),
+            *(stage.segment for stage in part.stages),
+        ]
         for segment in filter(None, segments):
             for written in segment.sinks.values():
                 inputs[written.name].update(part.topics)
@@ -83,16 +88,18 @@ def topics_by_hop(topology: Topology, number: int) -> list[list[str]]:
 
 def written_by(node: Node) -> set[str | None]:
     """The topics that a step writes, except repartition topics; None as in `Upstream.writers`."""
-    names: set[str | None] = {one.name for one in (node.written_topic, node.late_topic) if one}
+    names: set[str | None] = {
+        topic.name for topic in (node.written_topic, node.late_topic) if topic
+    }
     return names.union(*map(sent_topics, node.senders))
 
 
 def looked_up_by(node: Node) -> list[Node]:
     """The tables, global ones too, in which a step looks up rows."""
-    found = node.global_table_read
-    return [*node.tables_read, *([found] if found else [])]
+    global_table = node.global_table_read
+    return [*node.tables_read, *([global_table] if global_table else [])]
 
 
 def topics_read_by(steps: Iterable[Node]) -> set[str]:
     """The topics that these steps read themselves."""
-    return {topic.name for one in steps if (topic := one.read_topic)}
+    return {topic.name for step in steps if (topic := step.read_topic)}
