@@ -59,7 +59,9 @@ def describe(topology: Topology) -> dict[str, Any]:
 def describe_views(topology: Topology) -> list[dict[str, Any]]:
     """Each SQL view's plan, and what bounds each of its stores."""
     views: dict[str, dict[str, Any]] = {}
-    for node in in_order([x.node for one in topology.sub_topologies for x in one.sources]):
+    for node in in_order(
+        [source.node for sub_topology in topology.sub_topologies for source in sub_topology.sources]
+    ):
         if (part := node.in_view) is None:
             continue
         view = views.setdefault(part.view, {"name": part.view, "plan": part.plan, "bounds": {}})
@@ -92,7 +94,9 @@ def _sub_topology(app: str, sub_topology: SubTopology) -> dict[str, Any]:
         "number": sub_topology.number,
         "sources": [source.topic.name for source in sub_topology.sources],
         "steps": steps,
-        "sinks": list(dict.fromkeys([*sinks, *(t for step in steps for t in step["writes"])])),
+        "sinks": list(
+            dict.fromkeys([*sinks, *(topic for step in steps for topic in step["writes"])])
+        ),
         "stores": [node.name for node in sub_topology.stores],
     }
 
@@ -164,4 +168,8 @@ def _store(topology: Topology, sub_topology: SubTopology, node: StoreNode) -> di
 
 
 def _window(window: WindowKind) -> dict[str, Any]:
-    return {one.name: getattr(window, one.name) for one in fields(window) if one.name != "bounds"}
+    return {
+        field.name: getattr(window, field.name)
+        for field in fields(window)
+        if field.name != "bounds"
+    }

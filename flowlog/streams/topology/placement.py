@@ -6,7 +6,9 @@ import msgspec
 
 
 class Placement(msgspec.Struct, frozen=True, omit_defaults=True):
-    """It holds for all versions of an app, and a reset keeps it. See `input_routers` for its effect.
+    """The placement of an app's state. It holds for all versions, and a reset keeps it.
+
+    See `input_routers` for its effect.
 
     number: grows with each change; 0 if the app was never repartitioned.
     partitions: how many partitions the app's state has.

@@ -115,17 +115,17 @@ class Segment:
 
         It is read from the frame that caught the exception, so other records cost nothing.
         """
-        names, found = self.input_lines[traceback.tb_lineno - 1], traceback.tb_frame.f_locals
-        if names is None or (names.yielded and found[names.yielded] is not UNSET):
+        names, variables = self.input_lines[traceback.tb_lineno - 1], traceback.tb_frame.f_locals
+        if names is None or (names.yielded and variables[names.yielded] is not UNSET):
             return None
         if names == UNREAD:
             return Given(message.key(), None, message.timestamp()[1], message.headers())
         return Given(  # The code does not load a key or headers that it does not use.
-            found[names.key] if names.key in found else message.key(),
-            found.get(names.value or ""),
-            found[names.time],
-            found.get(names.headers, None if message is None else message.headers()),
-            found.get(names.raw or ""),
+            variables[names.key] if names.key in variables else message.key(),
+            variables.get(names.value or ""),
+            variables[names.time],
+            variables.get(names.headers, None if message is None else message.headers()),
+            variables.get(names.raw or ""),
         )
 
 

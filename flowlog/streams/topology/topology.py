@@ -50,7 +50,7 @@ REPARTITION_CONFIG: Final = {
 
 @dataclass(frozen=True, slots=True, order=True)
 class TaskId:
-    """Sub-topology and partition."""
+    """Names a task by its sub-topology and its partition."""
 
     sub_topology: int
     partition: int
@@ -164,7 +164,7 @@ class SubTopology:
     @property
     def shares_time(self) -> bool:
         """Whether the timestamps of one topic cannot move its stream time alone."""
-        return shares_time([(one.is_repartition, one.moves_time) for one in self.sources])
+        return shares_time([(source.is_repartition, source.moves_time) for source in self.sources])
 
     def task_count(self, partition_counts: Mapping[str, int]) -> int:
         """How many tasks it has: as many as the largest of its topics has partitions."""
@@ -226,7 +226,7 @@ class _Index:
         self.readers: dict[str, SubTopology] = {}
         self.writers: dict[str, list[SubTopology]] = {}
         self.stores = [(sub, node) for sub in sub_topologies for node in sub.stores]
-        self.tables = {one[1].name: one for one in reversed(self.stores) if one[1].is_table}
+        self.tables = {entry[1].name: entry for entry in reversed(self.stores) if entry[1].is_table}
         self.aggregates = [cast(DeciderNode, node) for _, node in self.stores if node.events]
         for sub in sub_topologies:
             for source in sub.sources:
@@ -334,15 +334,25 @@ class Topology:
     def topics_of_any_time(self) -> set[str]:
         """The topics that only its workers write, with event times; see `ANY_TIME`."""
         return {
-            *(one.name for one in self.internal_topics),
-            *(x.topic.name for x in self.connectors if x.kind == "sink" and x.owns_topic),
-            *(name for one in self.aggregate_topics() for name in (one.events, one.outcomes)),
+            *(topic.name for topic in self.internal_topics),
+            *(
+                connector.topic.name
+                for connector in self.connectors
+                if connector.kind == "sink" and connector.owns_topic
+            ),
+            *(
+                name
+                for aggregate in self.aggregate_topics()
+                for name in (aggregate.events, aggregate.outcomes)
+            ),
         }
 
     def irreplaceable_topics(self) -> set[str]:
         """The topics of its aggregates' events and secrets."""
         models = [node.model for node in self.aggregates().values()]
-        return {name for one in models for name in (one.topics.events, one.secrets_topic) if name}
+        return {
+            name for model in models for name in (model.topics.events, model.secrets_topic) if name
+        }
 
     def joined_table_topics(self) -> set[str]:
         """The topics of tables that meet a stream, whose records need each row as of their time."""
@@ -355,9 +365,14 @@ class Topology:
 
     def own_inputs(self) -> set[str]:
         """The external topics that the app both writes and reads; `ctx.send` is not visible here."""
-        segments = [one.segment for sub in self.sub_topologies for one in sub.stages]
-        segments += [one.segment for sub in self.sub_topologies for one in sub.sources]
-        written = {sink.name for one in segments if one is not None for sink in one.sinks.values()}
+        segments = [stage.segment for sub in self.sub_topologies for stage in sub.stages]
+        segments += [source.segment for sub in self.sub_topologies for source in sub.sources]
+        written = {
+            sink.name
+            for segment in segments
+            if segment is not None
+            for sink in segment.sinks.values()
+        }
         return written & set(self.source_topics()) - {topic.name for topic in self.internal_topics}
 
     def own_topics(self) -> set[str]:
@@ -379,7 +394,7 @@ class Topology:
 
     def tables(self) -> Iterator[tuple[SubTopology, StoreNode]]:
         """The stores that can be queried."""
-        return (found for found in self.stores() if found[1].is_table)
+        return (entry for entry in self.stores() if entry[1].is_table)
 
     def store(self, name: str) -> tuple[SubTopology, StoreNode] | None:
         """The table of that name."""
@@ -392,7 +407,9 @@ class Topology:
     def topics_before(self, sub_topology: SubTopology) -> set[str]:
         """Its repartition topics, and the topics that their writers read, except by a pattern."""
         own = [source.topic.name for source in sub_topology.sources if source.is_repartition]
-        writers = (one for topic in own for one in self.writers_of(topic) if not one.pattern)
+        writers = (
+            writer for topic in own for writer in self.writers_of(topic) if not writer.pattern
+        )
         return {*own, *(topic for writer in writers for topic in writer.topics)}
 
     def writer_tasks(self, topic: str, partition_counts: Mapping[str, int]) -> list[TaskId]:
@@ -411,14 +428,18 @@ class Topology:
             return tasks
         numbers = {name: sub.number for sub in writers if sub.pattern for name in sub.topics}
         tasks += [
-            TaskId(numbers[one.topic], one.partition) if one and one.topic in numbers else NO_TASK
-            for one in self.matches
+            TaskId(numbers[match.topic], match.partition)
+            if match and match.topic in numbers
+            else NO_TASK
+            for match in self.matches
         ]
         return tasks + [NO_TASK] * (2 - len(tasks))  # None of them may act as the only writer.
 
     def needs_marks(self, sub_topology: SubTopology, partition_counts: Mapping[str, int]) -> bool:
         """Whether its stream time must follow marks, because records may arrive reordered."""
-        for topic in (s.topic.name for s in sub_topology.sources if s.is_repartition):
+        for topic in (
+            source.topic.name for source in sub_topology.sources if source.is_repartition
+        ):
             writer, *others = self.writers_of(topic)
             if (
                 others
@@ -426,7 +447,10 @@ class Topology:
                 or sum(source.moves_time for source in sub_topology.sources) > 1
                 or sum(source.moves_time for source in writer.sources) > 1
                 or writer.task_count(partition_counts) > 1
-                or any(w.topic.name == topic and w.delay_ms is not None for w in writer.writes)
+                or any(
+                    written.topic.name == topic and written.delay_ms is not None
+                    for written in writer.writes
+                )
                 or self.is_in_loop(topic)
                 or self.needs_marks(writer, partition_counts)
             ):
@@ -448,7 +472,8 @@ class Topology:
             or repartition_topic in self.sorted_before
             or self.needs_order(repartition_topic)
             or any(
-                w.delay_ms is None and self.is_merged_by_time(w.topic.name) for w in reader.writes
+                written.delay_ms is None and self.is_merged_by_time(written.topic.name)
+                for written in reader.writes
             )
         )
 
@@ -457,10 +482,13 @@ class Topology:
         if self.is_in_loop(repartition_topic):
             return False
         reader = self.sub_topology_of(repartition_topic)
-        if any(one.route and one.route.name == repartition_topic for one in reader.sources):
+        if any(
+            source.route and source.route.name == repartition_topic for source in reader.sources
+        ):
             return True  # A key's records may be in several partitions of a grown input.
         return any(stage.node.needs_order for stage in reader.stages) or any(
-            w.delay_ms is None and self.needs_order(w.topic.name) for w in reader.writes
+            written.delay_ms is None and self.needs_order(written.topic.name)
+            for written in reader.writes
         )
 
     def reports_progress(self, repartition_topic: str) -> bool:
@@ -503,7 +531,9 @@ class Topology:
 
 def all_steps(topology: Topology) -> list[Node]:
     """All steps of a compiled app."""
-    roots = [source.node for one in topology.sub_topologies for source in one.sources]
+    roots = [
+        source.node for sub_topology in topology.sub_topologies for source in sub_topology.sources
+    ]
     return in_order([root for root in roots if not root.is_router])
 
 
@@ -523,8 +553,8 @@ def internal_partition_counts(topology: Topology, known: Mapping[str, int]) -> d
             together and that are not partitioned alike.
     """
     counts = {
-        one.name: topology.pattern_partitions or one.partitions or PATTERN_PARTITIONS
-        for one in topology.patterns
+        pattern.name: topology.pattern_partitions or pattern.partitions or PATTERN_PARTITIONS
+        for pattern in topology.patterns
     }
     counts.update(known)
     for topic in topology.internal_topics:
@@ -541,8 +571,8 @@ def internal_partition_counts(topology: Topology, known: Mapping[str, int]) -> d
 def _kept_count(topology: Topology, topic: str, known: Mapping[str, int]) -> int:
     """Where the app places all keys itself, its state stays as it is when an input grows; else 0."""
     reader = topology.sub_topology_of(topic)
-    is_routed = any(one.route and one.route.name == topic for one in reader.sources)
-    if not is_routed and not all(one.is_repartition for one in reader.sources):
+    is_routed = any(source.route and source.route.name == topic for source in reader.sources)
+    if not is_routed and not all(source.is_repartition for source in reader.sources):
         return 0
     names = topic, *map(topology.changelog_of, reader.stores), *reader.topics
     return next((known[name] for name in names if name in known), topology.placement.partitions)
