@@ -260,7 +260,9 @@ class Committer:
         return self._links.formats.stamp(position, task.committed_position)
 
     def _offsets(self, positions: Mapping[Task, TaskPosition]) -> list[Committed]:
-        topics, now_ms, offsets = self._links.topics, self._links.clock.now_ms(), []
+        topics = self._links.topics
+        now_ms = self._links.clock.now_ms()
+        offsets = []
         definition, migrations = topics.definition_id, topics.migrations_id
         for task, position in positions.items():
             for topic, offset in task.next_offsets.items():

@@ -186,8 +186,10 @@ class TaskLoop:
         tasks, now_s = self._tasks.running.values(), self._clock.monotonic_s()
         if self.pacing.take_check(now_s):
             self._timekeeper.check(now_s)
-        for task in tasks if self.pacing.holds_commits else ():
-            task.wall_timers.may_be_due = False  # Records that are not committed could cancel them.
+        if self.pacing.holds_commits:
+            for task in tasks:
+                # Records that are not committed could cancel the timers.
+                task.wall_timers.may_be_due = False
         if not self.pacing.in_lockstep:
             self._committer.mark_readers.maybe_check(tasks, now_s)
             self._links.formats.announce(tasks)

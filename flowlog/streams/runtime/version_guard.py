@@ -442,7 +442,10 @@ class VersionGuard:
                 self._limits[part] = entry.offset
                 self._live_releases &= isinstance(position.definition, str)
                 is_silent = position.is_idle or entry.topic in position.silent
-                (self._idle.add if is_silent else self._idle.discard)(part)
+                if is_silent:
+                    self._idle.add(part)
+                else:
+                    self._idle.discard(part)
                 if entry.topic in position.loading:
                     parts.discard(part)
         self._has_limit |= parts

@@ -50,7 +50,9 @@ class TableRowGuard:
         if headers <= self._known_headers:
             return
         live = application_id(self._app, VersionLog(self._admin, self._app).refresh().live)
-        for last in read_definitions(self._admin, live)[-1:]:
+        definitions = read_definitions(self._admin, live)
+        if definitions:
+            last = definitions[-1]
             for name, type_id in row_types(self._table):
                 if name in last.stores and type_id in last.stores[name].retired:
                     raise ConnectorError(

@@ -189,9 +189,9 @@ class Backfills(Share):
     def _inherited(self, last: TaskPosition) -> Iterator[Backfill]:
         yield from filter(self._is_inherited, last.backfills)
         for topics in self._around.topology.aggregate_topics():
-            for topic in (
-                name for name in (topics.events, topics.outcomes) if name in self._sources
-            ):
+            for topic in (topics.events, topics.outcomes):
+                if topic not in self._sources:
+                    continue
                 owner = self._sources[topic].node.owner
                 if owner is not None and owner.name not in last.stores:
                     yield from self._in_earlier_partitions(topic, (owner.name,))

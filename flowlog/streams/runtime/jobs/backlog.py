@@ -87,10 +87,11 @@ class _OwnShare(BacklogShare):
         return dict.fromkeys(self._kept, self._earlier_ms) | dict.fromkeys(held, self._time.time_ms)
 
     def start(self) -> None:
-        for stage in self.task.pipeline.operator_stages if self._backlog.notes_late else ():
-            if stage.node in self._steps.held:
-                stage.on_late = partial(self._late.add, stage.node.name)
-                stage.warns = not self._backlog.recomputes_late
+        if self._backlog.notes_late:
+            for stage in self.task.pipeline.operator_stages:
+                if stage.node in self._steps.held:
+                    stage.on_late = partial(self._late.add, stage.node.name)
+                    stage.warns = not self._backlog.recomputes_late
 
     def position_fields(self) -> Mapping[str, Any]:
         return {"held": self._time if self.ranks else None, "late_steps": tuple(sorted(self._late))}

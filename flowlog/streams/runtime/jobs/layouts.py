@@ -142,16 +142,18 @@ class LayoutJob(Job[LayoutShare]):
     def poll(self, shares: Sequence[LayoutShare]) -> Sequence[LayoutShare]:
         if self._is_wanted and shares:
             self._is_allowed |= self._links.formats.allows(LAYOUT_FORMAT)
-        for share in shares if self._is_allowed else ():
-            if not share.is_allowed:
-                share.allow(is_allowed=True)
+        if self._is_allowed:
+            for share in shares:
+                if not share.is_allowed:
+                    share.allow(is_allowed=True)
         waiting = [
             share
             for share in shares
             if self._wants_blocks and not share.task.pipeline.may_use_blocks
         ]
-        for share in waiting if waiting and self._links.formats.allows(BLOCK_FORMAT) else ():
-            share.allow_blocks()
+        if waiting and self._links.formats.allows(BLOCK_FORMAT):
+            for share in waiting:
+                share.allow_blocks()
         return [
             share
             for share in shares

@@ -66,9 +66,9 @@ def place_of(
     if place is None or not topology.placement.number:
         return place
     for part in topology.sub_topologies:
-        for source in (
-            source for source in part.sources if source.is_repartition or source.node.owner
-        ):
+        for source in part.sources:
+            if not (source.is_repartition or source.node.owner):
+                continue
             if place[0] in (source.topic.name, source.node.topic.name):
                 key = letter.key or b""
                 if given and not letter.origin:  # A table's update or a timer's result.

@@ -285,17 +285,18 @@ class TaskSet:
 
     def _begin_rewrites(self, job: RestoreJob) -> None:
         around, partition = self._around, job.task_id.partition
-        for restored in job.stores if around.has_transactions else ():
-            around.rewrites.pop((restored.node.name, partition), None)
-            if restored.store.position().changelog_id:
-                start_offset = job.start_offsets.get(restored.changelog, 0)
-                around.rewrites[restored.node.name, partition] = Rewrite(
-                    restored.store,
-                    restored.node.layout,
-                    partition,
-                    start_offset,
-                    around.wall_clock(),
-                )
+        if around.has_transactions:
+            for restored in job.stores:
+                around.rewrites.pop((restored.node.name, partition), None)
+                if restored.store.position().changelog_id:
+                    start_offset = job.start_offsets.get(restored.changelog, 0)
+                    around.rewrites[restored.node.name, partition] = Rewrite(
+                        restored.store,
+                        restored.node.layout,
+                        partition,
+                        start_offset,
+                        around.wall_clock(),
+                    )
 
     def _start(self, task_id: TaskId, parts: Sequence[Committed]) -> RestoreJob | None:
         """Resume or create a task, or return the restore job that must run first."""

@@ -814,9 +814,10 @@ class Fuser(TimeWriter):
             self._line("pass")
             return
         self._count(step, "dropped")
-        for topic in step.sink_topics if isinstance(step, FilterNode) else ():
-            warn = partial(log.warning, _SKIPS_DELETES, step.name, topic.name, extra=RARELY)
-            self._line(f"{self._constant('warn', warn)}()")
+        if isinstance(step, FilterNode):
+            for topic in step.sink_topics:
+                warn = partial(log.warning, _SKIPS_DELETES, step.name, topic.name, extra=RARELY)
+                self._line(f"{self._constant('warn', warn)}()")
 
     def _own_value(self, cursor: Cursor) -> Cursor:
         """Like `_value_only`, for a function that may change the value: copy it if it is shared."""

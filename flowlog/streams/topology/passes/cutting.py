@@ -54,13 +54,14 @@ def check_aggregates_alone(app: Compilation) -> None:
     """
     for roots in app.parts:
         owners = {root.owner for root in roots}
-        for step in (node for node in app.steps_behind(roots) if node.events and owners != {node}):
-            raise TopologyError(
-                f"the events of {step.name} are combined with other input in the same task",
-                hint=f'use {step.name}.events.repartition(name="...") there. For its states, join in'
-                f" a view; or pass {step.name}.states through a step under @app.stream, and join its"
-                ' .repartition(name="...").to_table(name="...")',
-            )
+        for step in app.steps_behind(roots):
+            if step.events and owners != {step}:
+                raise TopologyError(
+                    f"the events of {step.name} are combined with other input in the same task",
+                    hint=f'use {step.name}.events.repartition(name="...") there. For its states, join in'
+                    f" a view; or pass {step.name}.states through a step under @app.stream, and join its"
+                    ' .repartition(name="...").to_table(name="...")',
+                )
 
 
 def _reader(topic: Topic[Any, Any], writer: Node) -> SourceNode:

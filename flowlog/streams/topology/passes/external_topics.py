@@ -90,7 +90,9 @@ def check_own_topics(app: Compilation) -> None:
                 hint=f"read the step {writers[topic]} instead of the topic; for a table, fold"
                 " that step with @app.table, or keep the value in an fl.State",
             )
-    for step in (node for node in app.steps if node.needs_order):
+    for step in app.steps:
+        if not step.needs_order:
+            continue
         topics = set(source_topics(step))
         for topic in sorted(topics & writers.keys()):
             if len(topics) > 1 or len(sinks[topic]) > 1 or _mixes_partitions(sinks[topic][0]):

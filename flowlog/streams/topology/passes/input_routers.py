@@ -60,8 +60,9 @@ def with_placement(topology: Topology, placement: Placement) -> Topology:
         _check_partitioners(topology.app, part, placement)
         routes |= {name: routed_topic(topology.app, name) for name in sorted(names)}
         parts[part.number] = _behind_routers(topology, part, routes)
-        for source in (source for source in part.sources if source.topic.name in names):
-            parts.append(_router(topology, source, placement, len(parts)))
+        for source in part.sources:
+            if source.topic.name in names:
+                parts.append(_router(topology, source, placement, len(parts)))
     internal = [
         InternalTopic(route, "repartition", REPARTITION_CONFIG, (name,), _given(topology, name))
         for name, route in routes.items()

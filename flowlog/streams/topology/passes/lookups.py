@@ -47,8 +47,9 @@ def update_joined_tables_at_once(app: Compilation) -> None:
     ]
     for join, table in _lookups(app):
         origins = set(_origins_of(table))
-        for origin in (topic_table for topic_table in able if topic_table in origins):
-            origin.emits_each_row = True
+        for origin in able:
+            if origin in origins:
+                origin.emits_each_row = True
         if not origins.issubset(able):
             log.warning(
                 "%s looks up %s, which changes only once per commit: at the first start and on a"
@@ -82,7 +83,9 @@ def load_looked_up_files_first(app: Compilation) -> None:
         for root in roots
         if root.topic.timestamp_of not in (None, before_all_records)
     }
-    for root in (root for root in roots if root.topic.name in files - timed):
+    for root in roots:
+        if root.topic.name not in files - timed:
+            continue
         later = in_order([root])
         has_old_records = any(
             joins[join] in later and timed & {*source_topics(join)} for join in joins

@@ -60,7 +60,9 @@ def keep_earlier_rows(app: Compilation) -> None:
     """Have the joins behind a loop look rows up by time, in one history for each table."""
     late = set(_late_joins(app.topology))
     histories: dict[StoreNode, HistoryNode] = {}
-    for join in (node for node in app.steps_of(MapNode) if node in late):
+    for join in app.steps_of(MapNode):
+        if join not in late:
+            continue
         [table] = join.tables_read
         history = HistoryNode(
             name=f"{table.name}-history",
@@ -81,7 +83,9 @@ def _late_joins(topology: Topology) -> Iterator[Node]:
     for sub_topology in topology.sub_topologies:
         writers = loop_inputs(topology, sub_topology).values()
         looped = [node for writer in writers for node in steps_after(writer)]
-        for join in (node for node in looped if not node.has_store):
+        for join in looped:
+            if join.has_store:
+                continue
             for table in join.tables_read:
                 is_plain = table.mirrors_topic or (table.folding and table.ttl_ms is None)
                 is_beside = table in sub_topology.stores and table not in looped

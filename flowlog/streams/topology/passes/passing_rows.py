@@ -18,8 +18,9 @@ from flowlog.streams.topology.graph.nodes.row_stores import UnreportedNode
 def unreported_stores(steps: Sequence[Node]) -> Iterator[UnreportedNode]:
     """For the steps of one task, one store for each view that needs it."""
     views = defaultdict[str, list[Node]](list)
-    for step in (node for node in steps if node.in_view):
-        views[step.public_name].append(step)
+    for step in steps:
+        if step.in_view:
+            views[step.public_name].append(step)
     for own in views.values():
         risky = (node for node in own if node.in_view and node.in_view.may_fail)
         if failing := tuple(node for node in risky if _gets_passing_rows(node, own)):

@@ -29,11 +29,14 @@ def match_regrouped_windows(app: Compilation) -> None:
     """Set `FoldNode.takes_windows` and `KeyNode.moves_to_window_start`, or else warn."""
     folds, key_steps = app.steps_of(WindowedFoldNode), app.steps_of(KeyNode)
     rekeyings: dict[WindowedFoldNode, set[Node | None]] = {}
-    for fold in (fold for fold in folds if not fold.folds_rows):
+    for fold in folds:
+        if fold.folds_rows:
+            continue
         window = fold.window
         if isinstance(window, HoppingWindow) and window.every_ms < window.size_ms:
             fold_rekeyings = set(_rekeyings_of_windows(fold, window))
-            rekeyings |= {fold: fold_rekeyings} if any(fold_rekeyings) else {}
+            if any(fold_rekeyings):
+                rekeyings[fold] = fold_rekeyings
     # Another step behind the same `by` must keep its times, and a function may set its own.
     matched = set(rekeyings)
     while unfit := {

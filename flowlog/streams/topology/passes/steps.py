@@ -31,7 +31,9 @@ def check_names(app: Compilation) -> None:
 def check_unique(steps: Iterable[Node]) -> None:
     """Raises TopologyError if two steps have one name, unless one is the other's `by=`."""
     seen: dict[str, Node] = {}
-    for step in (node for node in steps if node.has_own_name):
+    for step in steps:
+        if not step.has_own_name:
+            continue
         other = seen.setdefault(step.name, step)
         if other is not step and not (other.keying and step in other.children):
             raise TopologyError(

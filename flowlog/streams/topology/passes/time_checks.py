@@ -34,7 +34,9 @@ def _check_stores(stores: Sequence[StoreNode]) -> None:
     for node in stores:
         if node.idle_close_ms is None:
             continue
-        for other in (node for node in stores if node.time.affects_results):
+        for other in stores:
+            if not other.time.affects_results:
+                continue
             is_its_input = node in steps_from(other) and not other.time.measures_gaps
             if not (is_its_input or other in steps_from(node) or _close_together(node, other)):
                 error = TopologyError(

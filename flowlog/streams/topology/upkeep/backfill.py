@@ -134,7 +134,8 @@ def steps_left_out(
                 visit(child, child.name if child.has_store or child.written_topic else "")
                 for child in here
             ]
-            reached += [visit(sources[written[node]], written[node])] if node in written else []
+            if node in written:
+                reached.append(visit(sources[written[node]], written[node]))
             is_on = any(reached) or not only
         if not is_on:
             off.add(node)

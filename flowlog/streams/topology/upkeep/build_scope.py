@@ -79,8 +79,9 @@ def _needed_for(topology: Topology, targets: Iterable[Node]) -> set[Node]:
         yield from (store for store in failures if node in store.failing_steps)
         yield from (writer for reader, writer in writers.items() if reader is node)
         yield from (history.served_step for history in histories if history is node)
-        for sub, later in behind if node.time.affects_results else ():
-            if node in later:
-                yield from (source.node for source in sub.sources if source.moves_time)
+        if node.time.affects_results:
+            for sub, later in behind:
+                if node in later:
+                    yield from (source.node for source in sub.sources if source.moves_time)
 
     return reachable((target for target in targets if target.has_store), needs)

@@ -96,7 +96,9 @@ class FileInputs:
         }
 
     def _find_lookups(self) -> None:
-        for join in (step for step in self._steps if not step.has_store):
+        for join in self._steps:
+            if join.has_store:
+                continue
             if tables := looked_up_by(join):
                 rows = topics_read_by(self._upstream.of(tables)) & self.sources.keys()
                 records = topics_read_by(self._upstream.of(join.parents))
@@ -106,9 +108,9 @@ class FileInputs:
     def _find_held(self, topology: Topology) -> None:
         streams = topology.stream_topics()
         with_gaps = self._upstream.of(step for step in self._steps if step.time.measures_gaps)
-        for node in (
-            step for step in self._steps if step.time.affects_results and step not in with_gaps
-        ):
+        for node in self._steps:
+            if not node.time.affects_results or node in with_gaps:
+                continue
             before = self._upstream.of([node])
             read = topics_read_by(before) & streams
             if read and read <= self.sources.keys() and not any(step.events for step in before):

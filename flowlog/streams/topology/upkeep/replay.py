@@ -87,7 +87,8 @@ def steps_done(
             left += [
                 child for child in node.children if reader is None or child not in reader.children
             ]
-            left += [reader] if reader else []
+            if reader:
+                left.append(reader)
     return frozenset(done)
 
 

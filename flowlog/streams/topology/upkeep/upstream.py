@@ -32,10 +32,11 @@ class Upstream:
             for written in part.writes:
                 self.writers[written.topic.name].append(written.node)
                 self._repartitions[written.node] = written.topic.name
-            for node in (step for step in steps_behind(part) if step.time.affects_results):
-                self._time_givers[node] += (
-                    source.node for source in part.sources if source.moves_time
-                )
+            for node in steps_behind(part):
+                if node.time.affects_results:
+                    self._time_givers[node] += (
+                        source.node for source in part.sources if source.moves_time
+                    )
 
     def of(
         self, steps: Iterable[Node], more: Callable[[Node], Iterable[Node]] = lambda node: ()

@@ -388,7 +388,8 @@ class Node:
         tables: list[StoreNode] = []
         for parent in self.parents:
             if parent.store:
-                tables += [parent.store] if self.carries_rows or parent.emits_changes else []
+                if self.carries_rows or parent.emits_changes:
+                    tables.append(parent.store)
             elif parent.carries_rows or parent.emits_changes:
                 tables += parent.tables_of_rows
         return tables
@@ -412,7 +413,9 @@ class Node:
     def window_bytes(self) -> int:
         """How many bytes at the end of the keys that it gets are the times of earlier windows."""
         sizes = [0]
-        for parent in (parent for parent in self.parents if not parent.changes_key):
+        for parent in self.parents:
+            if parent.changes_key:
+                continue
             size = SPAN_BYTES if isinstance(parent.window, SessionWindow) else START_BYTES
             sizes.append(parent.window_bytes + (0 if parent.window is None else size))
         return max(sizes)

@@ -75,8 +75,11 @@ class ChangesNode(Node):
         return self.children[0].public_name if is_part else super().public_name
 
     def check(self) -> None:
-        for child in (child for child in self.children if not child.takes_changes):
-            raise TopologyError(f"{self.name} emits changing rows: {child.name} cannot follow it")
+        for child in self.children:
+            if not child.takes_changes:
+                raise TopologyError(
+                    f"{self.name} emits changing rows: {child.name} cannot follow it"
+                )
 
 
 @dataclass(eq=False, kw_only=True)
