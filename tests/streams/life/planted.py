@@ -18,7 +18,7 @@ BUGS = {
     ),
     "a derived table's backfill skips a row": (
         "backfill_derived_table",
-        Bug("runtime.jobs.migration:RowWalks._fill", "for one in due]", "for one in due][1:]"),
+        Bug("runtime.jobs.migration:RowWalks._fill", "for row in due]", "for row in due][1:]"),
     ),
     "a switch does not delete the rows that are gone from a sink": (
         "rebuild",
