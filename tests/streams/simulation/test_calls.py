@@ -24,6 +24,10 @@ def test_results_and_states_are_those_of_one_call_after_the_other(seed):
     assert not calls.problem(seed)
 
 
+def test_two_stored_results_of_one_timer_get_different_ids():
+    assert not calls.problem(262)
+
+
 def chats(version=1):
     app = fl.App("chats", partitions=1, version=version, wait="1s")
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from functools import cached_property
 from typing import Any
 from zlib import crc32
@@ -71,6 +71,7 @@ class CallLog:
         self.stored: dict[int, int] = {}
         """By the number of each row, an offset of the topic that is not after the row."""
         self._changes: dict[int, bytes | None] = {}
+        self._timer_causes: dict[tuple[Any, ...], TimerCause] = {}
 
     def __contains__(self, number: int) -> bool:
         return number in self.stored or number in self._changes
@@ -156,7 +157,7 @@ class CallLog:
     def record_of(self, number: int, call: StoredCall, offsets: Mapping[str, int]) -> OpenRecord:
         stored = call.record
         assert stored is not None, "the commit counts it as a record"
-        cause = stored.message or stored.timer
+        cause = stored.message or (stored.timer and self._shared(stored.timer))
         time_ms = AheadMark(stored.stream_time_ms) if stored.is_ahead else stored.stream_time_ms
         record = OpenRecord(
             (
@@ -189,7 +190,14 @@ class CallLog:
                 results.append((key, result, *record.row[2:]))
             else:
                 results.append(
-                    (key, result, timer.timestamp_ms, timer.cause, timer.stream_time_ms, None)
+                    (
+                        key,
+                        result,
+                        timer.timestamp_ms,
+                        self._shared(timer.cause),
+                        timer.stream_time_ms,
+                        None,
+                    )
                 )
         record.results = results
         if not record.is_called:
@@ -198,6 +206,10 @@ class CallLog:
                 for serde, value in zip(self._argument_serdes, encoded, strict=True)
             )
             record.row = (key, values, *record.row[2:])
+
+    def _shared(self, cause: TimerCause) -> TimerCause:
+        """One object for all results of a timer's call, because `RecordIds` counts them by that."""
+        return self._timer_causes.setdefault(astuple(cause), cause)
 
     def results_of(self, call: StoredCall) -> list[Any]:
         return [decode_result(result, *self._result_serdes) for result, _ in call.results]
