@@ -1,4 +1,4 @@
-"""The order of a commit, and the way back to the last one.
+"""Commits the work of a worker's tasks, or rolls them back to their last commit.
 
 A commit flushes the tasks, writes their outputs, changelogs and offsets in one transaction, and only
 then writes the stores. So the stores never hold more than the cluster has committed.

@@ -1,4 +1,4 @@
-"""Decides when an app may begin a format that workers of earlier releases cannot read.
+"""Rolling upgrades: decides when an app may write a data format that earlier releases cannot read.
 
 Each commit says which formats its worker reads, and when such a worker took the task from an earlier
 release. A format begins in two steps:

@@ -1,4 +1,8 @@
-"""Gives a new version's task the times and facts that it lacks for skipped steps or expired input."""
+"""In a rebuild, copies stream times and other progress from the app's live version to the new one.
+
+A rebuild recomputes state in a new version beside the live one. Its tasks cannot work these values out
+where they skip steps, or where retention has deleted input.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The open connections of one `Session`, which its parts share."""
+"""The cluster connections that a worker's parts share during one `Session`, or group membership."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Decides whether a worker's tasks may share their marks; see `progress/joint_marks`.
+"""Rolling upgrades: decides whether a worker's tasks may combine their progress reports.
+
+A *mark* is a record that tells the readers of a repartition topic how far its writer has come. A *joint
+mark* does so for several writers; see `progress/joint_marks`.
 
 A worker of 0.2.0 hears only one writer of a joint mark, and would wait for the others. So each task
 sends its own marks while such a worker has made the last commit of any task with repartition topics.

@@ -1,4 +1,6 @@
-"""Finds out how far the writers of repartition topics have committed their input; see `WriterCommits`.
+"""Finds out how far the writers of repartition topics have committed their input.
+
+From that, the readers know whether earlier records are still on their way; see `WriterCommits`.
 
 For the worker's own tasks that needs no request. For the others it asks for the end offsets of their
 inputs and for their commits, in the background, and only while a task here has use for the answer.

@@ -1,4 +1,6 @@
-"""Tells a long batch from a call that hangs. A worker runs all its tasks in one thread.
+"""Detects a user function that hangs, and tells that from a batch that is only long.
+
+A worker runs all its tasks in one thread.
 
 While the app's functions keep returning, the worker stays in its group, however long the batch takes.
 The batch ends early, to be redone, only if the group or an open transaction cannot wait for it.

@@ -1,4 +1,4 @@
-"""What a worker has to do now, in the terms by which its loop is paced. It only reads."""
+"""A read-only view of a worker's pending work, from which `pacing` decides when to poll and commit."""
 
 from __future__ import annotations
 

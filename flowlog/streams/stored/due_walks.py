@@ -1,4 +1,7 @@
-"""Which walks over its rows a task owes, given its last commit and the new code. It is pure."""
+"""Decides which stores a task must scan after a code change, for migrations and backfills.
+
+Such a scan is a *walk*. They follow from the task's last commit and the new code. It is pure.
+"""
 
 from __future__ import annotations
 

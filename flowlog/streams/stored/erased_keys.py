@@ -1,4 +1,7 @@
-"""What the erasure log means for one version of an app: which records are old, and for which stores."""
+"""Tells which records predate a key's erasure by `flowlog app forget`, and which stores must drop them.
+
+Such records are called *old*. The answers come from the erasure log, for one version of the app.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The entries of an app's erasure log, and how far a task has come with them.
+"""The stored form of `flowlog app forget`: the entries of its topic, and each task's progress.
+
+That topic is the app's *erasure log*. Erasing a key has four phases:
 
     1. A command appends an `Erasure`.
     2. Each task deletes the key's rows, and from then on drops the key's records.

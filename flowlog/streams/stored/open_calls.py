@@ -1,4 +1,4 @@
-"""What a commit keeps of the records that wait in a step which calls a service.
+"""The stored form of the records that wait in an async step at a commit, so that they survive a crash.
 
 They lie in one compacted topic for the whole app, and the commit's `OpenCalls` say where:
 

@@ -1,4 +1,7 @@
-"""The requests in an app's resync log; see `control.logs.resync`."""
+"""The stored form of *resyncs*: requests to write a table's rows to its outputs again.
+
+`control.logs.resync` has the topic that holds them.
+"""
 
 from __future__ import annotations
 

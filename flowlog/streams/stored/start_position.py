@@ -1,4 +1,4 @@
-"""The position that a task starts from.
+"""Works out a starting task's *position*, such as its stream time, from its offset commits' metadata.
 
 A task commits the same position with each of its topics. They differ after a change of the app: two
 tasks have become one, or a topic is read again that the versions in between did not read.

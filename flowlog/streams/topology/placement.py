@@ -1,4 +1,7 @@
-"""Where a repartitioned app keeps its keys. Rationale: docs/decisions/0120-repartitioning.md."""
+"""How an app's state is partitioned after `flowlog app repartition` has given it more partitions.
+
+Rationale: docs/decisions/0120-repartitioning.md.
+"""
 
 from __future__ import annotations
 

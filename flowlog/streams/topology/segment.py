@@ -1,4 +1,7 @@
-"""A segment: the steps between two places where rows are gathered, as one generated function."""
+"""A *segment*: consecutive stateless steps of an app, compiled into one generated function.
+
+It runs between two places where rows are buffered, such as an input topic and a table.
+"""
 
 from __future__ import annotations
 

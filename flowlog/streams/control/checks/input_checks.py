@@ -1,4 +1,4 @@
-"""Refuses new state that would be computed from old records which are missing or misplaced."""
+"""Refuses to compute new state from a topic whose old records are deleted, or in the wrong partitions."""
 
 from __future__ import annotations
 

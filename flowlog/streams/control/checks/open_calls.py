@@ -1,4 +1,7 @@
-"""The topic in which records wait for their calls, and the changes of code that would strand them."""
+"""Creates the topic that stores the unfinished records of async steps, and checks new code against it.
+
+A change that would leave such records unprocessed, such as removing their step, *strands* them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`flowlog app accept`: the user declares that stale tables may keep their rows."""
+"""`flowlog app accept`: the user declares that stale tables may keep their rows.
+
+A table is *stale* if its rows may differ from those that a fresh run of the current code would give.
+"""
 
 from __future__ import annotations
 

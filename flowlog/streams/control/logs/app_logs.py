@@ -1,4 +1,8 @@
-"""The control logs of an app's versions, of its definitions, and of its dead letters' replays."""
+"""The control logs of an app's versions, of its definitions, and of its dead letters' replays.
+
+A *control log* is a topic of one partition through which workers and commands agree. A *definition*
+describes what the stored state depends on in the app's code.
+"""
 
 from __future__ import annotations
 

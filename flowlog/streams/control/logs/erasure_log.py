@@ -1,4 +1,7 @@
-"""An app's erasure log, which all of its versions share. `stored.erasures` describes the entries."""
+"""Reads and writes the *erasure log*, the topic with the requests of `flowlog app forget`.
+
+All versions of the app share it. `stored.erasures` describes the entries.
+"""
 
 from __future__ import annotations
 

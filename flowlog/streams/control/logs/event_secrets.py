@@ -1,4 +1,7 @@
-"""Reads and destroys the secrets of an erasable aggregate; `sealed_events` has their format."""
+"""Reads and destroys the secrets that encrypt the events of an erasable `app.aggregate`.
+
+Without its secret, a key's events cannot be read. `sealed_events` has the format.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which of an app's running versions its plain name stands for."""
+"""Finds which running version of an app is live, so that the name "shop" can stand for "shop.v2"."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The log of an app's repartitionings. It exists from the first one on, for all versions of the app."""
+"""The topic in which `flowlog app repartition` records its progress and the new partitioning.
+
+It exists from the first repartitioning on, for all versions of the app.
+"""
 
 from __future__ import annotations
 

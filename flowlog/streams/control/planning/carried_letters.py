@@ -1,4 +1,4 @@
-"""Decides what a dead letter still owes in the next version of its app, or after a reset. Pure.
+"""Decides which dead letters (failed records) still need a replay after a rebuild or a reset. Pure.
 
 See docs/decisions/0012-rebuilding.md.
 """

@@ -1,4 +1,4 @@
-"""Asks the cluster for what `change_plan` needs. Nothing changes."""
+"""Reads from the cluster what `change_plan` needs to plan the deployment of new code. Nothing changes."""
 
 from __future__ import annotations
 

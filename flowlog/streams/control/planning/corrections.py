@@ -1,4 +1,7 @@
-"""Plans the resyncs that correct the outputs after a switch, and finds what they cannot correct."""
+"""Plans which table rows are written to the outputs again once a rebuilt app version is live.
+
+Such a rewrite is a *resync*. This module also finds what resyncs cannot correct.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What becomes of each table, step and sink, once `change_plan` has chosen the way. It is pure."""
+"""The rows of `flowlog app plan`: what new code does to each table, step and sink.
+
+They follow from the remedy that `change_plan` has chosen. It is pure.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a command gives a connector in place of a worker."""
+"""Lets a command open a source or sink connector without a worker: gives it its context and positions."""
 
 from __future__ import annotations
 

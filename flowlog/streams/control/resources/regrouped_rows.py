@@ -1,4 +1,4 @@
-"""Checks whether a regrouped table still fits its rows after its functions have changed.
+"""Checks whether a *regrouped* table, an aggregate of another table by a new key, fits edited code.
 
 The old functions are gone, so their results cannot be compared. Instead the new ones fold the rows of
 the parent table. If that gives the stored states, each row is subtracted from a group that has it.

@@ -1,4 +1,6 @@
-"""Which spelling an app's keys have; see `serdes.first_keys`.
+"""Finds out whether an app encodes all keys as JSON, as flowlog's oldest data format (format 1) does.
+
+That encoding is their *spelling*; see `serdes.first_keys`.
 
 The topic `APP.key-spelling` exists if they have that of format 1. It holds for all versions of the app,
 and outlasts a reset: the app's outputs and their readers still have these keys.

@@ -1,4 +1,6 @@
-"""Converts an app's commits, changelogs and repartition topics from format 1; see `first_format`.
+"""Converts an app's commits, changelogs and repartition topics from flowlog's oldest data format.
+
+That is format 1, which `first_format` describes.
 
 The first worker that finds such commits does it, before it joins the group. All of it is one transaction
 that only appends, so after a crash the data is as it was. Local stores are restored from the changelogs.

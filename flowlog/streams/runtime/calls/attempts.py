@@ -1,4 +1,7 @@
-"""What one call in the pool does: its attempts, each with a timeout and a context of its own."""
+"""Runs a user function concurrently for one record or batch, with retries.
+
+Each try is an *attempt*, with a timeout and a context of its own. `call_pool` schedules the calls.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +63,10 @@ class Item:
 
 
 class Attempts:
-    """One step. The pool has waited for the step's turn before it calls one of the `run` methods."""
+    """Calls and retries one step's function.
+
+    The pool has waited for the step's turn before it calls one of the `run` methods.
+    """
 
     def __init__(self, node: CallingNode, pool: CallPool, *, may_pause: bool = True) -> None:
         """Without `may_pause`, the calls are not made on the pool's loop."""
@@ -260,4 +266,7 @@ class CallTimeoutError(TimeoutError):
 
 
 class BatchResultsError(ValueError):
-    """Another attempt would repeat the batch's effects, and fail again."""
+    """A batch function has returned results that do not fit its records.
+
+    Another attempt would repeat the batch's effects, and fail again.
+    """

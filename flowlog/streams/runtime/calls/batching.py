@@ -1,4 +1,4 @@
-"""Gathers the records of a batch step into calls."""
+"""Gathers records into batches, for a step whose user function takes several records in one call."""
 
 from __future__ import annotations
 

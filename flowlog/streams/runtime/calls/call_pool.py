@@ -42,7 +42,7 @@ _MOMENT_S: Final = 0.0001
 
 @dataclass(eq=False, slots=True)
 class Caller:
-    """One step in one task."""
+    """One step in one task, as the owner of the calls that it hands to the pool."""
 
     step: CallingNode
     task: TaskId
@@ -141,7 +141,7 @@ class _Places:
 
 
 class CallPool:
-    """Its thread starts with the first call or resource."""
+    """Runs a worker's concurrent calls. Its thread starts with the first call or resource."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

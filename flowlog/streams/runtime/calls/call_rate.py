@@ -1,4 +1,7 @@
-"""`rate=`: each worker spaces a step's calls evenly, at its share of the app's rate."""
+"""Limits how often a step with `rate=` calls its user function.
+
+Each worker spaces the calls evenly, at its fraction of the app's rate.
+"""
 
 from __future__ import annotations
 

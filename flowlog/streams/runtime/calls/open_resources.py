@@ -1,4 +1,4 @@
-"""The resources of one worker: opens them, hands them to functions, and closes them."""
+"""Opens a worker's `@app.resource` objects, such as clients, hands them to functions, and closes them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
 class OpenResources:
-    """`open` and `close` run in one asyncio task, as cancel scopes around a `yield` require."""
+    """The `@app.resource` objects of one worker.
+
+    `open` and `close` run in one asyncio task, as cancel scopes around a `yield` require.
+    """
 
     def __init__(self, declared: Sequence[DeclaredResource] = ()) -> None:
         self._declared = declared

@@ -1,4 +1,7 @@
-"""The attempts of a step with state. Each works on its own copy, so a failed one leaves no trace."""
+"""Calls and retries a concurrent user function that keeps state for each key.
+
+Each try, or *attempt*, works on its own copy of the state, so a failed one leaves no trace.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The threads in which the pool calls a plain function."""
+"""The threads that run a step's user function concurrently, if it is not `async def`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A source's path on the worker's HTTP port. It is there whether or not the source is reading."""
+"""The HTTP endpoint of a source connector that receives requests, on the worker's port.
+
+It is there whether or not the source is reading.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A source's positions: a compacted topic with one record for each name. A stored format.
+"""Stores how far a source connector has read its external system, as named *positions*.
+
+They are in a compacted topic with one record for each name. A stored format.
 
 The key is the name, the value is JSON, and the header `topic-id` is the id of the source's topic.
 The empty key is for claims. The first claim of a source whose backlog is awaited comes with the

@@ -1,4 +1,7 @@
-"""Tries a sink's postponed rows again, and decides when such a row is a true duplicate."""
+"""Retries the rows that a sink connector has postponed because they conflict with rows in its target.
+
+It also decides when such a row is a true duplicate.
+"""
 
 from __future__ import annotations
 

@@ -172,6 +172,8 @@ class Connectors:
 
 
 class _ConnectorLoop:
+    """Runs and restarts one connector, and keeps its status."""
+
     def __init__(self, connector: DeclaredConnector, *, fills_table: bool) -> None:
         self.status = _new_status(connector)
         self.failure: FlowlogError | None = None

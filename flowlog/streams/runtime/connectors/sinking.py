@@ -1,4 +1,7 @@
-"""Runs a sink: reads committed records from the target's offsets on, and writes them in batches."""
+"""Runs a sink connector: writes a topic's committed records in batches to an external system.
+
+That system, the *target*, has the offsets from which reading goes on.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A connector's place in its own consumer group, and the time for which this worker runs it."""
+"""Decides which worker runs a connector, through a consumer group of the connector's own.
+
+A *seat* is a worker's membership in that group, and a *turn* the time for which it runs the connector.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Reads the earlier records that a worker's tasks need for their new tables; see `backfill_ranges`.
+"""`backfill=True`: reads already processed records again, to fill tables that were added to an app.
+
+`backfill_ranges` tracks what each task needs.
 
 It has a reader of its own, so the group's consumer stays where it is. That reader is open only while
 there is something to read.

@@ -1,4 +1,4 @@
-"""The backfills of one task: which are due, how far they are, and their records' way to the tables.
+"""`backfill=True`: tracks which earlier records one task's new tables lack, and feeds them in.
 
 A task whose last commit lacks a target (see `topology.upkeep.backfill`) leaves its input waiting, and takes the
 records below its offset once more. The group's offset stays where it is; the commits say how far the

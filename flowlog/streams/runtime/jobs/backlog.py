@@ -1,4 +1,6 @@
-"""Holds the time of the steps behind files, until they have had the files that a worker starts with.
+"""Stops event time downstream of file sources, until the files that a worker starts with are processed.
+
+These files are the *backlog*. A step's *rank* is its place in the order in which time is released.
 
 So the order of these files makes no row late. Whenever all is processed, the steps of the next rank go on,
 in the order in which records flow. If a row of a later file comes too late, the task's commits say so.

@@ -1,4 +1,4 @@
-"""Waits until the tasks of all workers have committed a point."""
+"""Lets a long-running job wait until the tasks of all workers have committed the same phase of it."""
 
 from __future__ import annotations
 

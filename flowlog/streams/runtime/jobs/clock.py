@@ -1,4 +1,4 @@
-"""Brings the rows that go by the wall clock up to date, in bounded steps; see `ClockRows`.
+"""Updates the rows of SQL views that depend on the current time, in bounded steps; see `ClockRows`.
 
 Unlike a timer, such a row need not wait for unread input, and a version that is not live may change it: the
 result is the same in any order. The stores say what is left to do.

@@ -1,4 +1,4 @@
-"""Deletes the rows of some keys from one task's stores."""
+"""Deletes the rows of some keys from one task's stores, for `flowlog app forget`."""
 
 from __future__ import annotations
 

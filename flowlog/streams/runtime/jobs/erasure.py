@@ -1,4 +1,7 @@
-"""Takes a worker's tasks through the steps of an erasure, which `stored.erasures` lists."""
+"""The worker's part of `flowlog app forget`, which erases a key from an app's state.
+
+It takes the tasks through the phases that `stored.erasures` lists.
+"""
 
 from __future__ import annotations
 

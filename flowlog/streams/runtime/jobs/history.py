@@ -29,7 +29,10 @@ log: Final = logging.getLogger("flowlog.streams.tasks")
 
 
 class HistoryHold(Share):
-    """It holds the handover too: a new version must close the windows of a history first."""
+    """Stops the time of one task's steps while a source's history is read.
+
+    It holds a rebuild's handover too: a new version must close the windows of a history first.
+    """
 
     def __init__(self, task: Task, topology: Topology, last: TaskPosition) -> None:
         super().__init__(task)
@@ -69,6 +72,8 @@ class HistoryHold(Share):
 
 
 class HistoryJob(Job[HistoryHold]):
+    """Lets the time of each task's steps go on once the task has had all of a history."""
+
     name = "the end of a history"
 
     def __init__(self, tools: JobTools) -> None:

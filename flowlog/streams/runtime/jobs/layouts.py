@@ -1,4 +1,7 @@
-"""Lets the steps store rows of `LAYOUT_FORMAT` and `BLOCK_FORMAT` once the `FormatGate` allows that.
+"""Rolling upgrades: lets joins, windows and sorters store their state in newer, more compact layouts.
+
+These are the rows of `LAYOUT_FORMAT` and `BLOCK_FORMAT`, and the `FormatGate` says when they are
+allowed. Among them are *panes*: slices of time whose partial aggregates overlapping windows share.
 
 The earlier rows need no conversion: the steps read both layouts.
 With `OLD_LAYOUTS` set, joins and sessions convert the new rows back, some at each commit.

@@ -1,4 +1,6 @@
-"""The walks over stored rows that new code makes a task begin with: migrations, and backfills from a table.
+"""After a code change, scans a task's stored rows to migrate them, or to backfill from a table.
+
+Such scans are called *walks*, and the task begins with them.
 
 Until they end, the task takes no input and its time stands still, so each row is read exactly once.
 Each batch is committed together with the walk's cursor.

@@ -1,4 +1,6 @@
-"""Follows the app's replay log beside the group, and hands each waiting letter to its task.
+"""Hands the dead letters (failed records) that users want retried to their tasks.
+
+The requests are in the app's *replay log*, a topic that is read outside the consumer group.
 
 A task's earlier owner may have committed a replay that this worker has not read yet. So a task replays
 nothing until the log has been read to an end that was looked up after the task had started.

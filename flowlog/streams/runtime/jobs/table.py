@@ -1,4 +1,4 @@
-"""The jobs of a worker, their priorities and their conflicts."""
+"""Lists a worker's kinds of long-running work (see `job`), with their priorities and conflicts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Async calls in simulated time."""
+"""Runs async user functions in simulated time, for tests on a cluster in memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A worker's state folder in memory. Like RocksDB without its log, it loses writes in a crash."""
+"""Simulates a worker's state folder in memory, for tests.
+
+Like RocksDB without its write-ahead log, it loses unflushed writes in a crash.
+"""
 
 from __future__ import annotations
 

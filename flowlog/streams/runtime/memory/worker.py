@@ -1,4 +1,4 @@
-"""A worker on a cluster in memory. It runs the real `Session`, one step at a time."""
+"""A worker for simulations, on a cluster in memory. It runs the real `Session`, one step at a time."""
 
 from __future__ import annotations
 

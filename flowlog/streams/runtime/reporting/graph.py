@@ -1,4 +1,4 @@
-"""A topology as the steps, topics and edges that users know. Pure."""
+"""Turns a compiled app into the graph of a worker's activity report: steps, topics and edges. Pure."""
 
 from __future__ import annotations
 

@@ -40,7 +40,10 @@ def worker_registry(report: Callable[[], WorkerReport]) -> CollectorRegistry:
 
 
 class _WorkerCollector(Collector):
-    """Every series is there from the start, at zero: `increase()` misses a series' first value."""
+    """The Prometheus collector of a worker's report.
+
+    Every series is there from the start, at zero: `increase()` misses a series' first value.
+    """
 
     def __init__(self, report: Callable[[], WorkerReport]) -> None:
         self._report = report
@@ -56,6 +59,8 @@ class _WorkerCollector(Collector):
 
 
 class _CertificateCollector(Collector):
+    """The Prometheus collector of the expiry of TLS certificates."""
+
     def collect(self) -> Iterator[Metric]:
         for name, values in expiry_metrics.expiry_values().items():
             text = expiry_metrics.HELP[name]

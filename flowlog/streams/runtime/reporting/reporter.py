@@ -1,4 +1,7 @@
-"""Makes a worker's report, in the thread that asks for it. The task thread never waits for that."""
+"""Makes a worker's activity report, for monitoring: its tasks, counts, times and errors.
+
+It runs in the thread that asks for the report. The task thread never waits for that.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ HELD_MIN_S: Final = 1.0
 
 
 class Reporter:
-    """For one worker, through all its sessions."""
+    """Makes the reports of one worker, through all its sessions."""
 
     def __init__(self) -> None:
         self._run_id = uuid.uuid4().hex

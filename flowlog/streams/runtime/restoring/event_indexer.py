@@ -1,4 +1,6 @@
-"""Keeps an index of the events of each aggregate's partition that runs here; see `event_index`.
+"""Event sourcing: indexes the events of each `app.aggregate` partition that runs on this worker.
+
+Queries find a key's events through that index; see `event_index`.
 
 It reads the topic beside the tasks, which never wait for it. The same loop builds an index that is
 missing, as after an upgrade or on a new disk.

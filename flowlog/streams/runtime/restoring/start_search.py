@@ -1,4 +1,7 @@
-"""Finds the record that ended each changelog's last commit, which names its `restore_start`."""
+"""Finds the offset from which a store's restore may read its changelog, skipping older records.
+
+The record that ended the changelog's last commit names it; see `restore_start`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Counts the records that a lookup has joined with a newer row, and warns once for each step."""
+"""Counts the stream records that were joined with a table row newer than themselves.
+
+It warns once for each step.
+"""
 
 from __future__ import annotations
 

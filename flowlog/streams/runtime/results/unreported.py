@@ -1,4 +1,7 @@
-"""Connects the steps of a task with the stores that keep their failures; see `jobs.failure_reports`."""
+"""Stores the rows that a task's SQL views fail to compute, until they are retracted or reported.
+
+Such a failure may be transient; see `jobs.failure_reports`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The stage of a step without state whose calls go to the pool."""
+"""Runs a stateless step whose user function is called concurrently, in the worker's `CallPool`.
+
+A *stage* is a step of a task that buffers rows and emits results.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Builds the operators of a task: each node gets its `StepContext`, and makes its own."""
+"""Builds a task's operators, the objects that run its windows, joins and other steps with state.
+
+Each node of the app's graph gets its `StepContext`, and makes its own operator.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Turns a step's waiting records and results into the rows of `stored.open_calls`, and back."""
+"""Saves the records and results that wait in an async step, so that they survive a restart.
+
+It turns them into the rows of `stored.open_calls`, and back.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The records that a step has taken, and whose calls or results are still open.
+"""The queue of an async step: records whose user function has not returned, or whose results must wait.
 
 The task goes on meanwhile. Each commit stores what has changed in the queue:
 
@@ -96,7 +96,7 @@ class QueueRules:
 
 
 class CallQueue(ABC):
-    """One step in one task. A subclass decides when a record's call starts."""
+    """The queue of one step in one task. A subclass decides when a record's call starts."""
 
     may_suspend = True
     """Whether it uses the pool at all."""

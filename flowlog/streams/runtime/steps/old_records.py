@@ -1,4 +1,6 @@
-"""Keeps the old records of erased keys out of one task's stores, and of its streams' sinks.
+"""After `flowlog app forget`, keeps a key's earlier records out of a task's stores and stream sinks.
+
+A record's *era* is the number of the last erasure before it.
 
 In a repartition topic, a record's offset does not tell its era. So the writer adds the header `ERA_HEADER`
 where the era may matter, and the reader takes it off. A record without the header has era 0.

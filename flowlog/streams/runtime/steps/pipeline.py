@@ -1,4 +1,7 @@
-"""The steps of one task: its stages, and the generated code that carries rows between them."""
+"""Runs one task's records through the app's steps.
+
+It connects the *stages*, the steps that buffer rows, with the generated code that runs between them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The calls of a step with state: each key has one at a time, and keys are served at once.
+"""Schedules an async user function with state: one call at a time for each key, and many keys at once.
 
 A key's records take turns. In a record's turn, the key's earlier timers fire, then the record is called,
 and then the timers fire that were due before the key's next record came. A timer that becomes due by

@@ -32,7 +32,10 @@ if TYPE_CHECKING:
 
 
 class TaskCalls:
-    """Used by the task thread only. Call `bind` once the task has its stages."""
+    """The async steps of one task, with their unfinished calls.
+
+    Used by the task thread only. Call `bind` once the task has its stages.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The spans of one task. This module is imported only when tracing is on.
+"""The OpenTelemetry spans of one task. This module is imported only when tracing is on.
 
 Generated code knows nothing of traces. It is given one row at a time, within that row's span, and
 the functions that it calls are wrapped. A record's span is `process TOPIC`; the calls of its steps

@@ -1,4 +1,7 @@
-"""Local stores of format 1, whose position has only an offset and a time."""
+"""Upgrades local stores that were written in flowlog's oldest data format, format 1.
+
+They are recognized by their stored position, which has only an offset and a time.
+"""
 
 from __future__ import annotations
 

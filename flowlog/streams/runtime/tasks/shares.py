@@ -1,4 +1,7 @@
-"""What jobs keep in a task, and what they hold back there. See `jobs.job` for the jobs themselves."""
+"""The state that long-running jobs, such as backfills and migrations, keep in each task.
+
+That state is the job's *share*. It may pause the task's input, time or queries. See `jobs.job`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Checks the times that enter a task: from a topic, from `fl.rec`, or into a repartition topic.
+"""Checks event times for a wrong unit, and for lying too far in the future.
+
+That applies to times from a topic, from `fl.rec`, and on their way into a repartition topic.
 
 Generated code compares each time with `floor_ms` and `limit_ms`, and calls a check only beyond them.
 `Horizon` has the rule for times that are too far ahead.

@@ -1,4 +1,7 @@
-"""What the steps behind a call allow: whether its task may go on, and in which order results may leave."""
+"""Decides what a step whose user function runs concurrently may do, given the steps downstream.
+
+May its task read on while calls are unfinished, and must the results keep the input's order?
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Which tasks wait for the sources with `history=True`; see `runtime.jobs.history`."""
+"""Finds the tasks whose windows must stay open while a source with `history=True` loads old records.
+
+`runtime.jobs.history` does the waiting.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Works out a task's place in the app, as far as its progress depends on it."""
+"""Derives from the compiled app the plan by which a task orders its inputs and tracks event time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What lies on both sides of a step that sets keys: the windows in the old keys, and the grace behind it."""
+"""Graph queries for compiling a step that changes keys.
+
+They find which upstream window its input keys contain, and the shortest grace period downstream.
+"""
 
 from __future__ import annotations
 

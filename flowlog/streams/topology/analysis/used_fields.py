@@ -1,4 +1,7 @@
-"""Which fields of a topic's values a task reads; see `serdes.stand_ins`. None stands for all."""
+"""Finds which fields of a topic's values a task reads, so that it need not decode the others.
+
+None stands for all fields. See `serdes.stand_ins`.
+"""
 
 from __future__ import annotations
 

@@ -63,7 +63,10 @@ class BatchStep:
 
 @dataclass(frozen=True, slots=True)
 class BatchPlan:
-    """It has either a `frame_step` or `steps`. `time` is None if the messages' timestamps count."""
+    """How a task processes a batch as columns.
+
+    It has either a `frame_step` or `steps`. `time` is None if the messages' timestamps count.
+    """
 
     source: Source
     frame_step: OperatorNode | None = None
@@ -113,6 +116,8 @@ def _is_plain(source: Source) -> bool:
 
 
 class _Planner:
+    """Makes the `BatchPlan` of one sub-topology."""
+
     def __init__(self, topology: Topology, sub_topology: SubTopology) -> None:
         self._topology = topology
         [self._source] = sub_topology.sources

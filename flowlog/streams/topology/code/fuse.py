@@ -1,4 +1,6 @@
-"""Fuses steps into one function over a batch: a loop with the steps' calls in its body.
+"""Generates Python code that fuses consecutive steps into one function, a *segment*.
+
+That is a loop over a batch of records, with the calls of the user's functions in its body.
 
 The source text is our own template; user code appears in it only as calls of functions that are
 passed in as parameters. A value is decoded only if a step reads it, and unchanged bytes are passed

@@ -1,4 +1,7 @@
-"""Makes the `Stage` of a step that gathers rows."""
+"""Compiles a step that buffers rows, such as a table or a join, into a `Stage`.
+
+That pairs the step with the generated code that takes its results downstream.
+"""
 
 from __future__ import annotations
 

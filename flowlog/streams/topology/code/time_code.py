@@ -1,4 +1,4 @@
-"""Writes the lines that read a record's time, move clocks, and set aside what is too far ahead.
+"""Generates the code that reads a record's event time, advances stream time, and diverts future records.
 
 `progress/horizon.py` has the rule, and `runtime/tasks/time_checks.py` the checks that these lines call.
 """

@@ -1,4 +1,4 @@
-"""Walks over the graph: the order of its steps, and what lies before or behind one."""
+"""Traversals of an app's graph: the order of its steps, and what is upstream or downstream of one."""
 
 from __future__ import annotations
 

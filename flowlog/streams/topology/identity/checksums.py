@@ -1,4 +1,7 @@
-"""Checksums of the functions that a store's state was computed with. A `Definition` has them."""
+"""Detects edits of the user functions that computed a store's state, by checksums of their code.
+
+The app's stored `Definition` has these checksums.
+"""
 
 from __future__ import annotations
 

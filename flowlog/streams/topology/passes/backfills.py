@@ -1,4 +1,7 @@
-"""The pass that checks `backfill=True`; `upkeep/backfill.py` finds the way that it takes."""
+"""The compiler pass that checks `backfill=True`, which fills a new table or sink from earlier data.
+
+`upkeep/backfill.py` finds the steps that this data passes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the passes hand to each other."""
+"""The working state that the compiler's passes share while they turn an app's steps into a topology."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Passes about the topics that the app reads or writes, but does not make for itself."""
+"""Compiler passes that list and check the topics which an app uses, other than its internal ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pass that lists the topics which the app makes for itself."""
+"""The compiler pass that lists an app's internal topics, such as changelogs and repartition topics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps the tables that streams are joined with up to date.
+"""Compiler passes that keep the table of a stream-table join from lagging behind the stream.
 
 A table emits its changes once per commit, so a table that is made of those changes lags by as much. On a
 backlog that may be days of event time.

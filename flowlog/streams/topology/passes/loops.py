@@ -1,4 +1,7 @@
-"""Passes for tasks that read what they wrote themselves; `analysis/loops.py` has the rules."""
+"""Compiler passes for tasks that read their own results back through repartition topics.
+
+`analysis/loops.py` has the rules.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Finds the steps of views that may fail for a row which is only passing, and gives them a store.
+"""The compiler pass that gives SQL views a store for failures that may be transient.
+
+It finds the steps that may fail on a *passing* row: an intermediate result that is soon retracted.
 
 The changes of one input take several ways, so a row that is computed from several others may have values
 that never were true. See `runtime/jobs/failure_reports`.

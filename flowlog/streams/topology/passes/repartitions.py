@@ -1,4 +1,4 @@
-"""The pass that places repartition topics: where the key has changed, and state follows."""
+"""The compiler pass that places repartition topics between a change of key and a step with state."""
 
 from __future__ import annotations
 

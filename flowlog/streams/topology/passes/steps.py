@@ -1,4 +1,4 @@
-"""Passes that complete and check the steps, one by one."""
+"""Compiler passes that check each step's name, options and resources, and link it to its extra stores."""
 
 from __future__ import annotations
 

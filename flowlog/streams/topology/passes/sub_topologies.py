@@ -1,4 +1,7 @@
-"""The pass that makes each sub-topology, with the code that its tasks run."""
+"""The compiler pass that makes each sub-topology, with the code that its tasks run.
+
+A sub-topology is a connected part of the app's graph without a repartition topic inside.
+"""
 
 from __future__ import annotations
 

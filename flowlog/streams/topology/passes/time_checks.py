@@ -1,4 +1,4 @@
-"""Passes that refuse apps whose tasks could not keep their time."""
+"""Compiler passes that refuse uses of `idle_close` and `history=True` that would break event time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The way from a topic to the tables and sinks with `backfill=True`, and its code.
+"""`backfill=True`: finds and compiles the way of a topic's earlier records to new tables and sinks.
 
 A *target* is where that way ends in one task: the table, the repartition topic before it, or the
 sink's topic. It goes by its name.

@@ -1,4 +1,6 @@
-"""How a failed row of a view, or of another step over changing rows, is shown to the user.
+"""Makes a row readable for error reports, after an SQL view or another step over changing rows fails.
+
+*Changing rows* are the additions and retractions of rows that such steps exchange.
 
 Such rows travel packed, and under keys that the app has not chosen.
 """

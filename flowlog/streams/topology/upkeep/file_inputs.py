@@ -1,4 +1,4 @@
-"""What an app does with the sources that can be read again, and so what a change of their files means."""
+"""Finds how an app uses its file sources, to tell whether changed files need its results recomputed."""
 
 from __future__ import annotations
 

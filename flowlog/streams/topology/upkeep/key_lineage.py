@@ -1,4 +1,7 @@
-"""Where the keys of a step come from, and which stores have the same keys."""
+"""Traces where each step's keys come from, and which stores have the same keys.
+
+`flowlog app forget` needs that to find all state of the key that it erases.
+"""
 
 from __future__ import annotations
 

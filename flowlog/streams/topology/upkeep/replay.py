@@ -1,4 +1,4 @@
-"""Finds the step of a dead letter in a task, and writes the segment that begins at that step."""
+"""Generates the code that retries a dead letter (a failed record) from the step at which it failed."""
 
 from __future__ import annotations
 

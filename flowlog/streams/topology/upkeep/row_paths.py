@@ -1,4 +1,7 @@
-"""The ways from a table's stored rows to some of the steps after the table."""
+"""Finds the downstream steps that get a table's stored rows again, as in a migration or a backfill.
+
+It also generates the code that carries the rows to just those steps.
+"""
 
 from __future__ import annotations
 

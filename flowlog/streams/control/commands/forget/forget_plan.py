@@ -1,4 +1,4 @@
-"""Decides which stores and sinks lose a key. Pure."""
+"""Plans `flowlog app forget`: decides from which stores and sinks a key is erased. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks that a version's sources and sinks can take over from those of the live version."""
+"""In a rebuild, checks that the new app version's sources and sinks can take over from the live one's."""
 
 from __future__ import annotations
 

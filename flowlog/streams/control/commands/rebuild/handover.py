@@ -1,4 +1,7 @@
-"""Decides from the progress of two versions when a rebuild may take its next step."""
+"""Decides when a rebuild may take its next step toward replacing the live version of an app.
+
+It compares the progress of that version with that of the new one, which is built beside it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the timers and sessions that only one of two versions still has to emit.
+"""Before a rebuilt app version goes live, compares its timers and open sessions with the live version's.
 
 If only the live version has one, its result would never be written. If only the next version has
 one, the live version may have written its result already.

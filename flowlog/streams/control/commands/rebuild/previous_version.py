@@ -1,4 +1,6 @@
-"""What follows a switch: the outputs are corrected, and later the replaced version is deleted.
+"""Cleans up after the *switch*, at which a rebuilt version of an app replaces the live one.
+
+The outputs are corrected, and later the replaced version is deleted.
 
 The switch's entry in the version log has all that this needs, so workers do it if the command has ended.
 """

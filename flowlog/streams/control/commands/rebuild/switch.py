@@ -1,4 +1,7 @@
-"""What a rebuild does while both versions stand at the same offsets: its last checks and its entry."""
+"""Makes a rebuilt version of an app live, while it and the old version stand at the same offsets.
+
+It runs the last checks, and makes the entry for the version log.
+"""
 
 from __future__ import annotations
 

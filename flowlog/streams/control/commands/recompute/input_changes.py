@@ -1,4 +1,4 @@
-"""What has happened to an app's files since its state was computed, and whether that needs a recompute."""
+"""Finds how an app's input files have changed, and whether `flowlog dev` or `run` must recompute."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the outputs that no change has reached, so that a recompute leaves them alone.
+"""Finds the outputs that an edit does not affect, so that `flowlog dev` and `flowlog run` keep them.
 
 A recompute resets the whole app. The worker then reads the earlier input again without writing to these
 outputs, which is right only if they have got all results of that input. See `runtime/jobs/backlog.py`.

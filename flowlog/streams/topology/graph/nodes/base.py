@@ -1,5 +1,6 @@
-"""What every kind of step states about itself. The compiler and the runtime ask for these facts, and
-never for a step's class.
+"""The base classes of the nodes in an app's graph, each of which is one step.
+
+A node states facts about itself. The compiler and the runtime ask for these, and never for its class.
 
 A new kind of step extends `OperatorNode`, or `StoreNode` if it has state. It overrides the facts in
 which it differs, and `build`. One with state also has to `declare_rows`.

@@ -1,4 +1,4 @@
-"""What the steps have in common whose function may be called in the worker's pool."""
+"""The base class of the graph nodes whose user function may run concurrently, in the `CallPool`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The steps over changing rows that have no store; `api/row_steps.py` says how they are chained."""
+"""The stateless graph nodes that process *changing rows*: additions and retractions of rows.
+
+SQL views and other derived tables are chains of such steps; see `api/row_steps.py`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The step over changing rows whose results depend on the wall clock."""
+"""The graph node for the parts of an SQL view that depend on the current time.
+
+It takes and emits *changing rows*: additions and retractions of rows.
+"""
 
 from __future__ import annotations
 

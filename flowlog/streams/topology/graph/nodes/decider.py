@@ -1,4 +1,4 @@
-"""The step behind `app.aggregate`."""
+"""The graph nodes of event sourcing with `app.aggregate`, which turns commands into events."""
 
 from __future__ import annotations
 

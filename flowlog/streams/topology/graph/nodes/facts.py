@@ -1,4 +1,7 @@
-"""The records in which a step states its facts, one for each subject. `Node` has an attribute for each."""
+"""The properties by which a graph node describes its step to the compiler and the runtime.
+
+They are grouped by subject, such as time or keys. `Node` has an attribute for each group.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The steps that fold records, or the rows of a table, into a state."""
+"""The graph nodes of aggregations, which *fold* records or a table's rows into a state for each key."""
 
 from __future__ import annotations
 

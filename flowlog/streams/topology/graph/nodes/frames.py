@@ -1,4 +1,4 @@
-"""The step whose function takes a frame."""
+"""The graph node of a step whose user function takes a batch of records as a data frame."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The steps that go by the order of event time: the sorter, what follows it, and a table that needs none."""
+"""The graph nodes that depend on event-time order.
+
+They are the sorter of `in_order`, the steps that need its sorted output, and a table of latest values,
+which needs no sorter.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The steps over changing rows that have a store; `api/row_steps.py` says how they are chained."""
+"""The stateful graph nodes that process *changing rows*: additions and retractions of rows.
+
+They join, rank and aggregate rows, as in SQL views. `api/row_steps.py` says how they are chained.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The steps without a store. `fuse` writes their code; a `MapNode` that uses the pool has a stage."""
+"""The graph nodes of stateless steps: map, filter, merge, change of key, and writing to a topic.
+
+`fuse` generates their code. A `MapNode` whose function runs concurrently buffers its rows in a stage.
+"""
 
 from __future__ import annotations
 

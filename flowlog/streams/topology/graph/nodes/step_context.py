@@ -1,4 +1,4 @@
-"""What a node gets from its task to build its operator."""
+"""What a task gives a node of the app's graph to build its operator, the object that runs the step."""
 
 from __future__ import annotations
 
