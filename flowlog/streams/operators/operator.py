@@ -30,6 +30,8 @@ class Operator:
     """How many results or expired rows it handles at once, if more fall due together."""
     cache_scale: ClassVar[int] = 1
     """How many times `ROWS_MAX` it may cache. Rows that are plain tuples cost the collector no time."""
+    wants_long_batches = False
+    """Whether each batch may cost much for each of its keys, however few rows it has."""
 
     def __init__(self, cache_entries: int = CACHE_ENTRIES) -> None:
         self.cache_entries = cache_entries

@@ -51,10 +51,15 @@ class StateGuard:
     def __init__(self, serde: Serde[Any]) -> None:
         self._encode = serde.encode
         self._decode = serde.decode
+        self._has_own_serde = serde.is_own
         self._has_large_states = False
         self._is_folding_ahead = False
         self.checked: bytes | None = None
         """What the latest `check` has returned."""
+
+    def wants_long_batches(self, fold: Fold) -> bool:
+        """Whether the user's own serde, which may be slow, runs once for each key and batch."""
+        return self._has_own_serde and fold.may_repeat
 
     def save(self, entry: Entry) -> None:
         """Make sure that `undo` can go back to the present state."""

@@ -64,6 +64,8 @@ class StepRunner:
         started_s, takes_frames = self._clock.monotonic_s(), task.pipeline.takes_frames
         if task.pipeline.takes_columns:
             self.pace.in_columns.add(task.id)
+        if task.pipeline.wants_long_batches:
+            self.pace.with_long_batches.add(task.id)
         limit = self.pace.limit(task.id, takes_frames=takes_frames)
         with self.calling(task):
             count = task.process(limit)

@@ -1,6 +1,7 @@
 """A worker that is slower than its input: small batches, turns, and paused partitions."""
 
 import asyncio
+from typing import Annotated
 
 import pytest
 
@@ -171,3 +172,42 @@ def test_a_partition_is_paused_while_too_many_records_wait(start, monkeypatch):
     for _ in range(4):
         run.step(after_s=0.1)
     assert (run.sent, run.paused) == ([("out", b"2")] * 8, set())
+
+
+@pytest.mark.parametrize("kind", ["step", "table", "window"])
+@pytest.mark.parametrize(
+    ("on_error", "call_s", "batch_sizes"),
+    [
+        pytest.param("skip", 0.0, range(1_000, 2_001), id="quick calls share the encodings"),
+        pytest.param("skip", 0.4, [1], id="slow calls keep batches short"),
+        pytest.param("stop", 0.03, [1], id="only a commit encodes"),
+    ],
+)
+def test_batches_grow_past_the_time_that_models_take_to_encode(
+    start, kind, on_error, call_s, batch_sizes
+):
+    def encode(model):
+        run.now_s += 0.03
+        return bytes(model)
+
+    Model = Annotated[bytearray, fl.serde(bytearray, encode=encode, decode=bytearray)]
+    app = fl.App("app", on_error=on_error)
+    numbers = app.topic("in", value=int)
+
+    def learn(model: Model, number: int) -> Model:
+        run.now_s += call_s
+        return bytearray(1_000)
+
+    def learn_in_step(number: int, model: fl.State[Model]) -> None:
+        model.value = learn(model.value, number)
+
+    if kind == "step":
+        app.stream(numbers)(learn_in_step)
+    else:
+        window = fl.tumbling("1d", grace="1s") if kind == "window" else None
+        app.table(numbers, window=window, init=bytearray)(learn)
+    run = start(app, FIRST)
+    pace = run.session.steps.pace
+    for _ in range(8):
+        run.step({FIRST: pace.limit(run.task.id)})
+    assert pace.limit(run.task.id) in batch_sizes

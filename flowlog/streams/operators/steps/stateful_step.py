@@ -82,6 +82,7 @@ class StatefulStep(KeyedStates):
         )
         super().__init__(store, serde, fold, on_failure=on_failure, cache_entries=cache_entries)
         self._guard = guard
+        self.wants_long_batches = guard is not None and guard.wants_long_batches(fold)
         self._latest_outcome = as_fold.latest_outcome
         self._call = call
         self._state = state

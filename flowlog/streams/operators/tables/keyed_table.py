@@ -185,6 +185,7 @@ class KeyedTable(KeyedStates):
         super().__init__(*arguments, **options)
         if self._fold.needs_guard:
             self._guard = StateGuard(self._serde)
+            self.wants_long_batches = self._guard.wants_long_batches(self._fold)
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; one whose function raises goes to `on_failure` and changes nothing."""

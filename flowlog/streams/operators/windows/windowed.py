@@ -40,6 +40,7 @@ class WindowedFold(Operator):
         self._serde = serde
         self._fold = fold
         self._guard = StateGuard(serde) if fold.needs_guard else None
+        self.wants_long_batches = self._guard is not None and self._guard.wants_long_batches(fold)
         self._emit = emit
         self._on_failure = on_failure
         self._changelog_key_of = changelog_key_of

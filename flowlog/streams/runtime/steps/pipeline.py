@@ -134,6 +134,9 @@ class Pipeline:
         """Whether a step has rows left to delete, convert or evict, for which it needs a commit."""
         self.set_times(held_times, end_times)
         self.takes_frames = any(node.takes_frames for node in self._stages)
+        self.wants_long_batches = any(
+            stage.operator.wants_long_batches for stage in self.operator_stages
+        )
         self.has_wall_timers = any(node.time.has_wall_timers for node in self._stages)
         self.takes_columns = False
         self.may_use_blocks = False

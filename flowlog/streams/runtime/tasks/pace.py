@@ -17,8 +17,9 @@ MOST: Final = 2_000
 MOST_IN_COLUMNS: Final = 8_000
 """A batch of columns costs mainly by its keys, which repeat more often in a larger one."""
 MOMENT_S: Final = 0.1
-FRAME_S: Final = 0.5
-"""A call with a frame may cost much whatever its size, so frames grow until they take this long."""
+LONG_S: Final = 0.5
+"""A call with a frame, or the encoding of a few models, may cost much whatever the batch's size.
+A smaller batch would be no quicker, so such batches grow until they take this long."""
 SLOW_S: Final = 1.0
 WAIT_S: Final = 1.0
 WAIT_CALLS: Final = 4
@@ -34,6 +35,8 @@ class Pace:
         """Messages and seconds; older batches weigh less."""
         self.in_columns: set[TaskId] = set()
         """The tasks that take their batches as columns."""
+        self.with_long_batches: set[TaskId] = set()
+        """The tasks with an operator that `wants_long_batches`."""
         self._slow: set[TaskId] = set()
         self._wait_limits: dict[TaskId, int] = {}
         self._moments_s: dict[TaskId, float] = {}
@@ -73,10 +76,11 @@ class Pace:
         else:
             self._slow.discard(task_id)
         moment_s = self._moments_s.get(task_id, MOMENT_S)
-        if takes_frames:
-            fitting = max(1, round(count * FRAME_S / max(duration_s, FRAME_S / 4)))
-            before = self._limits.get(task_id, FIRST) if duration_s < FRAME_S else FIRST
-            self._limits[task_id] = min(FRAME_ROWS_MAX, max(before, fitting))
+        if takes_frames or task_id in self.with_long_batches:
+            most = FRAME_ROWS_MAX if takes_frames else self._most(task_id)
+            fitting = max(1, round(count * LONG_S / max(duration_s, LONG_S / 4)))
+            before = self._limits.get(task_id, FIRST) if duration_s < LONG_S else FIRST
+            self._limits[task_id] = min(most, max(before, fitting))
         elif duration_s > moment_s:
             self._limits[task_id] = max(1, int(count * moment_s / duration_s))
         elif count >= self.limit(task_id) and duration_s < moment_s / 4:
