@@ -7,6 +7,8 @@ import pytest
 
 from .test_small_examples import load
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def service(monkeypatch):
