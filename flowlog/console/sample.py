@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Final, NamedTuple
@@ -22,6 +22,9 @@ from flowlog.client.mismatch import probe
 from flowlog.client.offsets import Partition, end_offsets
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.inactive_versions import InactiveVersion, inactive_among
+from flowlog.streams.activity.reading import waiting_count
+from flowlog.streams.ports import TopicPart
+from flowlog.streams.stored.positions import TaskPosition, decode_position
 from flowlog.streams.transports.direct.transport import admin_of
 
 from .catalog import Catalog, is_internal
@@ -83,6 +86,19 @@ class GroupSample:
     @property
     def has_members(self) -> bool:
         return self.summary.state not in ("empty", "dead")
+
+    def waiting_count(self) -> int:
+        """The records that an app's commits have passed, and that still wait for calls."""
+        if self.commits is None or not self.is_app:
+            return 0
+        positions: dict[TopicPart, TaskPosition] = {}
+        for part, commit in self.commits.items():
+            with suppress(
+                FlowlogError
+            ):  # The commit of a later release must not fail a whole page.
+                if position := decode_position(commit.metadata, commit.offset):
+                    positions[part] = position
+        return waiting_count(positions)
 
     def lag(self, topic: str | None = None) -> Lag:
         """In one topic, or in all. Unknown before the first commit, or if a partition's is."""

@@ -41,11 +41,12 @@ class ProcessingError(FlowlogError):
 class ResourceError(FlowlogError):
     """A function under `@app.resource` raised."""
 
-    def __init__(self, name: str, what: str, error: BaseException) -> None:
+    def __init__(self, name: str, what: str, error: BaseException, *, place: str = "") -> None:
+        raised = f"raised at {place}; " if place else ""
         super().__init__(
             f"resource {name} {what}: {type(error).__name__}: {error}",
             code="RESOURCE_FAILED",
-            hint="is its service there? In a test, replace it: app.test(resources={...})",
+            hint=raised + "is its service there? In a test, replace it: app.test(resources={...})",
         )
 
 

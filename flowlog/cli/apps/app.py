@@ -29,6 +29,7 @@ from flowlog.client.reading.positions import Anchor, parse_position
 from flowlog.config.file import suggestion
 from flowlog.errors import ConfigError, FlowlogError
 from flowlog.streams.activity.inactive_versions import read_inactive
+from flowlog.streams.activity.reading import waiting_count
 from flowlog.streams.control.checks.offset_checks import missing_input
 from flowlog.streams.control.commands.reset import (
     OwnTopics,
@@ -133,6 +134,8 @@ def describe_command(app: str) -> None:
     inputs = input_rows(cluster, name, topology, chosen.note)
     for note in deleted_notes((row["topic"], row["deleted_unread"]) for row in inputs):
         chosen.note(f"warning: {note}")
+    if waiting := waiting_count(inventory.positions):
+        chosen.note(f"the lag leaves out {plural(waiting, 'record')} waiting for calls")
     document: dict[str, Any] = {
         "app": name,
         "workers": workers,

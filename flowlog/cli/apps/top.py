@@ -21,7 +21,7 @@ from flowlog.client.errors import ClientError, is_transient
 from flowlog.client.lag.group_offsets import deleted_notes
 from flowlog.errors import FlowlogError
 from flowlog.streams.activity.inactive_versions import inactive_among, read_inactive
-from flowlog.streams.activity.reading import find_apps, read_app
+from flowlog.streams.activity.reading import find_apps, read_app, waiting_count
 from flowlog.streams.activity.summary import AppActivity, StepActivity, WorkerActivity
 from flowlog.streams.control.resources.inventory import take_inventory
 from flowlog.streams.transports.direct.transport import admin_of
@@ -47,6 +47,13 @@ STEP_COLUMNS: Final = (
     Column("dropped", "count", wide=True),
     Column("unmatched", "count", wide=True),
     Column("calls"),
+)
+CALL_COLUMNS: Final = (
+    Column("step"),
+    Column("waiting", "count"),
+    Column("oldest_call"),
+    Column("pause"),
+    Column("pause_reason"),
 )
 INPUT_COLUMNS: Final = (
     Column("topic"),
@@ -163,7 +170,12 @@ class Readings:
         deleted = deleted_notes((row["topic"], row["deleted_unread"] or 0) for row in read)
         notes += [f"warning: {note}" for note in deleted]
         notes += count_notes(activity, before, has_lag=any(row["lag"] for row in inputs))
-        return _document(activity, inputs) | {"connectors": connectors, "notes": notes}
+        waiting = waiting_count(admin_of(self._cluster).positions(self._name))
+        return _document(activity, inputs) | {
+            "connectors": connectors,
+            "waiting": waiting,
+            "notes": notes,
+        }
 
     def try_next(self) -> bool:
         """Update `document`; False, with a `problem`, while the cluster is away."""
@@ -212,6 +224,7 @@ def _document(activity: AppActivity, inputs: list[dict[str, Any]]) -> dict[str, 
         "at_ms": time.time_ns() // 1_000_000,
         "busiest_step": activity.busiest_step,
         "steps": [_step(activity, step) for step in activity.steps],
+        "calls": msgspec.to_builtins(list(activity.calls)),
         "inputs": [
             {**row, "records_per_s": activity.topic_rates.get(row["topic"])} for row in inputs
         ],
@@ -293,6 +306,8 @@ def _title(document: Row) -> list[str]:
     parts = [f"app {document['app']}", plural(len(workers), "worker")]
     if inputs:
         parts.append(f"lag {short_count(sum(row['lag'] for row in inputs))}")
+    if waiting := document.get("waiting"):
+        parts.append(f"{short_count(waiting)} waiting for calls")
     if unread := sum(worker["status"] != "ok" for worker in workers):
         parts[1] += f" ({unread} not read)"
     if busiest := document["busiest_step"]:
@@ -308,6 +323,7 @@ def _sections(chosen: options.Options, document: Row) -> Iterator[str]:
     tasks.sort(key=lambda task: not is_full and task["wait_reason"] == "backlog")
     for title, columns, rows, row_limit in (
         ("steps", STEP_COLUMNS, map(_step_cells, document["steps"]), None),
+        ("calls", CALL_COLUMNS, map(_call_cells, document["calls"]), None),
         ("inputs", INPUT_COLUMNS, map(_with_rate, document["inputs"]), None),
         ("connectors", CONNECTOR_COLUMNS, map(_connector_cells, document["connectors"]), None),
         ("workers", WORKER_COLUMNS, map(_with_bar, document["workers"]), None),
@@ -348,6 +364,15 @@ def _step_cells(step: Row) -> Row:
         "dropped": count("dropped", 0),
         "unmatched": count("unmatched", 0),
         "calls": f"{step['running_calls']:.1f}/{places}" if places else None,
+    }
+
+
+def _call_cells(calls: Row) -> Row:
+    oldest_s, pause_s = calls["oldest_call_s"], calls["pause_s"]
+    return {
+        **calls,
+        "oldest_call": None if oldest_s is None else short_time(oldest_s),
+        "pause": short_time(pause_s) if pause_s else None,
     }
 
 

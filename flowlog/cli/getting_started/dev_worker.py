@@ -8,11 +8,13 @@ import time
 from collections.abc import Collection
 from concurrent.futures import wait
 from contextlib import suppress
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.base.background import in_background
+from flowlog.base.debugger import DEBUGGER
 from flowlog.base.text_values import listed, plural
 from flowlog.cli.common import options
 from flowlog.cli.common.loading import load_app_with_login
@@ -221,11 +223,16 @@ def _try(link: DevLink, app: Any, admin: Admin, decision: Decision) -> Trial:
 
     rows = {name: reread.rows for name, reread in (decision.rereads or {}).items()}
     kept = decision.plan.kept
-    trial = Trial(app, admin, decision.plan.inputs, rows, kept.steps if kept else ())
+    new_trial = partial(Trial, app, admin, decision.plan.inputs, rows, kept.steps if kept else ())
+    trial = new_trial()
     try:
-        with progress("trying the new code", lambda: trial.record_count, None):
+        with progress("trying the new code", lambda: trial.record_count, None), DEBUGGER.skipping():
             trial.run()
     except FlowlogError as error:
+        if DEBUGGER.has_skipped:  # No worker will run this code, and stop there.
+            link.request("say", "the new code fails; trying it again with its breakpoints")
+            with suppress(FlowlogError):
+                new_trial().run()
         error.hint = ". ".join(filter(None, (error.hint, _AFTER_FAILURE)))
         raise
     return trial
@@ -268,6 +275,9 @@ def _watch(link: DevLink, app: Any, admin: Admin, total: int, reread: dict[str, 
             time.sleep(POLL_S / 4)
 
     waiting, report_s = in_background(wait_for_worker, "flowlog-recompute"), time.monotonic()
+    if DEBUGGER.has_skipped:  # The worker will stop there, and progress would overwrite its prompt.
+        waiting.result()
+        return
     with progress("recomputing", lambda: done, total):
         while not wait([waiting], POLL_S).done:
             with suppress(FlowlogError):  # The group may not exist yet.

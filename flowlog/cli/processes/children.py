@@ -16,12 +16,13 @@ import sys
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from queue import SimpleQueue
 from typing import IO, Final
 
+from flowlog.base.debugger import DEBUGGER
 from flowlog.base.processes import ChildProcess, python_command
 from flowlog.cli.common import options
 
@@ -31,6 +32,8 @@ HOLD: Final = "FLOWLOG_LIFELINE"
 REMOVE: Final = "FLOWLOG_LIFELINE_REMOVE"
 SECRETS: Final = "FLOWLOG_LIFELINE_SECRETS"
 """Set if the first line of standard input has secrets, which a process list must not show."""
+TERMINAL: Final = "FLOWLOG_LIFELINE_TERMINAL"
+"""The descriptor of the parent's terminal, for breakpoints."""
 GRACE_S: Final = 10.0
 
 _lost = threading.Event()
@@ -60,6 +63,22 @@ def end_with_parent() -> None:
     threading.Thread(target=_watch, name="lifeline", daemon=True).start()
 
 
+def has_terminal() -> bool:
+    """Whether standard input is a terminal that this process may read, unlike a job in the background."""
+    try:
+        return os.tcgetpgrp(0) == os.getpgrp()
+    except OSError:
+        return os.isatty(0)
+
+
+def take_terminal() -> int | None:
+    """In the child: the descriptor of the terminal, if the parent shares it."""
+    if not (descriptor := os.environ.pop(TERMINAL, "")):
+        return None
+    os.set_inheritable(int(descriptor), False)
+    return int(descriptor)
+
+
 def _remove_if_orphaned() -> None:
     """At exit, an orphaned child deletes the folder that its parent named."""
     if _lost.is_set():
@@ -68,10 +87,11 @@ def _remove_if_orphaned() -> None:
 
 def _watch() -> None:
     try:
-        while os.read(0, 4096):
-            pass
+        while os.read(0, 4096):  # See `Child.release_terminal`.
+            DEBUGGER.release()
     except OSError:
         pass
+    DEBUGGER.release()
     _lost.set()
     os.kill(os.getpid(), signal.SIGTERM)
     time.sleep(GRACE_S)
@@ -162,6 +182,7 @@ class Child(ChildProcess):
         secrets: Mapping[str, str] | None = None,
         variables: Mapping[str, str] | None = None,
         link: ChildLink | None = None,
+        shares_terminal: bool = False,
     ) -> None:
         """Start it.
 
@@ -174,18 +195,27 @@ class Child(ChildProcess):
             secrets: properties that it gets through a pipe, in place of `-X`.
             variables: added to its environment.
             link: brings its requests.
+            shares_terminal: it may read this process's standard input at a breakpoint.
         """
         self.name, self._link = name, link
         own = options.child_environment() | environment(remove=remove_when_orphaned)
         own |= link.variables if link else {}
+        descriptors = [link.descriptor] if link else []
+        self._shares_terminal = shares_terminal
+        if shares_terminal:
+            terminal = os.dup(0)
+            descriptors.append(terminal)
+            own[TERMINAL] = str(terminal)
         super().__init__(
             python_command("-m", "flowlog", *arguments),
             output=output,
             errors=(lambda line: events.put(ChildLine(name, line))) if read_errors else output,
             variables={**own, **(variables or {}), SECRETS: "1" if secrets else ""},
-            descriptors=[link.descriptor] if link else (),
+            descriptors=descriptors,
             own_session=True,
         )
+        if shares_terminal:
+            os.close(terminal)
         if link:
             link.listen(lambda kind, text: events.put(ChildRequest(self, kind, text)))
         if secrets:
@@ -197,6 +227,16 @@ class Child(ChildProcess):
     def answer(self, answer: Answer) -> None:
         assert self._link is not None, f"{self.name} makes no requests"
         self._link.answer(answer)
+
+    def release_terminal(self) -> None:
+        """Have it go on from a breakpoint, and stop at no other."""
+        if self._shares_terminal:
+            with suppress(ValueError):  # It has ended, and its input is closed.
+                self.send(b"\n")
+
+    def terminate(self) -> None:
+        super().terminate()
+        self.release_terminal()
 
     def stop(self, timeout_s: float = STOP_SECONDS) -> None:
         """Send SIGTERM, wait, and kill it after the timeout."""

@@ -11,9 +11,10 @@ import json
 import os
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Protocol
 
-from .children import Child, ChildRequest, Events, Typed
+from .children import Child, ChildRequest, Events, Typed, has_terminal
 from .dev_link import Answer, Role
 from .session import DevSession
 from .watching import NamedFiles
@@ -23,38 +24,34 @@ class Keyboard(Protocol):
     """Where the user's answers come from."""
 
     def listen(self) -> bool:
-        """From now on, typed lines are `Typed` events. False if there is no terminal."""
+        """Make the next typed line a `Typed` event. False if there is no terminal."""
 
 
 class TerminalKeyboard:
-    """A `Keyboard` on standard input, which it reads only once there has been a question."""
+    """A `Keyboard` on standard input, which reads only answers. Other lines are for a breakpoint."""
 
     def __init__(self, events: Events) -> None:
         self._events = events
-        self._thread: threading.Thread | None = None
+        self._is_reading = False
 
     def listen(self) -> bool:
         import termios
 
-        try:
-            if os.tcgetpgrp(0) != os.getpgrp():  # A job in the background would be suspended.
-                return False
+        if not has_terminal():
+            return False
+        with suppress(termios.error):
             termios.tcflush(0, termios.TCIFLUSH)  # What was typed earlier is no answer.
-        except (OSError, termios.error):
-            if not os.isatty(0):
-                return False
-        if self._thread is None or not self._thread.is_alive():
-            self._thread = threading.Thread(target=self._read, name="keyboard", daemon=True)
-            self._thread.start()
+        if not self._is_reading:
+            self._is_reading = True
+            threading.Thread(target=self._read, name="keyboard", daemon=True).start()
         return True
 
     def _read(self) -> None:
-        try:
-            while line := os.read(0, 4096):
-                self._events.put(Typed(line.decode(errors="replace").strip()))
-        except OSError:
-            pass
-        self._events.put(Typed(""))
+        line = b""
+        with suppress(OSError):
+            line = os.read(0, 4096)
+        self._is_reading = False
+        self._events.put(Typed(line.decode(errors="replace").strip()))
 
 
 class Reloader:

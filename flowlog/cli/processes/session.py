@@ -20,10 +20,21 @@ from flowlog.cli.common.http_options import http_arguments
 from flowlog.errors import FlowlogError
 from flowlog.running.data_folder import DataFolder, FolderLock, Holder, end_sessions_of_last_run
 
-from .children import STOP_SECONDS, Child, ChildExited, ChildLine, Event, Events, StopRequested
+from .children import (
+    STOP_SECONDS,
+    Child,
+    ChildExited,
+    ChildLine,
+    Event,
+    Events,
+    StopRequested,
+    has_terminal,
+)
 from .dev_link import UNDER_DEV, ChildLink, Role
 
 READY_SECONDS: Final = 30.0
+BREAKPOINT_MAX_MS: Final = 86_400_000
+"""The longest poll interval there is. After it, the worker repeats the batch."""
 QUERY_PORT: Final = 6066
 _ADDRESS: Final = re.compile(r"(\[[0-9a-f:]+\]|[\w.-]+):(\d+)")
 
@@ -112,6 +123,8 @@ class DevSession:
 
     def start_linked(self, app: str, role: Role) -> Child:
         """Start a process that imports the app, and asks before it runs a worker; see `reloading`."""
+        if self.worker is not None:
+            self.worker.release_terminal()
         child = self._start_app(app, ChildLink(role, self.data_dir / "code"))
         self._linked = [*(other for other in self._linked if other.poll() is None), child]
         return child
@@ -121,6 +134,9 @@ class DevSession:
         state_dir = str(self.data_dir / "state")
         addresses = ["-b", self.bootstrap, "-X", "security.protocol=plaintext", "--http", self.http]
         registry = {"FLOWLOG_REGISTRY": self.registry} if self.registry else {}
+        shares_terminal = self._output is None and has_terminal()
+        if shares_terminal:
+            addresses += ["-X", f"max.poll.interval.ms={BREAKPOINT_MAX_MS}"]
         return Child(
             "worker",
             ["worker", app, *addresses, "--state-dir", state_dir],
@@ -128,6 +144,7 @@ class DevSession:
             output=self._output,
             variables={**NO_USERS, UNDER_DEV: "1", **registry},
             link=link,
+            shares_terminal=shares_terminal,
         )
 
     def stop_worker(self) -> None:

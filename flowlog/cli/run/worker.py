@@ -13,6 +13,7 @@ from typing import Any
 
 import click
 
+from flowlog.base.debugger import DEBUGGER
 from flowlog.base.logs import say
 from flowlog.cli.common import options
 from flowlog.cli.common.commands import ProcessCommand
@@ -103,6 +104,8 @@ def command(
 
 def _run_one(app: str, own: WorkerSettings) -> int:
     settings, is_under_dev = options.current().settings(), bool(os.environ.pop(UNDER_DEV, ""))
+    if is_under_dev:
+        DEBUGGER.install(children.take_terminal())
     if (link := DevLink.from_environment()) is None:
         loaded, following = load_app(app), None
     else:

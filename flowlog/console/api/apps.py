@@ -63,6 +63,7 @@ def app_row(context: Context, group: GroupSample, activity: AppActivity) -> dict
         "worker_count": None if isinstance(activity, UnknownActivity) else len(activity.workers),
         "rate": sum(rates.get(topic, 0.0) for topic in inputs) if rates else None,
         "is_rate_bound": False,
+        "waiting": group.waiting_count(),
         "busiest_step": activity.busiest_step,
         "last_error_ms": activity.errors[0].at_ms if activity.errors else None,
     }

@@ -164,7 +164,9 @@ def _of_groups(sample: Sample, apps: Mapping[str, GroupSample]) -> Iterator[Find
             detail = f"They were deleted before it read them. Check the retention of {', '.join(topics)}."
             severity: Severity = "error" if name in apps or group.has_members else "warning"
             yield Finding(severity, text, detail, page, name)
-        if name in apps and not group.has_members and records:
+        if in_calls := group.waiting_count():
+            waiting += f" There {_are(in_calls, 'record')} waiting for calls."
+        if name in apps and not group.has_members and (records or in_calls):
             yield Finding("warning", f"{noun} {name} has no worker", waiting, page, name)
         elif group.has_members and seconds is not None and seconds >= BEHIND_S:
             text = f"{noun} {name} is {seconds / 60:,.0f} min behind"
@@ -205,6 +207,14 @@ def _of_workers(activity: AppActivity, now_ms: int) -> Iterator[Finding]:
         detail = f"Since its start, the worker at {address} has noticed that"
         detail += f" {MEANINGS.get(kind, kind)}. Its log has the details."
         yield Finding("warning", f"The app {app} has lost data", detail, "apps", app)
+    for calls in activity.calls:
+        step = f"The step {calls.step} of {app}"
+        if calls.pause_s:
+            yield Finding("warning", f"{step} is paused", calls.pause_reason, "apps", app)
+        elif calls.waited_s >= BEHIND_S:
+            text = f"{step} is {calls.waited_s / 60:,.0f} min behind"
+            detail = f"There {_are(calls.waiting, 'record')} waiting for its calls."
+            yield Finding("warning", text, detail, "apps", app)
     for connector in activity.connectors:
         if connector.state in ("retrying", "failed"):
             text = f"The {connector.kind} {connector.name} of {app} is {connector.state}"

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 
 State = Literal["standby", "running", "retrying", "finished", "failed"]
+
+REOPEN_HINT: Final = (
+    'if more can come, end the function with raise fl.RetryLaterError("closed", after_s=1),'
+    " and it is called again"
+)
 
 
 class ConnectorStatus(msgspec.Struct, kw_only=True):
@@ -19,6 +24,7 @@ class ConnectorStatus(msgspec.Struct, kw_only=True):
     failing_s: for how long it has failed again and again without moving a record.
     held_bytes: the log that the other system keeps for a source, as the source last reported it.
     unreadable: how many files or other items a source cannot read now.
+    has_returned: it is a function that has ended, although neither a history nor a single run asks for an end.
     """
 
     name: str
@@ -36,6 +42,7 @@ class ConnectorStatus(msgspec.Struct, kw_only=True):
     failing_s: float = 0.0
     held_bytes: int | None = None
     unreadable: int | None = None
+    has_returned: bool = False
 
 
 def member_client_id(app: str, address: str) -> str:

@@ -16,7 +16,7 @@ from flowlog.client.access.people import UNRESTRICTED, Actor
 from flowlog.client.errors import ClientError
 from flowlog.client.groups import GroupMember
 from flowlog.config.sections import HttpSettings
-from flowlog.streams.ports import Admin
+from flowlog.streams.ports import Admin, TopicPart
 from flowlog.streams.stored.positions import TaskPosition
 from flowlog.streams.topology.graph.connectors import is_connector_group
 from flowlog.streams.topology.graph.names import name_and_version
@@ -63,6 +63,16 @@ def connector_workers(admin: Admin, groups: Iterable[str], app: str = "") -> dic
                 if worker := worker_of(member.client_id):
                     found.setdefault(worker[0], set()).add(worker[1])
     return found
+
+
+def waiting_count(positions: Mapping[TopicPart, TaskPosition]) -> int:
+    """How many records these commits have passed that still wait for calls. No lag counts them."""
+    return sum(
+        calls.count
+        for (topic, _), position in positions.items()
+        for calls in position.calls_of([topic]).values()
+        if calls.has_records
+    )
 
 
 def other_addresses(

@@ -111,6 +111,24 @@ class StepReport(Struct, frozen=True):
     committed_s: float = 0.0
 
 
+class CallsReport(Struct, frozen=True):
+    """A step that has open calls, waiting records or a pause.
+
+    waiting: the records that it has taken and not finished. Once committed, they are in no lag.
+    waited_s: for how long this worker has had the first of them.
+    oldest_call_s: for how long its oldest call has run. A call that sits out a pause does not run.
+    pause_s: what is left of its pause; 0 without one.
+    pause_reason: shortened. It comes from outside: escape it.
+    """
+
+    step: str
+    waiting: int = 0
+    waited_s: float = 0.0
+    oldest_call_s: float | None = None
+    pause_s: float = 0.0
+    pause_reason: str = ""
+
+
 class TaskReport(Struct, frozen=True):
     """One task that is on this worker.
 
@@ -202,3 +220,4 @@ class WorkerReport(Struct, frozen=True, kw_only=True):
     connectors: tuple[ConnectorStatus, ...] = ()
     inactive_versions: dict[str, str] = {}
     losses: dict[str, int] = {}
+    calls: tuple[CallsReport, ...] = ()

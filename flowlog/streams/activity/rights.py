@@ -13,7 +13,7 @@ from flowlog.client.permissions import ANY_USER
 from flowlog.streams.topology.graph.names import changelog_topic, dlq_topic, name_and_version
 
 from .connector_status import ConnectorStatus
-from .report import ErrorReport, WorkerReport
+from .report import CallsReport, ErrorReport, WorkerReport
 
 
 def app_right(app: str) -> NeededRight:
@@ -75,8 +75,14 @@ def report_for(actor: Actor, report: WorkerReport) -> WorkerReport:
         reason = one.error and why_hidden(one.topic)
         return structs.replace(one, error=reason) if reason else one
 
+    def shown_calls(calls: CallsReport) -> CallsReport:
+        inputs = (topic.name for topic in report.graph.topics if topic.role in ("input", "through"))
+        reason = calls.pause_reason and next(filter(None, map(why_hidden, inputs)), "")
+        return structs.replace(calls, pause_reason=reason) if reason else calls
+
     return structs.replace(
         report,
+        calls=tuple(map(shown_calls, report.calls)),
         errors=tuple(map(shown_error, report.errors)),
         connectors=tuple(map(shown_connector, report.connectors)),
     )

@@ -9,7 +9,7 @@ from typing import Final, Literal
 from msgspec import Struct, structs
 
 from .connector_status import ConnectorStatus
-from .report import ErrorReport, Graph, StepReport, WorkerReport
+from .report import CallsReport, ErrorReport, Graph, StepReport, WorkerReport
 
 ERRORS_SHOWN: Final = 50
 NOTABLE_SHARE: Final = 0.02
@@ -79,6 +79,7 @@ class AppActivity(Struct, frozen=True):
     busiest_step: str | None = None
     errors: tuple[ErrorReport, ...] = ()
     connectors: tuple[ConnectorActivity, ...] = ()
+    calls: tuple[CallsReport, ...] = ()
 
 
 Span = tuple[WorkerReport, WorkerReport]
@@ -114,7 +115,23 @@ def summarize(
             _connector(name, reports, list(spans.values()))
             for name in dict.fromkeys(one.name for report in reports for one in report.connectors)
         ),
+        calls_by_step(calls for report in reports for calls in report.calls),
     )
+
+
+def calls_by_step(parts: Iterable[CallsReport]) -> tuple[CallsReport, ...]:
+    """One report for each step, with all its waiting records, and the longest of each time."""
+    totals: dict[str, CallsReport] = {}
+    for part in parts:
+        total = totals.get(part.step, CallsReport(part.step))
+        ages_s = [age_s for age_s in (total.oldest_call_s, part.oldest_call_s) if age_s is not None]
+        totals[part.step] = structs.replace(
+            part if part.pause_s > total.pause_s else total,
+            waiting=total.waiting + part.waiting,
+            waited_s=max(total.waited_s, part.waited_s),
+            oldest_call_s=max(ages_s, default=None),
+        )
+    return tuple(totals[step] for step in sorted(totals))
 
 
 def _last_errors(reports: Sequence[WorkerReport]) -> tuple[ErrorReport, ...]:

@@ -47,6 +47,10 @@ class RoutedMessage:
         self._head: tuple[int, ...] = _HEAD.unpack_from(copy.value())
         self.router_ms, self.is_ahead = self._head[3], self._head[6]
 
+    @property
+    def routed_copy(self) -> Any:
+        return self._copy
+
     def topic(self) -> str:
         return self._topic
 

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from flowlog.base.debugger import DEBUGGER
 from flowlog.base.logs import RARELY
 from flowlog.base.thread_frames import current_frame_of
 from flowlog.client.errors import ClientError
@@ -41,10 +42,7 @@ _LONG: Final = (
     "task %s has been calling %s for %d s in one batch, and the whole worker waits. If many results"
     " come at once, write them to a topic and let the slow step read that"
 )
-_SLOW_CALL: Final = (
-    "a call of %s has been running for %d s, and task %s commits nothing after it. Does it need a"
-    " timeout?"
-)
+_SLOW_CALL: Final = "a call of %s has been running for %d s in task %s. Does it need a timeout?"
 _STOPPING: Final = "task %s has been in %s for %d s. The worker stops after this batch"
 
 
@@ -103,9 +101,9 @@ class Watchdog:
         now_s = self._clock.monotonic_s()
         if self._batch is not None and (call_s := now_s - self.progress_s) > PATIENCE_S:
             return f"{self._place()} has not returned for {call_s:.0f} s"
-        call = self._runner.oldest()
-        if call is not None and call.started_s is not None and now_s - call.started_s > PATIENCE_S:
-            return f"a call of {call.caller.step.name} has not returned for {now_s - call.started_s:.0f} s"
+        call, call_s = self._runner.oldest()
+        if call is not None and call_s > PATIENCE_S:
+            return f"a call of {call.caller.step.name} has not returned for {call_s:.0f} s"
         return ""
 
     # The task thread
@@ -186,13 +184,14 @@ class Watchdog:
         while not self._is_closed:
             yield CHECK_S
             self._pulse.is_due = True
+            if DEBUGGER.is_at_prompt:
+                continue
             if (batch := self._batch) is not None:
                 self._maybe_warn(*batch)
-            if (call := self._runner.oldest()) is not None and call.started_s is not None:
-                call_s = self._clock.monotonic_s() - call.started_s
-                if call_s > PATIENCE_S:
-                    caller = call.caller
-                    log.warning(_SLOW_CALL, caller.step.name, call_s, caller.task, extra=RARELY)
+            call, call_s = self._runner.oldest()
+            if call is not None and call_s > PATIENCE_S:
+                caller = call.caller
+                log.warning(_SLOW_CALL, caller.step.name, call_s, caller.task, extra=RARELY)
 
     def _maybe_warn(self, task_id: TaskId, started_s: float) -> None:
         now_s = self._clock.monotonic_s()

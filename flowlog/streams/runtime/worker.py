@@ -61,6 +61,7 @@ from flowlog.streams.transports.kafka.login_watch import LoginWatch
 from flowlog.streams.transports.kafka.transport import KafkaTransport
 
 from .commit_check import CommitsLostError
+from .crash_trail import TRAIL
 from .session import COMMIT_INTERVAL_MS, Session, SessionOptions
 from .watchdog import CallTooLongError
 
@@ -137,6 +138,7 @@ class Worker(ServedWorker):
             state_memory or os.environ.get("FLOWLOG_STATE_MEMORY") or DEFAULT_MEMORY
         )
         state_dir = data_path(state_dir or DEFAULT_STATE_DIR)
+        self._trail_file = state_dir / f".{self._name}.running-batch"
         tasks = [[node.name for node in one.stores] for one in app.topology().sub_topologies]
         open_store = open_store or StoreFolders(state_dir / self._name, memory, tasks).open_store
         self.connectors = Connectors(app.topology().connectors, FileInputs(app.topology()).tables)
@@ -179,7 +181,7 @@ class Worker(ServedWorker):
         """Work until `stop` is set, then commit and leave the group.
 
         Args:
-            owns_process: whether it may tune the garbage collector.
+            owns_process: whether it may tune the garbage collector, and report a crash of the process.
 
         Raises:
             ProcessingError: a step raised and its policy is to stop.
@@ -187,7 +189,8 @@ class Worker(ServedWorker):
         """
         open_files.raise_limit()  # Each task with tables needs some files.
         tuning = rare_garbage_collection() if owns_process else nullcontext()
-        with tuning, undone_in_children(self._release_port):
+        trail = TRAIL.kept_in(self._trail_file) if owns_process else nullcontext()
+        with tuning, trail, undone_in_children(self._release_port):
             try:
                 with self._logins.watching(stop) as own_stop:
                     self._transport.cluster.metadata()  # A wrong address fails at once.

@@ -15,8 +15,9 @@ from flowlog.cli.common.output import Row
 from flowlog.cli.common.text import plural, short_duration, short_time
 from flowlog.client.cluster import Cluster
 from flowlog.client.lag.group_offsets import deleted_notes
+from flowlog.streams.activity.connector_status import REOPEN_HINT
 from flowlog.streams.activity.inactive_versions import InactiveVersion, read_inactive
-from flowlog.streams.activity.reading import read_app
+from flowlog.streams.activity.reading import read_app, waiting_count
 from flowlog.streams.activity.report import STUCK
 from flowlog.streams.activity.summary import AppActivity
 from flowlog.streams.control.checks.stale_tables import stale_findings
@@ -76,7 +77,8 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     if inventory.positions:
         notes: list[str] = []
         inputs += input_rows(cluster, name, topology, notes.append)
-        yield check_lag(inputs, given, obstacle_of(activity, first))
+        waiting = waiting_count(inventory.positions)
+        yield check_lag(inputs, given, obstacle_of(activity, first), waiting=waiting)
         yield from (Finding("lag-seconds", "skipped", note) for note in notes)
     connectors = connector_rows(cluster, activity)
     yield from check_deleted([*inputs, *connectors])
@@ -85,6 +87,7 @@ def check_app(cluster: Cluster, app: str) -> Iterator[Finding]:
     yield from guarded("dead-letters", lambda: check_letters(admin_of(cluster), name, topology))
     if activity.steps:
         yield from check_waits(activity, first)
+        yield from check_calls(activity, first)
         yield from check_time(activity)
         yield from check_errors(activity, given, now_ms=time.time_ns() // 1_000_000)
         yield check_steps(activity, given)
@@ -204,18 +207,23 @@ def obstacle_of(activity: AppActivity, before: AppActivity) -> str:
     for worker in activity.workers:
         if worker.report and worker.report.hanging_call:
             return worker.report.hanging_call
+    for calls in *activity.calls, *before.calls:
+        if calls.pause_s:
+            return f"{calls.step} is paused"
     return next((finding.message for finding in check_waits(activity, before)), "")
 
 
-def check_lag(inputs: Sequence[Row], app: str, obstacle: str = "") -> Finding:
-    """How long the oldest unread record has waited."""
-    unread = plural(sum(row["lag"] for row in inputs), "record")
+def check_lag(inputs: Sequence[Row], app: str, obstacle: str = "", *, waiting: int = 0) -> Finding:
+    """How long the oldest unread record has waited. `waiting`: see `waiting_count`."""
+    unread = plural(sum(row["lag"] for row in inputs), "record") + " unread"
+    if waiting:
+        unread += f", and {waiting:,} waiting for calls"
     worst = max(inputs, key=lambda row: row["lag_seconds"] or 0, default=None)
     status: Status = "skipped" if any(row["lag_seconds"] is None for row in inputs) else "ok"
     if worst is None or not worst["lag_seconds"]:
-        return Finding("lag", status, f"{unread} unread")
+        return Finding("lag", status, unread)
     waited = short_duration(worst["lag_seconds"])
-    message = f"{unread} unread; the oldest, in {worst['topic']}, has waited {waited}"
+    message = f"{unread}; the oldest, in {worst['topic']}, has waited {waited}"
     if worst["lag_seconds"] < LAG_S:
         return Finding("lag", status, message)
     if obstacle:
@@ -249,6 +257,31 @@ def check_waits(activity: AppActivity, before: AppActivity) -> Iterator[Finding]
     for reason, (hint, command) in _WAITS.items():
         if waiting := [f"{task} waits for {text}" for why, task, text in lasting if why == reason]:
             yield Finding("tasks", "warning", f"task {listed(waiting)}", hint, command)
+
+
+def check_calls(activity: AppActivity, before: AppActivity) -> Iterator[Finding]:
+    """One finding for each step with open calls. One reading may fall between two of its pauses."""
+    pauses = {calls.step: calls for calls in (*before.calls, *activity.calls) if calls.pause_s}
+    command = f"flowlog app top {activity.app}"
+    for calls in activity.calls:
+        facts, hint = [], ""
+        if calls.waiting:
+            waited = short_duration(calls.waited_s)
+            facts.append(f"{plural(calls.waiting, 'record')} waiting, the first for {waited}")
+        if calls.oldest_call_s is not None:
+            facts.append(f"the oldest open call has run for {short_time(calls.oldest_call_s)}")
+        if pause := pauses.get(calls.step):
+            facts.append(f"paused for another {short_time(pause.pause_s)}: {pause.pause_reason}")
+            hint = (
+                "check the service that it calls. No record is lost, and the step goes on by itself"
+            )
+        elif calls.waited_s >= LAG_S:
+            hint = "if one call holds them up, give the step a timeout=; else raise its concurrency= or rate="
+        message = f"{calls.step}: {'; '.join(facts)}"
+        if hint:
+            yield Finding("calls", "warning", message, hint, command)
+        else:
+            yield Finding("calls", "ok", message)
 
 
 def check_time(activity: AppActivity) -> Iterator[Finding]:
@@ -302,6 +335,10 @@ def check_steps(activity: AppActivity, app: str) -> Finding:
     places = sum(node.concurrency for node in activity.graph.steps if node.name == step.name)
     if any(worker.report and worker.report.hanging_call for worker in activity.workers):
         return Finding("steps", "skipped", "the steps are not measured while a call hangs")
+    if any(calls.step == step.name and calls.pause_s for calls in activity.calls):
+        return Finding(
+            "steps", "skipped", f"the steps are not measured while {step.name} is paused"
+        )
     if not places and share >= FULL_SHARE:
         hint = (
             "if it waits for I/O, give it concurrency=; if it computes, add workers (--processes)"
@@ -327,6 +364,9 @@ def check_connector(row: Row, app: str) -> Finding:
         message = f"a record has waited {short_duration(row['lag_seconds'])} for {name}"
         hint = "unless its batches take that long, the target is too slow"
         return Finding("connectors", "warning", message, hint, top)
+    if row["state"] == "finished" and row.get("has_returned"):
+        message = f"{name} reads no more, because its function has returned"
+        return Finding("connectors", "warning", message, REOPEN_HINT)
     if row["dead_letters"]:
         message = f"{name} has made {plural(row['dead_letters'], 'dead letter')} {SINCE}"
         return Finding("connectors", "warning", message, "see why", f"flowlog dlq list {app}")

@@ -215,7 +215,10 @@ ALERTS: Final = (
         "FlowlogGroupLagging",
         "warning",
         "5m",
-        "max by (job, group, topic) (flowlog_group_lag_seconds) > 300"
+        "(max by (job, group, topic) (flowlog_group_lag_seconds) > 300"
+        # Only the workers count the records that wait for calls.
+        " or on (group, topic) max by (job, group, topic)"
+        ' (label_replace(flowlog_stream_lag_seconds, "group", "$1", "app", "(.*)")) > 300)'
         f" unless on (group) last_over_time({_INACTIVE}[5m])",
         "Records of {{ $labels.topic }} have waited over 5 minutes for {{ $labels.group }}.",
         "`flowlog groups describe` shows whether it has members. For an app, `flowlog app top` names the slow step.",

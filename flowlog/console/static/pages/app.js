@@ -92,6 +92,7 @@ function Steps({ app, openLetters }) {
   return html`<${Busiest} activity=${activity} />
     ${topology}
     <${Card} title="Steps" note=${TOTALS}><${Table} columns=${columns} rows=${rows} /><//>
+    <${Calls} calls=${activity.calls} />
     ${(activity.graph.views ?? []).map((view) => html`<${View} view=${view} />`)}`;
 }
 
@@ -125,6 +126,27 @@ function TimeNotice({ tasks }) {
   return html`<${Notice} tone=${task.held_s > 60 && !(task.behind_s < 60) ? "warn" : undefined}>
     Time has waited for <b>${task.held_by.join(", ")}</b> for ${format.duration(task.held_s)}${behind}.
   <//>`;
+}
+
+function Pauses({ calls }) {
+  return calls
+    .filter((step) => step.pause_s > 0)
+    .map(
+      (step) => html`<${Notice} tone="warn">
+        The step <b>${step.step}</b> is paused for another ${format.duration(step.pause_s)}: <code>${step.pause_reason}</code>
+      <//>`,
+    );
+}
+
+const CALL_COLUMNS = [
+  { title: "Step", grow: true, cell: (step) => html`<b>${step.step}</b>` },
+  { title: "Waiting", number: true, hint: "Records that it has read and not finished", cell: (step) => format.count(step.waiting) },
+  { title: "Longest wait", number: true, optional: true, cell: (step) => format.duration(step.waited_s || null) },
+  { title: "Oldest call", number: true, cell: (step) => format.duration(step.oldest_call_s) },
+];
+
+function Calls({ calls }) {
+  return calls.length > 0 && html`<${Card} title="Open calls"><${Table} columns=${CALL_COLUMNS} rows=${calls} /><//>`;
 }
 
 const TASK_COLUMNS = [
@@ -237,6 +259,7 @@ function App({ app, query }) {
   return html`<${Stats} items=${[
     ["Input", format.rate(app.rate)],
     ["Lag", format.count(app.lag)],
+    ...(app.waiting ? [["Waiting for calls", format.count(app.waiting)]] : []),
     ["Behind", html`<${Waited} of=${app} />`],
     ["Workers", format.count(app.worker_count)],
     ["Tasks", silent === workers.length ? format.UNKNOWN : tasks.length],
@@ -250,6 +273,7 @@ function App({ app, query }) {
       html`<${Notice} tone="warn">These numbers leave out ${format.plural(silent, "worker")} without a report.<//>`
     }
     <${TimeNotice} tasks=${tasks} />
+    <${Pauses} calls=${app.activity.calls} />
     <${Tabs} path=${["apps", app.name]} current=${query.tab} tabs=${[
       { id: "topology", title: "Topology", show: () => html`<${Steps} app=${app} openLetters=${openLetters} /><${Connectors} app=${app} />` },
       {

@@ -33,6 +33,7 @@ const COLUMNS = [
   { title: "Workers", number: true, optional: true, cell: (app) => format.count(app.worker_count) },
   { title: "Input", number: true, cell: (app) => format.rate(app.rate) },
   { title: "Lag", number: true, optional: true, cell: (app) => html`<${Unread} of=${app} />` },
+  { title: "Waiting for calls", number: true, optional: true, cell: (app) => format.count(app.waiting) },
   { title: "Behind", number: true, optional: true, cell: (app) => html`<${Waited} of=${app} />` },
 ];
 

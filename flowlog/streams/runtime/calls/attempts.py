@@ -18,6 +18,7 @@ from flowlog.streams.functions.call_options import Retry
 from flowlog.streams.functions.context import Batch, Ctx
 from flowlog.streams.functions.signatures import Form
 from flowlog.streams.records import Headers
+from flowlog.streams.runtime.crash_trail import TRAIL
 from flowlog.streams.runtime.results.outputs import PreparedSend
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.serdes.copying import copy_value
@@ -179,8 +180,12 @@ class Attempts:
     ) -> Any:
         """The awaitable for one attempt, with the step's timeout."""
         if form is not Form.COROUTINE:
-            call = partial(_call_plain, function, form, arguments)
+            call: Callable[[], Any] = partial(_call_plain, function, form, arguments)
+            if TRAIL.calls_left:
+                call = TRAIL.named_call(call, self._node.name, first.message, is_async=False)
             return self._call_in_thread(call, is_traced=first.trace is not None)
+        if TRAIL.calls_left:
+            function = TRAIL.named_call(function, self._node.name, first.message, is_async=True)
         if self._timeout_s is None:
             return function(*arguments)
         return self._call_with_timeout(function, arguments)

@@ -18,10 +18,14 @@ from collections.abc import Callable, Coroutine, Hashable, Sequence
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import count
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from weakref import WeakKeyDictionary
 
+from flowlog.base.debugger import DEBUGGER
 from flowlog.streams.errors import TableMovingError
 from flowlog.streams.queries.in_step import STEP_THREAD
+from flowlog.streams.runtime.crash_trail import TRAIL
 
 from .call_rate import RateLimit
 from .open_resources import OpenResources
@@ -73,6 +77,8 @@ class Call:
     is_done: bool = False
     is_cancelled: bool = False
     reports_end: bool = False
+    message: Any = None
+    """Set if the `CrashTrail` is to name the record, and `arguments` do not have it."""
 
     def start(self, now_s: float) -> None:
         """Its arguments do not change from now on."""
@@ -140,6 +146,13 @@ class _Places:
             del self.lanes[call.lane]
 
 
+class _DebuggedLoop(asyncio.SelectorEventLoop):
+    """A loop whose timeouts do not run out while the user is at a breakpoint."""
+
+    def time(self) -> float:
+        return DEBUGGER.running_s()
+
+
 class CallPool:
     """Its thread starts with the first call or resource."""
 
@@ -157,6 +170,8 @@ class CallPool:
         self._workers: set[asyncio.Task[None]] = set()
         self._running: dict[Call, asyncio.Task[Any]] = {}
         """In the order in which they started."""
+        self._resumed_s = WeakKeyDictionary[asyncio.Task[Any], float]()
+        """When each of the `_workers` last came out of a pause; infinite during one."""
         self.resources = OpenResources()
         self.is_test = False
         """Whether records come one at a time from a test, so that a batch must not wait for more."""
@@ -235,9 +250,22 @@ class CallPool:
         places = self._places.get(step)
         return places is None or places.free_count > 0
 
-    def oldest(self) -> Call | None:
-        """The call that has been running longest. Any thread may ask."""
-        return next((call for call in list(self._running) if call.started_s is not None), None)
+    def oldest(self) -> tuple[Call | None, float]:
+        """The call that has been running longest, and its `running_s`. Any thread may ask."""
+        return max(self.running_s().items(), key=lambda entry: entry[1], default=(None, 0.0))
+
+    def running_s(self) -> dict[Call, float]:
+        """For how long each call has run since its start or its last pause. Any thread may ask.
+
+        The calls that sit out a pause are left out.
+        """
+        running, now_s = self._running.copy(), self.now_s()
+        durations_s = {}
+        for call, worker in running.items():
+            resumed_s = self._resumed_s.get(worker, -inf)
+            if call.started_s is not None and resumed_s < inf:
+                durations_s[call] = max(0.0, now_s - max(call.started_s, resumed_s))
+        return durations_s
 
     def places_in_use(self) -> list[tuple[CallingNode, int]]:
         """How many calls of each step run, or wait for its `rate=`. Any thread may ask."""
@@ -257,7 +285,7 @@ class CallPool:
 
     def _started_loop(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
-            self._loop = asyncio.new_event_loop()
+            self._loop = _DebuggedLoop() if DEBUGGER.has_terminal else asyncio.new_event_loop()
             self._thread = threading.Thread(
                 target=self._serve, args=(self._loop,), name=STEP_THREAD, daemon=True
             )
@@ -269,7 +297,9 @@ class CallPool:
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         while True:
             try:
-                return loop.run_forever()
+                loop.run_forever()
+                if not self.resources.run_outside_loop():
+                    return
             except (SystemExit, KeyboardInterrupt) as error:  # asyncio lets these end its loop.
                 self._exit = error
 
@@ -284,12 +314,23 @@ class CallPool:
 
     async def wait_for_turn(self, step: CallingNode) -> None:
         """Return when the step is not paused, and its `rate=` allows another attempt."""
-        await self._wait_for_rate(step)
-        while pause := self.pauses.get(step):
-            await self.sleep(pause.until_s - self.now_s())
-            if self.pauses.get(step) is pause:
-                del self.pauses[step]
+        if step not in self.pauses:
             await self._wait_for_rate(step)
+        if step in self.pauses:  # It may have begun meanwhile.
+            await self._sit_out_pauses(step)
+
+    async def _sit_out_pauses(self, step: CallingNode) -> None:
+        worker = asyncio.current_task()
+        assert worker is not None
+        self._resumed_s[worker] = inf
+        try:
+            while pause := self.pauses.get(step):
+                await self.sleep(pause.until_s - self.now_s())
+                if self.pauses.get(step) is pause:
+                    del self.pauses[step]
+                await self._wait_for_rate(step)
+        finally:
+            self._resumed_s[worker] = self.now_s()
 
     async def _wait_for_rate(self, step: CallingNode) -> None:
         if (rate_per_s := step.options.rate_per_s) is None:
@@ -347,7 +388,11 @@ class CallPool:
                         await self.wait_for_turn(call.caller.step)
                     with self._starting:
                         call.start(self._clock.monotonic_s())
-                    call.result = await call.caller.function(*call.arguments)
+                    function = call.caller.function
+                    if call.message is not None:
+                        step = call.caller.step.name
+                        function = TRAIL.named_call(function, step, call.message, is_async=True)
+                    call.result = await function(*call.arguments)
                 except BaseException as error:  # The stage applies `on_error=` to it, or raises it.
                     call.result = as_result(error)
                 del self._running[call]

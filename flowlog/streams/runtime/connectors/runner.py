@@ -18,6 +18,7 @@ from flowlog.client.errors import ClientError
 from flowlog.errors import FlowlogError
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.activity.connector_status import ConnectorStatus, member_client_id
+from flowlog.streams.connectors.function_source import FunctionSource
 from flowlog.streams.connectors.protocols import ConnectorError, RetryLaterError, Sink
 from flowlog.streams.control.logs.matches import may_pass
 from flowlog.streams.control.resources.connector_runs import hint_for
@@ -291,6 +292,15 @@ class _ConnectorLoop:
         status.state, status.error = "retrying", _text(error)
         status.retries += 1
         log.debug("%s failed", what, exc_info=error)
+        is_function = isinstance(connector, DeclaredSource) and isinstance(
+            connector.source, FunctionSource
+        )
+        if (
+            is_function
+            and not isinstance(error, FlowlogError | RetryLaterError)
+            and (place := line_of_user(error))
+        ):
+            status.error += f" (raised at {place})"
         log.warning("%s: %s; trying again in %g s", what, status.error, self._pause_s)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from functools import partial
@@ -10,8 +11,9 @@ from typing import Any, Final
 
 from flowlog.client.topics import ids_differ
 from flowlog.errors import FlowlogError
-from flowlog.streams.activity.connector_status import ConnectorStatus
+from flowlog.streams.activity.connector_status import REOPEN_HINT, ConnectorStatus
 from flowlog.streams.connection.sending import encode_checked
+from flowlog.streams.connectors.function_source import FunctionSource
 from flowlog.streams.connectors.protocols import (
     SNAPSHOT_POSITION,
     BadRow,
@@ -37,7 +39,10 @@ from .resnapshot import Resnapshot
 from .source_table import TableOfSource
 from .turn import POLL_S, Turn
 
+log: Final = logging.getLogger("flowlog.streams.connectors")
+
 BACKLOG_COMMIT_S: Final = 0.5
+_RETURNED: Final = "source %s/%s reads no more, because its function has returned; %s"
 _SHOWN_CHARACTERS: Final = 100
 _ROW_ERRORS: Final = FlowlogError, TypeError, ValueError, OverflowError
 
@@ -192,8 +197,17 @@ class _SourceWriter:
             else:
                 if not turn.is_over:  # Otherwise it may have returned because it has to stop.
                     self._end_history()
+                    self._note_return()
             if not turn.is_revoked:
                 self._commit()
+
+    def _note_return(self) -> None:
+        """A loop over a websocket ends without an error if the server closes it politely."""
+        source = self._source
+        is_expected = source.is_history or self._turn.orders.is_once
+        if isinstance(source.source, FunctionSource) and not is_expected:
+            log.warning(_RETURNED, source.app, source.name, REOPEN_HINT)
+            self._status.has_returned = True
 
     def _end_backlog(self) -> None:
         if self._has_open_backlog:

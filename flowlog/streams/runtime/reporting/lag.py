@@ -36,7 +36,7 @@ class LagCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         records = GaugeMetricFamily(
             "flowlog_stream_lag_records",
-            "Records that the whole app has not committed. Every worker reports the same.",
+            "Records that the whole app has not committed, or from the first that waits for a call. Every worker reports the same.",
             labels=("app", "topic"),
         )
         seconds = GaugeMetricFamily(

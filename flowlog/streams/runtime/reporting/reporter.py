@@ -6,20 +6,30 @@ import os
 import time
 import uuid
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import asdict
 from typing import Final
 
 from msgspec.structs import replace
 
+from flowlog.base.logs import shortened
 from flowlog.base.version import __version__
 from flowlog.streams.activity.connector_status import ConnectorStatus
 from flowlog.streams.activity.inactive_versions import inactive_versions
-from flowlog.streams.activity.report import Graph, StepReport, TaskReport, TaskState, WorkerReport
+from flowlog.streams.activity.report import (
+    CallsReport,
+    Graph,
+    StepReport,
+    TaskReport,
+    TaskState,
+    WorkerReport,
+)
+from flowlog.streams.activity.summary import calls_by_step
 from flowlog.streams.losses import noted_losses
 from flowlog.streams.runtime.readiness import unready_reason
 from flowlog.streams.runtime.restoring.restorer import RestoreJob
 from flowlog.streams.runtime.results.counters import TaskCounts
+from flowlog.streams.runtime.results.failures import REPORTED_CHARACTERS, excerpt
 from flowlog.streams.runtime.session import Session
 from flowlog.streams.runtime.tasks.task import Task
 from flowlog.streams.topology.graph.names import name_and_version
@@ -88,6 +98,7 @@ class Reporter:
             connectors=tuple(connectors),
             inactive_versions={app: one.state for app, one in inactive.items()},
             losses=dict(noted_losses() - self._earlier_losses),
+            calls=calls_by_step(_calls(session)),
         )
 
     def _graph(self, topology: Topology) -> Graph:
@@ -113,6 +124,21 @@ def _steps(
         seconds = (one.get(name, 0.0) for one in (busy_s, times.call_s, times.committed_s))
         reports.append(StepReport(name, own, *seconds))
     return tuple(reports)
+
+
+def _calls(session: Session) -> Iterator[CallsReport]:
+    """A report for each call, pause and queue."""
+    pool, now_s = session.pool, session.pool.now_s()
+    for call, running_s in pool.running_s().items():
+        yield CallsReport(call.caller.step.name, oldest_call_s=running_s)
+    for step, pause in pool.pauses.copy().items():
+        if pause.until_s > now_s:
+            reason = shortened(excerpt(pause.reason), REPORTED_CHARACTERS)
+            yield CallsReport(step.name, pause_s=pause.until_s - now_s, pause_reason=reason)
+    for task in list(session.tasks.running.values()):
+        for queue in task.calls.stages:
+            if waiting := len(queue.records):
+                yield CallsReport(queue.node.name, waiting, queue.waited_s())
 
 
 def _tasks(session: Session, counts: Mapping[TaskId, TaskCounts]) -> tuple[TaskReport, ...]:
@@ -171,4 +197,8 @@ def _wait_of(task: Task) -> tuple[str, str]:
         wait = task.progress.hindrances.waits_for()
     except (RuntimeError, LookupError, ValueError):  # The task thread changed what it was reading.
         wait = None
+    if wait is None and (
+        steps := [stage.node.name for stage in task.calls.stages if stage.records]
+    ):
+        return "calls", f"the calls of {', '.join(steps)}"
     return ("", "") if wait is None else (wait.reason.value, str(wait))

@@ -20,7 +20,9 @@ from typing import Any, Final
 
 import msgspec
 
+from flowlog.base.code_files import is_installed_file, is_library_file
 from flowlog.base.logs import shortened
+from flowlog.errors import first_cause
 from flowlog.registry.errors import RegistryError
 from flowlog.streams.activity.report import ErrorReport
 from flowlog.streams.errors import ProcessingError, StateError
@@ -310,13 +312,25 @@ def _encoded(value: Any, serde: Serde[Any] | None) -> bytes | None:
         return ascii(value).encode()
 
 
-def line_of_user(error: Exception) -> str:
-    """The innermost line in the traceback that is not flowlog's; "" if there is none."""
+def line_of_user(error: BaseException) -> str:
+    """The innermost line in the traceback that is not flowlog's; "" if there is none.
+
+    If that is a library's, the app's own line follows: "decoder.py:355, called from shop.py:12".
+    """
     if isinstance(error, StoredError):
         return error.place
-    lines = [(f.f_code.co_filename, line) for f, line in traceback.walk_tb(error.__traceback__)]
-    own = [(file, line) for file, line in lines if not file.startswith(("<flowlog", OWN_CODE))]
-    return f"{Path(own[-1][0]).name}:{own[-1][1]}" if own else ""
+    lines = [
+        (frame.f_code.co_filename, number)
+        for raised in (error, first_cause(error))
+        for frame, number in traceback.walk_tb(raised.__traceback__)
+        if not frame.f_code.co_filename.startswith(("<flowlog", OWN_CODE))
+    ]
+    of_app = [line for line in lines if not is_library_file(line[0])]
+    if not of_app:  # An app that is installed as a package is the first code that flowlog calls.
+        installed = [line for line in lines if is_installed_file(line[0])]
+        of_app = [line for line in installed if line[0] == installed[0][0]]
+    shown = dict.fromkeys([*lines[-1:], *of_app[-1:]])
+    return ", called from ".join(f"{Path(file).name}:{number}" for file, number in shown)
 
 
 def _place_of(message: Any) -> str:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from flowlog.client.cluster import Cluster
-from flowlog.client.lag.group_offsets import PartitionLag, group_lag
+from flowlog.client.lag.group_offsets import PartitionLag, group_lag, partition_lags
 from flowlog.config.sections import HttpSettings
 from flowlog.streams.activity.report import WorkerReport
 from flowlog.streams.ports import Admin
@@ -76,10 +77,25 @@ class ServedWorker:
         return self._reporter.report(self._session, self.connectors.statuses())
 
     def lags(self) -> tuple[PartitionLag, ...]:
-        """The whole app's lag. Blocks while it asks the cluster; raises ClientError."""
-        return group_lag(
-            self._quick_cluster, self.topology.app, now_ms=self.now_ms(), read_timeout_s=1.0
-        )
+        """The whole app's lag, from its first records that are unread or wait for a call.
+
+        Blocks while it asks the cluster; raises ClientError.
+        """
+        cluster, app, now_ms = self._quick_cluster, self.topology.app, self.now_ms()
+        lags = {
+            lag.partition: lag for lag in group_lag(cluster, app, now_ms=now_ms, read_timeout_s=1.0)
+        }
+        positions = self._session.links.quick_admin.positions(app)
+        settled = {
+            part: positions[part].settled_offset(part.topic, lag.committed_offset or 0)
+            for part, lag in lags.items()
+            if part in positions and positions[part].settled
+        }
+        if settled:
+            for lag in partition_lags(cluster, settled, {}, now_ms=now_ms, read_timeout_s=1.0):
+                # A waiting record is stored, so it is no loss if its topic has deleted it.
+                lags[lag.partition] = replace(lag, deleted=lags[lag.partition].deleted)
+        return tuple(lags.values())
 
     def member_id(self) -> str:
         """This worker's id in the app's group."""

@@ -14,6 +14,7 @@ from flowlog.streams.operators.rows import Record
 from flowlog.streams.runtime.calls.attempts import Attempts, Item, copies_of
 from flowlog.streams.runtime.calls.batching import Batcher
 from flowlog.streams.runtime.calls.call_pool import AsyncFunction, Call, as_result
+from flowlog.streams.runtime.crash_trail import TRAIL
 from flowlog.streams.runtime.results.outputs import PreparedSend
 from flowlog.streams.stored.open_calls import decode_call
 from flowlog.streams.topology.analysis.calls import gets_table_updates
@@ -160,6 +161,8 @@ class AsyncStage(CallQueue):
             if tools.traces is not None:
                 item.trace = tools.traces.context_of(self.node, key, message)
             values = (item,)
+        elif TRAIL.calls_left and self.may_suspend:
+            return Call(self.caller, self._lane(key), values, message=message)
         return Call(self.caller, self._lane(key), values)
 
     def _lane(self, key: bytes | None) -> Hashable | None:

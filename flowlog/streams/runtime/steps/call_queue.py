@@ -126,6 +126,7 @@ class CallQueue(ABC):
         """The records that have got results, or are done, since the last emission."""
         self._next_number = self._size_bytes = 0
         self._may_start = True
+        self._created_s = tools.pool.now_s()
         self._moved_s = -inf
         """When it last found that calls had ended."""
         self._needs_start = self._has_unstorable = False
@@ -152,6 +153,14 @@ class CallQueue(ABC):
     def hold_ms(self) -> int | None:
         """The stream time that the steps behind must not pass; None if it holds nothing."""
         return next(iter(self.records.values())).hold_ms if self.records else None
+
+    def waited_s(self) -> float:
+        """For how long it has had its first record. Any thread may ask."""
+        try:
+            first = next(iter(self.records.values()))
+        except (StopIteration, RuntimeError):  # The task thread has just changed the records.
+            return 0.0
+        return self._pool.now_s() - max(first.since_s, self._created_s)
 
     @property
     def is_full(self) -> bool:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from flowlog.streams.progress.mark_writer import CallHold
 from flowlog.streams.runtime.calls.call_pool import CallPool
+from flowlog.streams.runtime.crash_trail import TRAIL
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.stored.positions import OpenCalls
 from flowlog.streams.topology.analysis.calls import may_go_past, needs_input_order, steps_behind
@@ -161,7 +162,11 @@ class TaskCalls:
         """Start the calls for more of the buffered messages."""
         for topic, ahead in self.look_aheads.items():
             if room := ahead.room():
-                ahead.see(inputs[topic].peek(ahead.seen_count, room))
+                messages = inputs[topic].peek(ahead.seen_count, room)
+                if TRAIL.batches_left and messages:
+                    TRAIL.run_batch(ahead.see, messages)
+                else:
+                    ahead.see(messages)
             ahead.maybe_flush(len(inputs[topic]))
 
     def allowed_count(self, topic: str, limit: int) -> int:

@@ -9,6 +9,7 @@ recreated from them can redo the work.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from flowlog.streams.progress.inputs import Inputs, InputTopic, UnorderedInputs
@@ -19,6 +20,7 @@ from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
 from flowlog.streams.refusals import kept_table_queried
+from flowlog.streams.runtime.crash_trail import TRAIL
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.steps.task_calls import may_query
@@ -205,6 +207,8 @@ class Task:
 
     def _take_turn(self, limit: int) -> int:
         """Process messages of the input whose turn it is; return how many."""
+        if TRAIL.batches_left and not (self.calls.stages or self.pipeline.takes_frames):
+            limit = TRAIL.limit(self.parts, limit)
         taken = self.inputs.take(limit, self.calls.allowed_count if self.calls.stages else None)
         if taken is None:
             return 0
@@ -215,7 +219,10 @@ class Task:
         self.record_count += len(messages)
         before_ms = self.stream_time_ms
         self.progress.begin_batch(topic, messages)
-        self.pipeline.run(topic, messages)
+        if TRAIL.batches_left and messages:
+            TRAIL.run_batch(partial(self.pipeline.run, topic), messages)
+        else:
+            self.pipeline.run(topic, messages)
         if self.progress.end_batch(topic):
             self.pipeline.follow_time()
         if self.stream_time_ms - before_ms > self.times.ahead_ms:

@@ -86,7 +86,7 @@ def test_a_call_starts_when_a_place_is_free_although_an_earlier_one_still_runs(b
     assert pool.new_starts() == ["b"]
     pool.end("b")
     assert pool.new_starts() == ["c"]
-    assert pool.oldest() is slow
+    assert pool.oldest()[0] is slow
 
 
 def test_a_call_passes_those_that_wait_for_their_key(bench):
@@ -180,3 +180,24 @@ def test_closing_cancels_the_calls_and_lets_them_clean_up(bench):
     pool.close()
     assert cleaned.is_set()
     assert pool.started.empty()
+
+
+def test_a_call_does_not_run_while_it_sits_out_a_pause(bench):
+    pool, pause_end = bench(1), asyncio.Event()
+    pool.step.options = SimpleNamespace(rate_per_s=None)
+    pool.sleep = lambda duration_s: pause_end.wait()
+
+    async def refused_once(name):
+        pool.pause(pool.step, 100, "away")
+        await pool.wait_for_turn(pool.step)
+        await pool._function(name)
+
+    [call] = pool.add("a", function=refused_once)
+    assert pool.new_starts() == []
+    pool._clock.advance(100)
+    assert pool.oldest() == (None, 0)
+
+    pool._loop.call_soon_threadsafe(pause_end.set)
+    assert pool.new_starts() == ["a"]
+    pool._clock.advance(40)
+    assert pool.oldest() == (call, pytest.approx(40))

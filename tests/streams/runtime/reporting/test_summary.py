@@ -1,6 +1,18 @@
 """Reports of several workers, added up."""
 
-from flowlog.streams.activity.report import ErrorReport, StepReport, WorkerReport
+from types import SimpleNamespace
+
+import msgspec
+
+from flowlog.streams.activity.report import (
+    CallsReport,
+    ErrorReport,
+    Graph,
+    GraphTopic,
+    StepReport,
+    WorkerReport,
+)
+from flowlog.streams.activity.rights import report_for
 from flowlog.streams.activity.summary import ERRORS_SHOWN, WorkerActivity, summarize
 
 
@@ -72,3 +84,25 @@ def test_a_step_that_fails_in_many_workers_does_not_hide_the_error_of_another():
     found = summarize("app", [failing("rare", 2, 1), *[failing("always", *range(10, 20))] * 6])
     assert [one.step for one in found.errors] == ["always"] * ERRORS_SHOWN + ["rare"]
     assert found.errors[-1].at_ms == 2
+
+
+def test_the_calls_of_all_workers_add_up_also_beside_one_of_an_earlier_release():
+    reports = [
+        msgspec.json.decode(b'{"app": "app", "run_id": "old"}', type=WorkerReport),
+        WorkerReport(app="app", run_id="a", calls=(CallsReport("chat", 3, 9, None, 5, "away"),)),
+        WorkerReport(app="app", run_id="b", calls=(CallsReport("chat", 4, 2, 1),)),
+    ]
+    workers = [WorkerActivity("", "", "", "ok", report=report) for report in reports]
+    assert summarize("app", workers).calls == (CallsReport("chat", 7, 9, 1, 5, "away"),)
+
+
+def test_the_reason_of_a_pause_is_only_for_those_who_may_read_the_input():
+    report = WorkerReport(
+        app="app",
+        run_id="a",
+        graph=Graph(topics=(GraphTopic("topic:in", "in", "input"),)),
+        calls=(CallsReport("chat", pause_s=5, pause_reason="no quota for Ada"),),
+    )
+    assert report_for(SimpleNamespace(may=lambda *_: True), report) == report
+    [hidden] = report_for(SimpleNamespace(may=lambda *_: False), report).calls
+    assert hidden.pause_reason == "hidden: you need Read on the topic in"
