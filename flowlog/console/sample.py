@@ -97,7 +97,7 @@ class GroupSample:
                 FlowlogError
             ):  # The commit of a later release must not fail a whole page.
                 if position := decode_position(commit.metadata, commit.offset):
-                    positions[part] = position
+                    positions[part.topic, part.number] = position
         return waiting_count(positions)
 
     def lag(self, topic: str | None = None) -> Lag:

@@ -279,3 +279,18 @@ def test_time_that_is_held_far_behind_raises_an_alert(tmp_path):
         "exp_samples": [{"labels": f'{{app="{app}"}}', "value": 1} for app in ("far", "unknown")],
     }
     check_rules(tmp_path, series, firing)
+
+
+def test_records_that_wait_for_calls_raise_the_alert_on_lag(tmp_path):
+    series = {
+        'flowlog_group_lag_seconds{group="chats", topic="in"}': "0x20",
+        'flowlog_stream_lag_seconds{app="chats", topic="in"}': "400x20",
+        'flowlog_stream_lag_seconds{app="shop", topic="in"}': "0x20",
+    }
+    firing = {
+        "expr": 'count by (group) (ALERTS{alertname="FlowlogGroupLagging", alertstate="firing"})',
+        "eval_time": "20m",
+        "exp_samples": [{"labels": '{group="chats"}', "value": 1}],
+    }
+    rows = [{"series": name, "values": values} for name, values in series.items()]
+    check_rules(tmp_path, rows, firing)

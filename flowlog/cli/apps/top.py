@@ -323,7 +323,7 @@ def _sections(chosen: options.Options, document: Row) -> Iterator[str]:
     tasks.sort(key=lambda task: not is_full and task["wait_reason"] == "backlog")
     for title, columns, rows, row_limit in (
         ("steps", STEP_COLUMNS, map(_step_cells, document["steps"]), None),
-        ("calls", CALL_COLUMNS, map(_call_cells, document["calls"]), None),
+        ("calls", CALL_COLUMNS, map(_call_cells, document.get("calls", ())), None),
         ("inputs", INPUT_COLUMNS, map(_with_rate, document["inputs"]), None),
         ("connectors", CONNECTOR_COLUMNS, map(_connector_cells, document["connectors"]), None),
         ("workers", WORKER_COLUMNS, map(_with_bar, document["workers"]), None),

@@ -47,6 +47,7 @@ from flowlog.streams.runtime.connectors.runner import Connectors
 from flowlog.streams.runtime.jobs.job import Backlog
 from flowlog.streams.runtime.reporting.reporter import Reporter
 from flowlog.streams.runtime.restoring.event_indexer import EventIndexer
+from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.serving.http_server import HttpServer, OpenPages
 from flowlog.streams.runtime.serving.served_worker import ServedWorker
 from flowlog.streams.runtime.tasks.task_set import DamagedStoreError, OpenStore
@@ -61,7 +62,6 @@ from flowlog.streams.transports.kafka.login_watch import LoginWatch
 from flowlog.streams.transports.kafka.transport import KafkaTransport
 
 from .commit_check import CommitsLostError
-from .crash_trail import TRAIL
 from .session import COMMIT_INTERVAL_MS, Session, SessionOptions
 from .watchdog import CallTooLongError
 

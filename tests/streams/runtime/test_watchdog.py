@@ -62,7 +62,7 @@ def test_the_log_names_an_async_call_that_takes_long(start, caplog) -> None:
 
     run = start(app, ("in", 0))
     run.step({("in", 0): 1})
-    assert "a call of look-up has been running for 31 s, and task 0_0 commits" in caplog.text
+    assert "a call of look-up has been running for 31 s in task 0_0" in caplog.text
 
 
 class Burst:

@@ -18,7 +18,7 @@ from flowlog.streams.functions.call_options import Retry
 from flowlog.streams.functions.context import Batch, Ctx
 from flowlog.streams.functions.signatures import Form
 from flowlog.streams.records import Headers
-from flowlog.streams.runtime.crash_trail import TRAIL
+from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.results.outputs import PreparedSend
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.serdes.copying import copy_value

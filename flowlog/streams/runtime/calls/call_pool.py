@@ -25,7 +25,7 @@ from weakref import WeakKeyDictionary
 from flowlog.base.debugger import DEBUGGER
 from flowlog.streams.errors import TableMovingError
 from flowlog.streams.queries.in_step import STEP_THREAD
-from flowlog.streams.runtime.crash_trail import TRAIL
+from flowlog.streams.runtime.results.crash_trail import TRAIL
 
 from .call_rate import RateLimit
 from .open_resources import OpenResources

@@ -87,9 +87,9 @@ class ServedWorker:
         }
         positions = self._session.links.quick_admin.positions(app)
         settled = {
-            part: positions[part].settled_offset(part.topic, lag.committed_offset or 0)
+            part: position.settled_offset(part.topic, lag.committed_offset or 0)
             for part, lag in lags.items()
-            if part in positions and positions[part].settled
+            if (position := positions.get((part.topic, part.number))) and position.settled
         }
         if settled:
             for lag in partition_lags(cluster, settled, {}, now_ms=now_ms, read_timeout_s=1.0):

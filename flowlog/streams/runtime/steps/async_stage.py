@@ -14,7 +14,7 @@ from flowlog.streams.operators.rows import Record
 from flowlog.streams.runtime.calls.attempts import Attempts, Item, copies_of
 from flowlog.streams.runtime.calls.batching import Batcher
 from flowlog.streams.runtime.calls.call_pool import AsyncFunction, Call, as_result
-from flowlog.streams.runtime.crash_trail import TRAIL
+from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.results.outputs import PreparedSend
 from flowlog.streams.stored.open_calls import decode_call
 from flowlog.streams.topology.analysis.calls import gets_table_updates

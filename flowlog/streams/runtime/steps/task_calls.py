@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from flowlog.streams.progress.mark_writer import CallHold
 from flowlog.streams.runtime.calls.call_pool import CallPool
-from flowlog.streams.runtime.crash_trail import TRAIL
+from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.stored.positions import OpenCalls
 from flowlog.streams.topology.analysis.calls import may_go_past, needs_input_order, steps_behind

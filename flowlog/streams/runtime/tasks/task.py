@@ -20,7 +20,7 @@ from flowlog.streams.progress.routed_input import RoutedInput
 from flowlog.streams.progress.task_progress import TaskProgress
 from flowlog.streams.progress.upstream import Upstream
 from flowlog.streams.refusals import kept_table_queried
-from flowlog.streams.runtime.crash_trail import TRAIL
+from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.steps.pipeline import Pipeline
 from flowlog.streams.runtime.steps.surroundings import Surroundings
 from flowlog.streams.runtime.steps.task_calls import may_query
