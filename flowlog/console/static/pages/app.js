@@ -128,7 +128,7 @@ function TimeNotice({ tasks }) {
   <//>`;
 }
 
-function Pauses({ calls }) {
+function Pauses({ calls = [] }) {
   return calls
     .filter((step) => step.pause_s > 0)
     .map(
@@ -145,7 +145,7 @@ const CALL_COLUMNS = [
   { title: "Oldest call", number: true, cell: (step) => format.duration(step.oldest_call_s) },
 ];
 
-function Calls({ calls }) {
+function Calls({ calls = [] }) {
   return calls.length > 0 && html`<${Card} title="Open calls"><${Table} columns=${CALL_COLUMNS} rows=${calls} /><//>`;
 }
 
