@@ -6,6 +6,7 @@ from typing import Final
 
 from flowlog.errors import FlowlogError
 
+_USUAL_PAUSE_S: Final = 5.0
 RUN_CELLS_AGAIN: Final = (
     "In a notebook, the app still has what a cell declared the last time: run the cell with"
     " fl.App(...) again, and then the cells after it"
@@ -182,6 +183,10 @@ class RetryLaterError(Exception):
     without using up an attempt. A connector is opened again after that time. A pause lasts an hour at most.
     """
 
-    def __init__(self, message: str, *, after_s: float) -> None:
+    def __init__(self, message: str, *, after_s: float | str | None = None) -> None:
+        """`after_s` may be a `Retry-After` header. If it is no number, the pause has five seconds."""
         super().__init__(message)
-        self.after_s = after_s
+        try:
+            self.after_s = float(_USUAL_PAUSE_S if after_s is None else after_s)
+        except ValueError:
+            self.after_s = _USUAL_PAUSE_S

@@ -112,3 +112,8 @@ def test_an_independent_batch_that_fails_costs_only_its_bad_record(app, independ
     with app.test() as t:
         t.send(counts, 32)
         assert (len(t.dead_letters()), len(t.read("scores"))) == (letter_count, 32 - letter_count)
+
+
+@pytest.mark.parametrize(("header", "seconds"), [("7", 7), (None, 5), ("Sun, 03 Jan 2027", 5)])
+def test_a_pause_takes_any_retry_after_header(header, seconds):
+    assert fl.RetryLaterError("busy", after_s=header).after_s == seconds

@@ -144,7 +144,7 @@ class Attempts:
         if self._pool.is_test and earlier_count >= TEST_PAUSES_MAX:
             return False
         least_s, most_s = PAUSE_S
-        pause_s = min(most_s, max(least_s, float(error.after_s)))
+        pause_s = min(most_s, max(least_s, error.after_s))
         log.warning(_PAUSED, self._node.name, pause_s, error, extra=RARELY)
         self._pool.pause(self._node, pause_s, str(error))
         return True
