@@ -21,6 +21,7 @@ from flowlog.streams.functions.call_options import Retry
 from flowlog.streams.functions.context import Batch, Ctx
 from flowlog.streams.functions.signatures import Form
 from flowlog.streams.records import Headers
+from flowlog.streams.runtime.results.crash_trail import TRAIL
 from flowlog.streams.runtime.results.outputs import PreparedSend
 from flowlog.streams.runtime.results.record_ids import RecordIds
 from flowlog.streams.serdes.copying import copy_value
@@ -149,7 +150,7 @@ class Attempts:
         if self._pool.is_test and earlier_count >= TEST_PAUSES_MAX:
             return False
         least_s, most_s = PAUSE_S
-        pause_s = min(most_s, max(least_s, float(error.after_s)))
+        pause_s = min(most_s, max(least_s, error.after_s))
         log.warning(_PAUSED, self._node.name, pause_s, error, extra=RARELY)
         self._pool.pause(self._node, pause_s, str(error))
         return True
@@ -185,8 +186,12 @@ class Attempts:
     ) -> Any:
         """The awaitable for one attempt, with the step's timeout."""
         if form is not Form.COROUTINE:
-            call = partial(_call_plain, function, form, arguments)
+            call: Callable[[], Any] = partial(_call_plain, function, form, arguments)
+            if TRAIL.calls_left:
+                call = TRAIL.named_call(call, self._node.name, first.message, is_async=False)
             return self._call_in_thread(call, is_traced=first.trace is not None)
+        if TRAIL.calls_left:
+            function = TRAIL.named_call(function, self._node.name, first.message, is_async=True)
         if self._timeout_s is None:
             return function(*arguments)
         return self._call_with_timeout(function, arguments)
