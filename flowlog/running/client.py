@@ -1,4 +1,4 @@
-"""`Client`: the blocking calls, for scripts and threaded servers."""
+"""`Client`: the blocking API of `app.connect()`, for scripts and threaded servers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A data folder, as `flowlog run`, `flowlog dev` and the commands with `--data` share it.
+"""The local folder of topics and state that `flowlog run`, `flowlog dev` and `--data` share.
 
     broker/           the topics; `broker-1` and so on for several brokers
     state/            the stores of the tables
@@ -59,7 +59,7 @@ class Holder(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class DataFolder:
-    """`given` is the path as the user has written it."""
+    """The paths of a data folder. `given` is its path as the user has written it."""
 
     path: Path
     given: str

@@ -1,4 +1,4 @@
-"""Before each pass of `flowlog run --data`: recompute what is out of date, or say why not."""
+"""`flowlog run --data`: before each start of its worker, recomputes stale results, or says why not."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What a worker under `flowlog dev` does about the rows that earlier data or code has left in its sinks' targets."""
+"""`flowlog dev`: handles stale rows in the databases and files that sinks write to (their targets).
+
+Earlier data or code has left those rows there.
+"""
 
 from __future__ import annotations
 

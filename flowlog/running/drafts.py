@@ -1,4 +1,7 @@
-"""The drafts through which `flowlog run` and `flowlog dev` replace rows. A failure leaves the last results."""
+"""Stages sink output in drafts, unseen until published, for `flowlog run` and `flowlog dev`.
+
+Publishing replaces the earlier rows, so a failure leaves the last results.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the worker of `flowlog dev` or `flowlog run --data` does when its files change.
+"""Handles changes of input files under `flowlog dev` and `flowlog run --data`, for their worker.
 
 It leaves a change unread that needs a recompute, and tells its owner, who then asks `Recompute`.
 """

@@ -1,4 +1,4 @@
-"""The tables and final streams of a run that has ended. Nothing is read until someone looks.
+"""Gives access to the tables and output streams after `App.run_once`. They are read lazily.
 
 A table is read from the stores that the run has left. But no store has a stream, or the windows that are past
 their retention. So a run of the whole input without sinks collects such final results through topics, as
@@ -62,7 +62,7 @@ _reading_memory: Final = cache(StateMemory)
 
 @dataclass(frozen=True, slots=True)
 class OpenRows:
-    """`gap` says which rows may be missing; "" if none is."""
+    """A result's rows, open for reading. `gap` says which may be missing; "" if none is."""
 
     rows: Iterator[Row]
     gap: str = ""
@@ -125,7 +125,7 @@ class RunTable:
 
 
 class RunTables(Mapping[str, RunTable]):
-    """By name.
+    """The results of a run, by name.
 
     final: those from which no other table or view is computed, in the order of the steps.
     unkept: the final streams whose records have gone nowhere.

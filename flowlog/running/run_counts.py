@@ -1,4 +1,4 @@
-"""Adds up what the workers of a run have counted."""
+"""Adds up the workers' record counts for the summary of `flowlog run` and `App.run_once`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One worker of a run, from its start until its sinks have all results."""
+"""One pass of a batch run (`flowlog run`): a worker, from its start until its sinks have all results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What a run waits for beside its worker. Each wait ends at once when the worker is to stop."""
+"""The waits by which a batch run (`flowlog run`) learns that its worker is done.
+
+Each wait ends at once when the worker is to stop.
+"""
 
 from __future__ import annotations
 

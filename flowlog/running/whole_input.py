@@ -1,4 +1,4 @@
-"""The app of a run that keeps nothing, and so reads all input and writes all results each time.
+"""Adapts an app for a `flowlog run` that keeps no state, and so reads and writes everything each time.
 
 Its sources are histories, so the order of their records makes none late. Its sinks have the same id in every
 such run, by which the next one knows the rows that it has to replace.

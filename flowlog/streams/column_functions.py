@@ -1,4 +1,4 @@
-"""Runs a simple function of a value on the columns of a batch, without building the values.
+"""Fast path: runs a user's simple function on a batch's columns, without an object for each record.
 
 A function is simple if its bytecode only computes with the value's fields and with constants, as
 `lambda bid: str(bid.bidder)` does. It cannot tell that it gets a stand-in for the value. It has no

@@ -1,4 +1,4 @@
-"""What happens to a record whose step raised."""
+"""The `on_error` policies: what happens to a record whose processing raises an exception."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What workers and commands need of a cluster and of the machine.
+"""The interfaces (ports) through which workers and commands use a Kafka cluster and the machine.
 
 `transports` implements these protocols. `runtime` and `control` know only the protocols, so `app.test()`
 and the simulation run the real code. Unless a method says otherwise, it raises `ClientError` when the

@@ -1,4 +1,7 @@
-"""Errors that a worker's start, its tasks and the `flowlog app` commands have in common."""
+"""Errors and hints for an app that cannot go on, as when new code does not fit its stored state.
+
+A worker's start, its tasks and the `flowlog app` commands share them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the runtime needs of an app."""
+"""The interface through which a worker uses an `fl.App`, without importing that class."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`app.view(...)`: runs the stages, and marks the steps that they have added."""
+"""`app.view(...)`: compiles an SQL query into steps of the app, and marks them as the view's."""
 
 from __future__ import annotations
 

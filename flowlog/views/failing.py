@@ -1,4 +1,4 @@
-"""Which expressions can fail for a row, and the expressions that catch such a failure or raise it later."""
+"""Finds which expressions of an SQL view can fail for a row, and catches or defers such failures."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The advice that several stages give, so that one refusal never contradicts the next."""
+"""Error hints that the stages of the SQL view compiler share, so that they never contradict each other."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""The node of a plan for functions with OVER that do not go by event time."""
+"""The query plan node for an SQL view's window functions (OVER) that are not ordered by event time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The canonical text of a plan. Stored definitions have its digest, so it is a format.
+"""The canonical text of an SQL view's query plan, by which a changed view is detected.
+
+Stored definitions have its digest, so it must stay compatible.
 
 Raise `PLAN_FORMAT` if the same text comes to mean other stores, keys or identities. Every view that has
 run then needs a rebuild, as does one for which a new rewrite gives another text.

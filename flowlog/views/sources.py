@@ -1,4 +1,4 @@
-"""What a name in FROM stands for: one of the app's steps, aggregates, tables or topics."""
+"""Resolves a name in an SQL view's FROM to one of the app's steps, aggregates, tables or topics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What the planner does with expressions. A column is known by its `Ref`, whether or not it may be NULL."""
+"""Helpers for inspecting and rewriting the expressions in an SQL view's query plan.
+
+A column is known by its `Ref`, whether or not it may be NULL.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The nodes of a plan that go by event time. Each takes rows that only grow, and gives such rows."""
+"""The query plan nodes of SQL views that use event time. Their input and output are append-only."""
 
 from __future__ import annotations
 

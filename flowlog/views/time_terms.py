@@ -1,4 +1,4 @@
-"""Finds what an expression says about event time, however it is spelt: it becomes a sum, in milliseconds."""
+"""Normalizes an SQL view's expressions over event time, however spelt, to sums in milliseconds."""
 
 from __future__ import annotations
 

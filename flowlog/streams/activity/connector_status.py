@@ -1,4 +1,4 @@
-"""What a worker tells about one connector."""
+"""The status of one source or sink connector, as a worker reports it for monitoring."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ State = Literal["standby", "running", "retrying", "finished", "failed"]
 
 
 class ConnectorStatus(msgspec.Struct, kw_only=True):
-    """Written by the connector's thread. The counts are since the worker started.
+    """A connector's status, written by its thread. The counts are since the worker started.
 
     state: "standby" if another worker runs it, or this version is not live.
     group: its consumer group. A sink's lag is that group's.

@@ -1,4 +1,7 @@
-"""The versions of an app that have a group and are not live. Their lag is expected."""
+"""Monitoring: finds the versions of an app that have a consumer group but are not the live one.
+
+A rebuild runs a new version beside the live one. The lag of inactive versions is expected.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""How far an app's rebuild, migrations, backfills, resyncs, repartitioning and erasures have come.
+"""Monitoring: the progress of an app's long operations.
+
+These are its rebuild, migrations, backfills, resyncs, repartitioning and erasures.
 
 All of it comes from commits and control logs, so no worker has to answer.
 """

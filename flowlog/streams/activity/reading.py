@@ -1,4 +1,4 @@
-"""Finds the apps of a cluster and their workers, and reads their reports. All of it blocks.
+"""Monitoring: finds a cluster's apps and workers, and fetches their reports. All of it blocks.
 
 A worker's address is in the metadata of its commits.
 """

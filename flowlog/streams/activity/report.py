@@ -1,4 +1,4 @@
-"""What one worker says about itself at `GET /v1/activity`.
+"""The monitoring report that one worker serves at `GET /v1/activity`.
 
 Counts and seconds run from the worker's start and never go back; rates take two reports. Records
 count once their work is committed. Readers must ignore fields that they do not know.
@@ -22,7 +22,9 @@ TopicRole = Literal["input", "output", "through", "repartition", "dead_letters"]
 
 
 class GraphStep(Struct, frozen=True):
-    """`id` is "step:NAME". `concurrency` is 0 for a step that runs on the task thread.
+    """A step in an app's graph.
+
+    `id` is "step:NAME". `concurrency` is 0 for a step that runs on the task thread.
 
     view: the SQL view that it is a part of, if any.
     """
@@ -36,7 +38,10 @@ class GraphStep(Struct, frozen=True):
 
 
 class GraphTopic(Struct, frozen=True):
-    """`id` is "topic:NAME". The app both writes and reads a topic whose role is "through"."""
+    """A topic in an app's graph.
+
+    `id` is "topic:NAME". The app both writes and reads a topic whose role is "through".
+    """
 
     id: str
     name: str
@@ -71,7 +76,7 @@ class GraphView(Struct, frozen=True):
 
 
 class Edge(Struct, frozen=True):
-    """Between the ids of steps and topics. `is_lookup`: the target reads the source's table."""
+    """An edge between the ids of steps and topics. `is_lookup`: the target reads the source's table."""
 
     source: str
     target: str
@@ -158,7 +163,7 @@ class ErrorReport(Struct, frozen=True):
 
 
 class WorkerReport(Struct, frozen=True, kw_only=True):
-    """One worker.
+    """The whole monitoring report of one worker.
 
     run_id: differs after each start, when the counts begin at zero again.
     flowlog_version: only the releases numbered 0.1.0 leave it out.

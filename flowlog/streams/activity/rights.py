@@ -1,4 +1,4 @@
-"""The rights that a person needs to see an app, its tables, and the records in a worker's report."""
+"""The ACL rights needed to see an app, its tables, and the records in a worker's monitoring report."""
 
 from __future__ import annotations
 

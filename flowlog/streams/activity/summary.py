@@ -1,4 +1,4 @@
-"""Adds up the reports of an app's workers, and takes rates from two readings. Pure."""
+"""Monitoring: adds up the reports of an app's workers, and computes rates from two samples. No I/O."""
 
 from __future__ import annotations
 

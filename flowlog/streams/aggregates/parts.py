@@ -1,4 +1,4 @@
-"""The fields of an aggregation's state, each with the lines of code that update and merge it.
+"""Code generation for `fl.agg`: the fields of its state, with the code that updates and merges each.
 
 `aggregation` chooses the parts that its columns need, and joins their lines into functions.
 """

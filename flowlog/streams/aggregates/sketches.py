@@ -1,4 +1,4 @@
-"""The states of the columns that stay bounded: `fl.count_distinct` and `fl.top`.
+"""The bounded summaries (sketches) behind the aggregates `fl.count_distinct` and `fl.top`.
 
 Both are plain data, and neither depends on the order of records or merges.
 

@@ -1,4 +1,6 @@
-"""The aggregates of a table's rows that no state of a fixed size can subtract from.
+"""Aggregates such as min and max over a table, whose rows can be updated or deleted.
+
+No state of a fixed size can subtract a row from them.
 
 Each keeps its values in a sorted list beside the state; see `operators/changing_rows/group_table.py`.
 """

@@ -1,4 +1,4 @@
-"""The topics, streams and tables of a user's program, under one name."""
+"""The half of `fl.App` that declares topics, streams and tables. `running/app.py` runs them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ Order = Literal["key", "partition", "none"]
 
 
 class DeclaredApp(TableMethods, JoinMethods):
-    """What `fl.App` declares; that class describes the arguments."""
+    """The base class of `fl.App` with its declaring methods. `fl.App` describes the arguments."""
 
     # Steps
 

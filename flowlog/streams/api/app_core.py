@@ -1,4 +1,4 @@
-"""An app's settings and topics, and the graph that its streams and tables add their steps to."""
+"""The base of `fl.App`: its settings, its topics and its graph of processing steps."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ Processing = Literal["exactly_once", "at_least_once"]
 
 
 class AppCore:
-    """What the parts of an app know of it. `DeclaredApp` adds the ways to declare steps."""
+    """An app's settings, topics and graph. `DeclaredApp` adds the ways to declare steps."""
 
     def __init__(
         self,

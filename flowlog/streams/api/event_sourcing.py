@@ -1,4 +1,4 @@
-"""`app.aggregate`: commands decide on events, and events make the state."""
+"""The event sourcing API, `app.aggregate`: commands produce events, which build each key's state."""
 
 from __future__ import annotations
 

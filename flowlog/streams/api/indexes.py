@@ -1,4 +1,4 @@
-"""`Index` and `Ranking`: a table's rows, found and ordered by their values."""
+"""Secondary indexes (`Index`) and top-N lists (`Ranking`), to query a table by its values."""
 
 from __future__ import annotations
 

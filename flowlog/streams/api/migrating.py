@@ -1,4 +1,7 @@
-"""`@table.migrate`, also on a step with `fl.State`."""
+"""`@table.migrate`: declares a function that converts stored state to a new type.
+
+A step with `fl.State` has it too.
+"""
 
 from __future__ import annotations
 

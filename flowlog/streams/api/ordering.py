@@ -1,4 +1,4 @@
-"""The bodies of a stream's methods that go by the order of event time."""
+"""Implements the `Stream` methods that depend on event-time order, such as `in_order` and `distinct`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`ranking.to_table(...)`: a ranking's rows as an ordinary table."""
+"""`ranking.to_table(...)`: turns a top-N list from `table.top` into an ordinary table."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The algebra of steps over changing rows. Joins by any field, top N and SQL views are chains of these.
+"""The relational steps from which joins by any field, top N and SQL views are built.
+
+They form an algebra over changing rows: each step takes and emits additions and retractions of rows.
 
 Each function adds a step after the nodes that it is given, and returns it. Names must be unique in the app.
 

@@ -1,1 +1,1 @@
-"""A program's own way to its app: send records, follow topics and tables, wait for results."""
+"""`app.connect`: lets a program send records, follow topics and tables, and wait for results."""

@@ -1,4 +1,4 @@
-"""Which connections each app has open in this process.
+"""A registry of the cluster connections (`app.connect`) that each app has open in this process.
 
 They are not attributes of the app, which `app.start` pickles.
 """

@@ -1,4 +1,7 @@
-"""The async methods of apps, topics and tables that need a connection. `Client` has their twins."""
+"""Implements the async methods that need `app.connect`, such as `topic.send` and `subscribe`.
+
+`Client` has the blocking versions.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The calls on an aggregate from the user's own code. The blocking ones come first; async ones wrap them."""
+"""The client side of event sourcing: sends commands to an `app.aggregate`, and reads its states.
+
+The blocking methods come first; async ones wrap them.
+"""
 
 from __future__ import annotations
 

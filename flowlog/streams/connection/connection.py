@@ -1,4 +1,4 @@
-"""`Connection`: raw records to and from an app's cluster. Any thread may use it.
+"""The interface behind `app.connect`: sends and reads raw records. Any thread may use it.
 
 It knows no types and no event loop. `kafka.py` and `memory.py` implement it.
 """

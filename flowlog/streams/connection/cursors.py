@@ -1,4 +1,4 @@
-"""The `Cursor`s of a connection to a cluster: one for each transport."""
+"""The consumers (`Cursor`s) behind subscriptions: one on flowlog's own client, one on librdkafka."""
 
 from __future__ import annotations
 

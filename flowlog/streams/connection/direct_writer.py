@@ -1,4 +1,4 @@
-"""`DirectWriter`: a `Writer` on flowlog's own producer.
+"""The producer behind `topic.send`, on flowlog's own Kafka client. `writer` uses librdkafka.
 
 A record for an idle partition goes out at once. Those that arrive meanwhile form its next batch.
 """

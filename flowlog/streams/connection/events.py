@@ -1,4 +1,4 @@
-"""A table's changes as server-sent events; `http_routes` describes them."""
+"""Streams a table's changes to HTTP clients as server-sent events; `http_routes` describes them."""
 
 from __future__ import annotations
 

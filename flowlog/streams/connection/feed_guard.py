@@ -1,4 +1,6 @@
-"""Ends the feed of a table or a ranking whose program does not fit the app any more, or not yet.
+"""Ends a subscription (feed) to a table or ranking if the subscriber's code does not fit the app.
+
+That code may be older or newer than the version that runs.
 
 A table's feed reads the definition log, because compaction could remove a mark in the changelog.
 """

@@ -1,4 +1,6 @@
-"""What `subscribe` and `changes` return: a follower's batches, one item at a time.
+"""Feeds: the iterators that `topic.subscribe` and `table.changes` return.
+
+A background consumer thread, the follower, fetches batches, and the feed yields their items.
 
 Only a few batches are buffered. A slow reader pauses its follower and misses nothing.
 """

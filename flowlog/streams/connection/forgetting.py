@@ -1,4 +1,4 @@
-"""`app.forget` on a connection. It blocks."""
+"""The client side of `app.forget`, which erases a key's data from an app's tables. It blocks."""
 
 from __future__ import annotations
 

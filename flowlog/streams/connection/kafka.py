@@ -1,4 +1,4 @@
-"""A `Connection` to a Kafka cluster."""
+"""The `Connection` that `app.connect` opens to a real Kafka cluster, to send and read records."""
 
 from __future__ import annotations
 

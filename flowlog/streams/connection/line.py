@@ -1,4 +1,4 @@
-"""Keeps async calls in their order, although some must wait, as for the registry's first answer."""
+"""Keeps a topic's async sends in order while some wait for the schema registry or a subscription."""
 
 from __future__ import annotations
 

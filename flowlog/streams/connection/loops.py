@@ -1,4 +1,6 @@
-"""For `app.caught_up`: tells when a loop holds only the results of input that came after the call.
+"""Lets `app.caught_up` finish for an app that reads its own output in a loop of topics.
+
+It tells when the loop holds only the results of input that came after the call.
 
 Under steady input, each round of the wait finds new records in a loop such as a process manager's.
 They are told apart by their *origin*: the time of the input that they stem from. That is a record's

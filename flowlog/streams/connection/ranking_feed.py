@@ -1,4 +1,4 @@
-"""Follows a ranking by reading it again and again.
+"""A subscription to a ranking (a table's top N rows), which works by polling it.
 
 Following the changelog would read every change of the table to report a few, and would still need a
 query whenever a leading row falls.

@@ -1,4 +1,4 @@
-"""Tells a feed which of a changelog's rows are only written again, and are no change.
+"""Lets a `table.changes` subscription (feed) skip changelog rows that were rewritten unchanged.
 
 Compaction may remove a change before a slow feed reads it, because the row was written again. Then the
 repeated row is the only news of it. Such a removal leaves a gap in the offsets, and the repeated row is in

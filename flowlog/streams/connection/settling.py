@@ -1,4 +1,4 @@
-"""For `app.caught_up`: whether stream time has gone as far as it will go without new input.
+"""For `app.caught_up`: whether the tasks' event time has gone as far as it will without new input.
 
 A task's time waits for a partition without newer records until that has been silent for `wait`.
 """

@@ -1,4 +1,4 @@
-"""What feeds read: the records of a topic, or a table's rows from its changelog."""
+"""The data behind `topic.subscribe` and `table.changes`: a topic's records, or a table's changelog."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Writer`: sends at once when it is idle, and in batches under load, through librdkafka.
+"""The producer behind `topic.send`, on librdkafka: sends at once when idle, and batches under load.
 
 Its thread hands all waiting records to librdkafka and flushes them. Records that arrive meanwhile form
 the next batch. A fixed `linger.ms` would delay a single record, or else split the batches.

@@ -1,4 +1,4 @@
-"""Targets that only add rows, and so would get them twice from an app that reads its input again."""
+"""The protocol for sinks with append-only targets, where reprocessing would duplicate rows."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What a source of files needs when its files change: to fill a table, and for `flowlog dev` and `run`."""
+"""The protocols by which a file source handles files that change after it has read them.
+
+They serve to fill a table from files, and to recompute under `flowlog dev` and `flowlog run`.
+"""
 
 from __future__ import annotations
 

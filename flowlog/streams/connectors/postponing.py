@@ -1,4 +1,6 @@
-"""What a sink's writer implements if a row may have to wait for the change of another key.
+"""The protocol for sinks that postpone a row which breaks a unique constraint.
+
+Such a row has to wait for the change of another key.
 
 The row waits in the target, in the transaction that moves the offset. If its partition waited
 instead, it could hold up the very change that makes room. The two halves of a swap may also be on

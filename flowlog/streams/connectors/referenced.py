@@ -1,4 +1,7 @@
-"""Targets that other tables refer to. Deleting their rows only to write them again would cascade."""
+"""The protocol for sinks whose database table is referenced by foreign keys.
+
+Deleting its rows only to write them again would cascade.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values as Arrow arrays, and the way back. A value is kept exactly, or refused.
+"""Converts Python values to Arrow arrays and back. A value is kept exactly, or refused.
 
 The caller chooses the Arrow type: usually that of `schema.arrow`, or else that of an existing target.
 """

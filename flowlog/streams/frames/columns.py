@@ -1,4 +1,4 @@
-"""The columns of records: those of a type's values, and the record's own, whose names begin with _."""
+"""Maps records to dataframe columns: the value's fields, and metadata columns that begin with _."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Builds values from columns without a dict for each, for classes of text, numbers and booleans."""
+"""Fast path from dataframe columns to objects, for classes of text, numbers and booleans.
+
+It builds no dict for each row.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makes the frames that a step gets, and the records of those that it returns."""
+"""For user functions that take Polars or Arrow dataframes: converts records to frames and back."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How a step is called: `fl.retry`, and the options of `@app.stream` that need the pool of calls."""
+"""`fl.retry`, and the `@app.stream` options for functions that run beside the worker's main loop."""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""Operators: each runs one partition of a step. `operator` has their contract with the task."""
+"""Operators: the runtime code of joins, windows, tables and other steps, one for each partition.
+
+`operator` has their contract with the task that runs them.
+"""

@@ -1,4 +1,6 @@
-"""A block: one record of a repartition topic that stands for several records of its key and pane.
+"""Pre-aggregation before a repartition topic: sends one partial aggregate instead of many records.
+
+That record is a block. It covers records with the same key and pane (a window's time slice).
 
 It has no value. Its first header has the state that the table's aggregation makes of those records:
 

@@ -1,4 +1,4 @@
-"""A batch of records as columns, and its groups by key and pane.
+"""Fast aggregation: holds a batch of records as columns, and groups them by key and pane.
 
 A pane is a span of time whose records all belong to the same windows.
 """

@@ -1,4 +1,4 @@
-"""A fold as operators see it: the user's function, the initial state, and rollback options."""
+"""Describes a table's reducer (fold): the user's function, the initial state, and rollback options."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A fold that takes all records of a key and pane in one call, as columns."""
+"""Fast aggregation: updates state once per group instead of once per record.
+
+A group is a batch's records with the same key and pane (a window's time slice), held as columns.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Warnings about records that are processed, but after a timer or a `ttl` that they precede."""
+"""Warns of out-of-order records that are processed after a later timer has fired or a `ttl` has run out."""
 
 from __future__ import annotations
 

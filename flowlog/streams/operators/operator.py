@@ -1,4 +1,6 @@
-"""The contract between a task and the operators of its steps.
+"""The base class of operators, which run joins, windows and other steps for one partition.
+
+It is their contract with the task, the unit of work that feeds them records and commits.
 
 For each batch the task calls `process` for each side that has rows, and then `advance`. For each
 commit it calls `flush`, and `written` once the changes are in the store. After a rollback it builds

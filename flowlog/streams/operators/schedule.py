@@ -1,4 +1,4 @@
-"""Entries that fall due in stream time, at most one per key: timers and suppressed updates.
+"""A stored queue of deadlines in event time, at most one per key: timers and suppressed updates.
 
 Only keys and times are in memory, and only the earliest if they do not all fit. A stored value is the due time, then the payload (the "note"):
 

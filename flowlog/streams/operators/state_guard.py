@@ -1,4 +1,6 @@
-"""Undoes a failed call on a state that may be changed in place, for steps that go on after a failure.
+"""Rolls back a key's state when a user's function changes it in place and then raises.
+
+It is for steps whose `on_error` goes on after a failure.
 
 After a call, the state is encoded once. That fails the record if the state cannot be stored. The bytes
 stay in `Entry.encoded`: a later failure goes back to them, and the commit writes them.

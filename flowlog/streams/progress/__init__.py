@@ -1,4 +1,6 @@
-"""How far a task has come, and what it may do next. No I/O and no clock: time is an argument.
+"""Event-time tracking: a task's watermark (stream time), and which input it may process next.
+
+A task runs one partition of an app. There is no I/O and no clock here: time is an argument.
 
 A record is late only if its own partition has had a record that is newer by more than the grace, or
 if that partition was silent for longer than the app's `wait`. No timeout concerns another worker.

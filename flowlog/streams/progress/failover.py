@@ -1,4 +1,6 @@
-"""Whether a partition is quiet only because its producers have not found its new leader yet.
+"""Keeps a broker failover from making a partition look idle, which would advance event time.
+
+The partition may be quiet only because its producers have not found its new leader yet.
 
 A producer waits for a silent leader until its request times out: a minute, by librdkafka's default.
 The worker reads from the new leader long before that, and finds nothing. If the partition counted as

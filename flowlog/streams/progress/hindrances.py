@@ -1,4 +1,4 @@
-"""Explains a task's progress to people: what it waits for, and why a record was late."""
+"""Diagnostics for event time: explains which input a task waits for, and why a record was late."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How far ahead a record's time may be: one wrong clock must not close everybody's windows.
+"""Guards event time against far-future timestamps: one wrong clock must not close all windows.
 
 A time counts unless it is far ahead of both the wall clock and the stream. A stream may also lie in
 the future as a whole. Its first record looks like one from a wrong clock, so that record is

@@ -1,4 +1,4 @@
-"""For how long a task has had no input, and which windows `idle_close` may close."""
+"""For `idle_close`, which closes windows when input stops: how long a task is idle, and what may close."""
 
 from __future__ import annotations
 

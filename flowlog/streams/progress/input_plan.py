@@ -1,4 +1,4 @@
-"""Chooses how the records of one topic take their turns with a task's other inputs."""
+"""Chooses the input buffer for a topic, which orders its records among a task's other topics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Up to what moment a task has received everything that was written to a partition.
+"""Tracks up to what moment a task has received all that was written to an input partition.
+
+Event-time ordering needs that to tell an idle partition from one whose records are delayed.
 
 An open transaction, a pause, a frozen worker, a silent leader and a rebalance all do one thing:
 `complete_s` stops advancing.

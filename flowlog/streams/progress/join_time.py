@@ -1,4 +1,6 @@
-"""The time by which a task's joins forget their rows. It waits for a silent partition for minutes.
+"""The watermark by which joins drop buffered rows. It waits for a silent partition for minutes.
+
+Windows go by another watermark, the task's stream time.
 
 Stream time must pass a silent partition soon, because windows wait for it. Nobody waits for a join to
 forget. Suppose that payments are replayed an hour behind the orders, and pause:

@@ -1,4 +1,6 @@
-"""Joins the marks of one commit, so that their number grows with the partitions and not their square.
+"""Combines the watermark records (marks) that a worker's tasks send to a repartition topic.
+
+So the number of marks in one commit grows with the partitions, and not with their square.
 
 Writers in the same state, and at nearly the same time, share a mark. Readers then take each of them to be
 as far as the slowest. The others are told so, and report again soon: the slowest may have moved on.

@@ -1,4 +1,7 @@
-"""Decides the marks that report a task's progress to the readers of its repartition topics."""
+"""Decides when a task sends watermark records (marks) to its repartition topics, and what they say.
+
+Marks tell the downstream tasks how far this one is in event time.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ class SentTime:
 
 
 class CallHold(NamedTuple):
-    """The oldest record that waits for a call, on its way to a repartition topic.
+    """The oldest record that waits for an async function, on its way to a repartition topic.
 
     time_ms: the stream time that it holds.
     since_s: when it came, by the monotonic clock.

@@ -1,4 +1,6 @@
-"""The bytes by which a task tells the readers of a repartition topic how far it is.
+"""The format of marks: watermark records in a repartition topic.
+
+With them a task tells the topic's readers its stream time, which is how far it is in event time.
 
 Records alone cannot tell a reader that: a writer may have none for the reader's partition, or may
 be far behind. Suppose that tasks A and B write the topic, and both are `BUSY`:

@@ -1,4 +1,6 @@
-"""Orders the messages of a repartition topic by timestamp.
+"""The input buffer that sorts a repartition topic's messages by timestamp.
+
+It relies on marks, the watermark records in which each upstream task reports its event time.
 
 Many tasks write such a topic, and on a backlog one can be hours ahead of another. So a message is
 held until each writer has either passed its time, as the marks show, or has committed all input that

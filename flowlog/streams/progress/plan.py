@@ -1,4 +1,4 @@
-"""What a task's progress starts from: its place in the app, and its last commit."""
+"""The data that a task's event-time tracking starts from: its place in the app, and its last commit."""
 
 from __future__ import annotations
 

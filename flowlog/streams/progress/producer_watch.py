@@ -1,4 +1,7 @@
-"""Looks at the records that a task processes, and tells `Producers` what they show."""
+"""Idle-partition detection: samples a task's input for the activity and delay of its producers.
+
+`Producers` keeps the findings.
+"""
 
 from __future__ import annotations
 

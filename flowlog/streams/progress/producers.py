@@ -1,4 +1,6 @@
-"""What a task knows of the producers of one partition: when they were last heard, and their delay.
+"""Idle-partition detection: when a partition's producers were last heard, and their delay.
+
+A task's event time stops waiting for a partition that has been silent for the app's `wait`.
 
 Silence is about producers, and the end offset alone does not show it. With `wait="10s"`:
 

@@ -1,4 +1,6 @@
-"""The records of a routed topic, which carries an input's records to the tasks that have their keys.
+"""Reads input that is rerouted by key after an app has been repartitioned.
+
+An internal topic, the routed topic, carries the input's records to the tasks that have their keys.
 
 The steps see each record as it was in the input, so `ctx.id`, dead letters and failures name its place
 there. In the routed topic its timestamp is its event time, a missing key is empty, and its value is:

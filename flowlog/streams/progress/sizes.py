@@ -1,4 +1,4 @@
-"""Estimates how many bytes a buffer holds, from a sample of each batch."""
+"""Estimates the bytes in a task's buffer of fetched records, from a sample of each batch."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The buffer of a `MergedInput`. The native codec has the same class, for whole milliseconds."""
+"""The buffer in which `MergedInput` sorts a repartition topic's records by timestamp.
+
+The C extension has the same class, for whole milliseconds.
+"""
 
 from __future__ import annotations
 

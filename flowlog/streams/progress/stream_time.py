@@ -1,4 +1,4 @@
-"""The stream time of a task whose records come from several partitions: the least of their times.
+"""Computes a task's watermark (stream time) over several partitions: the least of their event times.
 
 These are the partitions of its own streams, and those of the tasks that write its repartition topics.
 A task with a single such partition needs none of this: its time is the greatest timestamp so far.

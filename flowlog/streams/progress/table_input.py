@@ -1,4 +1,4 @@
-"""Orders the rows of a table's topic among the records that are joined with them.
+"""For stream-table joins: orders the table's updates among the stream's records by timestamp.
 
 A partition is read in order, but its timestamps need not be in order. A row with a later time must not
 keep the rows behind it from a record that needs them. So each row counts as being as old as the oldest

@@ -1,4 +1,6 @@
-"""What a task may do now, what it reports, and what it waits for.
+"""Coordinates one task's event time: what it may process, what it reports, and what it waits for.
+
+Stream time is the task's watermark, and marks are the records that pass it to downstream tasks.
 
 The worker tells it what the client has seen, and calls `follow` and `check` as time passes. It moves
 stream time, writes marks, and says when a commit is due. `Inputs` decides which input goes on.

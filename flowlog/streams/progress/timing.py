@@ -1,4 +1,4 @@
-"""The durations that a task's progress depends on. All concern producers or brokers, not workers."""
+"""The timeouts and intervals of event-time tracking. All concern producers or brokers, not workers."""
 
 from __future__ import annotations
 

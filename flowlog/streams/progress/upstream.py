@@ -1,4 +1,7 @@
-"""What a task knows of the tasks that write its repartition topics."""
+"""Tracks how far the upstream tasks are, which write the repartition topics that a task reads.
+
+It goes by their watermark records (marks) and their committed offsets.
+"""
 
 from __future__ import annotations
 

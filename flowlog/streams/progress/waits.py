@@ -1,4 +1,4 @@
-"""What a task waits for, as a value, and the warnings that name it."""
+"""Diagnostics: the reasons why a task's input or event time is held up, and the warnings for them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Up to what moment the tasks that write a repartition topic have committed their input.
+"""Tracks up to what moment the tasks that write a repartition topic have committed their input.
+
+A reader needs that to order records by time, beside the writers' watermark records (marks).
 
 Marks cannot tell that: a writer that sends none may have no input, or may be slow, frozen or dead. Its
 committed offsets and the end offsets of its input tell the two apart, and hold whatever the workers do.

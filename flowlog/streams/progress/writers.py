@@ -1,4 +1,6 @@
-"""How far each task is that writes one partition of a repartition topic, according to its marks.
+"""Tracks the event time of each upstream task that writes one partition of a repartition topic.
+
+They report it in watermark records, called marks.
 
 On a backlog one writer may be hours behind another. A sorted topic has two `Writers`: the marks that
 were received decide the order of its records, and the marks that were processed decide stream time.

@@ -1,4 +1,4 @@
-"""Queries from a program that runs no tasks itself, such as a notebook that started workers."""
+"""Table queries from a program that is no worker itself, such as a notebook that started workers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A key's events and its earlier states, for a client or for a worker's HTTP port."""
+"""Event sourcing: reads a key's events and earlier states, for a client or a worker's HTTP port."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A local index of one partition of an aggregate's events: the offsets of each key's events.
+"""Event sourcing: a local index from each key to the offsets of its events, for one partition.
 
     hash of the key, 16 bytes | version, uint64 | offset, uint64  ->  era, as decimal text
     the empty key                                                 ->  `LastEvent`, as msgpack

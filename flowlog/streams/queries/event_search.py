@@ -1,4 +1,4 @@
-"""Finds one key's records in a topic of events: by the workers' indexes, and beyond those in the log.
+"""Event sourcing: finds one key's events by the workers' indexes, and beyond those in the topic.
 
 An index only saves reading. If it is missing, behind or of another log, the result is the same.
 """

@@ -1,4 +1,4 @@
-"""The rows of one snapshot for some `RowFilter`s, in the order of the store.
+"""Filter pushdown for SQL queries: reads a store snapshot's rows for `RowFilter`s, in store order.
 
 Where no index can be used, because it is being built or matches very many rows, it scans instead.
 """

@@ -1,4 +1,7 @@
-"""Tells the calls of async and threaded steps from the user's other code."""
+"""Detects whether the caller is a user's async or threaded stream function, run by a worker.
+
+Some client methods are refused there.
+"""
 
 from __future__ import annotations
 

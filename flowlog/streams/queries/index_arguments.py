@@ -1,4 +1,7 @@
-"""The values that a user looks up in an index. One of the wrong type would silently match no row."""
+"""Checks the values that a user looks up in a table's secondary index.
+
+One of the wrong type would silently match no row.
+"""
 
 from __future__ import annotations
 

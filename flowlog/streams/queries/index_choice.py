@@ -1,4 +1,4 @@
-"""Chooses the index that serves a `RowFilter` best, and the ranges of its entries. Pure."""
+"""Chooses the best secondary index for an SQL query's `RowFilter`, and the ranges to read. No I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads the entries of an index in one partition. It raises rather than give a part of them."""
+"""Reads a table's secondary index in one partition. It raises rather than give partial results."""
 
 from __future__ import annotations
 

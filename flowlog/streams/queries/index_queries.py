@@ -1,4 +1,4 @@
-"""Turns a look-up in an index, or a ranking, into queries of all partitions."""
+"""Turns a lookup in a table's secondary index or top-N ranking into queries of all partitions."""
 
 from __future__ import annotations
 

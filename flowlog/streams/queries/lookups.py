@@ -1,4 +1,4 @@
-"""Looks up keys in a table without windows: in a shared request if it can, and else one by one.
+"""Key lookups in a table without windows: batched in one request if possible, else one by one.
 
 The answer for a key is a page with its row, or with none.
 """

@@ -1,4 +1,7 @@
-"""Keeps a partition's snapshot between the pages of a `FilteredRead` or an index, so that all are of one commit."""
+"""Keeps a store's snapshot open between the pages of a table query, so that all are of one commit.
+
+It serves a `FilteredRead`, or the read of an index.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which worker owns each task, according to the offset commit metadata.
+"""Query routing: finds the worker that owns each task (partition), from the offset commit metadata.
 
 A worker that hangs or is cut off does not learn that it has lost its tasks. So it answers queries only
 for `LEASE_S` after a commit of its own, or after it has seen that nobody else has committed the task.

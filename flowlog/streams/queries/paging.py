@@ -1,4 +1,4 @@
-"""Merges the rows of many partitions page by page, so that no table has to fit in memory.
+"""Table scans: merges the partitions' rows page by page, so that no table has to fit in memory.
 
 Rows come in store order: by key; for windowed tables by start and key, or by end, start and key if
 the records define the windows. With an index they come in the order of its entries.

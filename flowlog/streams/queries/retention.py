@@ -1,4 +1,4 @@
-"""Tells a time without windows from a time whose windows are past their retention."""
+"""For queries of windowed tables: tells a time that had no data from one whose windows have expired."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Which rows of a table a statement can use. A worker may send more, but never fewer."""
+"""Filter pushdown: tells a worker which of a table's rows an SQL query needs.
+
+The worker may send more, but never fewer.
+"""
 
 from __future__ import annotations
 

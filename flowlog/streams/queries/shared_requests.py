@@ -1,4 +1,4 @@
-"""Sends the lookups that wait for the same worker and table as one request.
+"""Batches the key lookups that wait for the same worker and table into one HTTP request.
 
 A lookup goes out at once if no request is under way. Those that arrive meanwhile form the next one.
 Each worker and table has its own queue and thread, so a worker that hangs delays only its own keys.

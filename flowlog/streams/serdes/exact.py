@@ -1,4 +1,4 @@
-"""A quick proof that a value will be read back unchanged: it has exactly its declared types.
+"""A fast check that a value survives serialization unchanged: it has exactly its declared types.
 
 It spares most values the decoding and comparing of `round_trip`. False means only "not proven".
 A class that runs code when it is read, as a pydantic model may, is never proven.

@@ -1,4 +1,4 @@
-"""Some fields of a batch of JSON values, without an object for each value.
+"""Fast decoding: reads chosen fields from a batch of JSON values, without an object for each.
 
 All other fields are checked against the class too. The description of the class is msgspec's own,
 because a `DataType` lacks its constraints.

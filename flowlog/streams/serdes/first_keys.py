@@ -1,4 +1,6 @@
-"""Keys as format 1 spells them: all JSON, so a UUID or a date has quotes.
+"""Key serdes for apps begun with version 1 of flowlog's stored-data format ("format 1").
+
+It wrote keys as JSON, so a UUID or a date has quotes.
 
 An app that began with that format keeps its spelling, because a key's bytes also choose its partition
 and name its row in other people's topics. A worker learns this from the cluster, after the app's code

@@ -1,4 +1,4 @@
-"""The classes that protoc generates. Within an app they are stored in Protobuf's own encoding."""
+"""The serde for Protobuf message classes. Within an app they are stored in Protobuf's own encoding."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""All digits of a JSON number in a pydantic model's `Decimal`.
+"""Keeps all digits when a JSON number is decoded into a pydantic model's `Decimal`.
 
 pydantic's JSON parser makes a float of each number with a fraction. From Python data, it takes a
 float's `str`. So a record with a number that no float holds is validated again in that way. Only the

@@ -1,4 +1,4 @@
-"""What a reader without the app's classes needs to know about keys or values."""
+"""The key and value types that an app publishes, so that tools can read its data without its classes."""
 
 from __future__ import annotations
 

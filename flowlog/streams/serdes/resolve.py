@@ -1,4 +1,4 @@
-"""From a type to its serde."""
+"""Chooses the serde (serializer and deserializer) for a Python type."""
 
 from __future__ import annotations
 

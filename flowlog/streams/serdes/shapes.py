@@ -1,4 +1,6 @@
-"""What a stored value has beyond its JSON: which lists were tuples, its zones, and each deque's `maxlen`.
+"""Preserves what JSON loses of a stored value: its tuples, time zones, and each deque's `maxlen`.
+
+That extra data is the value's shape.
 
 Few values need it. It follows their JSON after a zero byte, which JSON never holds, and only the app
 reads it: queries and topics get the JSON alone.

@@ -1,4 +1,4 @@
-"""A key's state as a live Python object, and what a commit writes for changed keys.
+"""The cache in front of a state store: each key's live Python object, and what a commit writes.
 
 A stored value is the timestamp of the result, then the value as its serde writes it:
 

@@ -1,4 +1,4 @@
-"""A store as it will be once the next commit has deleted or replaced some of its rows."""
+"""For erasing keys: shows a state store as it will be once the next commit deletes or replaces rows."""
 
 from __future__ import annotations
 

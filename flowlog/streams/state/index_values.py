@@ -1,4 +1,4 @@
-"""The values of an index as bytes that sort as the values do.
+"""Encodes the values of a table's secondary index as bytes that sort as the values do.
 
 A value begins with a tag for its type, and no value's bytes are a prefix of another's. So several
 values are simply joined, and the entries that begin with some values are one range of keys.

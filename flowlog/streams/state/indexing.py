@@ -1,4 +1,4 @@
-"""Keeps the indexes of one store in line with its rows.
+"""Updates the secondary indexes of a state store as its rows change.
 
 Indexes have a key space of their own, which is written in the same batch as the rows:
 

@@ -1,4 +1,4 @@
-"""How a store declares its rows: where each kind lies, whose it is, and when it expires.
+"""Describes a state store's kinds of rows: their key ranges, owning record keys and expiry.
 
 Repartitioning, erasure, migration and restore know a store only by this declaration.
 """

@@ -1,4 +1,4 @@
-"""Keys by time, on the disk instead of in memory.
+"""Disk overflow for keys that are queued by time, such as those of open windows, when memory is full.
 
 They lie in the key space of a store's indexes, so they are no part of a commit. The next opening of the
 store deletes them, and their operator finds them again in its rows.

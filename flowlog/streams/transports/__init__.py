@@ -1,1 +1,1 @@
-"""The implementations of `ports`: direct, on librdkafka, and in memory."""
+"""A worker's Kafka access (`ports`), implemented on flowlog's own client, on librdkafka, and in memory."""

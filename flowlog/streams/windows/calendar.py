@@ -1,4 +1,4 @@
-"""Days, weeks, months and years in a time zone."""
+"""Calendar windows: days, weeks, months and years in a time zone."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Declares the rows of a store with windows. `keys` describes their bytes."""
+"""Describes a windowed table's stored rows, for repartitioning, erasure, migration and restore.
+
+`keys` describes their bytes.
+"""
 
 from __future__ import annotations
 

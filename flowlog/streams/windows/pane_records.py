@@ -1,4 +1,7 @@
-"""Turns one partition of a changelog with panes into the records of its windows, for a feed."""
+"""Rebuilds hopping windows from one changelog partition, for subscribers to a table's changes.
+
+The changelog holds panes: partial aggregates of the time slices that overlapping windows share.
+"""
 
 from __future__ import annotations
 

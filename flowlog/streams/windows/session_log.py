@@ -1,4 +1,4 @@
-"""Logs a session under its start, so that extending it writes no delete to the changelog.
+"""The changelog format of session windows: keyed by start, so that extending one writes no delete.
 
 The store keeps each session under its end, as queries need it. A session that is still open when it is first
 written has another record in the changelog, for its whole life. The record's timestamp is the session's end.

@@ -1,1 +1,1 @@
-"""The third stage: from a rewritten plan to the steps of an app."""
+"""The third stage of compiling an SQL view: from a rewritten query plan to the steps of an app."""

@@ -1,4 +1,7 @@
-"""`Rows`, which a part of a plan is built into, and the `Builder` that turns them into steps."""
+"""The shared tools for compiling an SQL view's query plan into stream-processing steps.
+
+Each part of the plan is built into `Rows`, and the `Builder` turns those into steps.
+"""
 
 from __future__ import annotations
 

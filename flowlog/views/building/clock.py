@@ -1,4 +1,4 @@
-"""The step for the expressions that read the clock."""
+"""Builds the step that evaluates an SQL view's expressions with `now()`."""
 
 from __future__ import annotations
 

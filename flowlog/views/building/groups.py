@@ -1,4 +1,7 @@
-"""The fold of a GROUP BY. For a stream, its steps are those of `filter`, `by` and `fl.agg`."""
+"""Builds the aggregation (fold) for an SQL view's GROUP BY.
+
+For a stream, its steps are those of `filter`, `by` and `fl.agg`.
+"""
 
 from __future__ import annotations
 

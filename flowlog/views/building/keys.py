@@ -1,4 +1,4 @@
-"""The keys of a view's tables and folds, for the values that identify their rows.
+"""Encodes the columns that identify a row as the record key of an SQL view's tables and aggregations.
 
 no value                      "all"
 one value                     that value; NULL is the text \\N

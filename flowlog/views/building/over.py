@@ -1,4 +1,4 @@
-"""The steps of OVER on a stream: those of `in_order`, and then of `rolling` or `lag`."""
+"""Builds an SQL view's OVER on a stream from the steps of `in_order`, and then `rolling` or `lag`."""
 
 from __future__ import annotations
 

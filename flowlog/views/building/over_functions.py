@@ -1,4 +1,7 @@
-"""The `OverFunction` for each rank and each kind of frame. Their states are stored, and so are a format."""
+"""The window functions of SQL views: an `OverFunction` for each rank and each kind of frame.
+
+Their states are stored, and so must stay compatible.
+"""
 
 from __future__ import annotations
 

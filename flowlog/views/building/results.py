@@ -1,4 +1,4 @@
-"""The last steps of a view: the stream or the table that has its name."""
+"""Builds the last steps of an SQL view: the output stream or table that has its name."""
 
 from __future__ import annotations
 

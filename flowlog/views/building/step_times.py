@@ -1,4 +1,4 @@
-"""Checks each record of a step whose event time column was guessed from its fields."""
+"""For an SQL view over a function's output: checks its guessed event-time column in each record."""
 
 from __future__ import annotations
 

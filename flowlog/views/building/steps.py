@@ -1,4 +1,4 @@
-"""The steps for each node of a plan."""
+"""Translates each node of an SQL view's query plan into stream-processing steps."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The step of the functions with OVER that do not go by event time."""
+"""Builds the step for an SQL view's window functions (OVER) that are not ordered by event time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The steps of joins by time: those of `app.join` with `within=` or `history=`."""
+"""Builds an SQL view's interval and ASOF joins, as `app.join` with `within=` or `history=`."""
 
 from __future__ import annotations
 

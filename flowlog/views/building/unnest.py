@@ -1,4 +1,4 @@
-"""The steps that turn one row into several."""
+"""Builds the steps of an SQL view that turn one row into several, as UNNEST does."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fails records whose times have microseconds, where those would change a result.
+"""Fails records whose times have microseconds, where those would change an SQL view's result.
 
 Event time has only milliseconds.
 """

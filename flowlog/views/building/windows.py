@@ -1,4 +1,4 @@
-"""The steps of windows: those of `app.table(..., window=, agg=)`."""
+"""Builds an SQL view's GROUP BY over time windows, as `app.table(..., window=, agg=)`."""
 
 from __future__ import annotations
 

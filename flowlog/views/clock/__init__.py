@@ -1,4 +1,4 @@
-"""How expressions change as the clock goes on.
+"""Analyzes how an SQL view's expressions with `now()` change as time passes.
 
 ranges      what is known of a function's result if its arguments lie in ranges
 trends      at the declaration: how often an expression changes, and whether a condition ends

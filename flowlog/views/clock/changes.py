@@ -1,4 +1,4 @@
-"""Finds the next moment at which the clock may change a row.
+"""For SQL views with `now()`: finds the next moment at which a row's result may change.
 
 It computes the row's expressions for a whole span of time at once, as ranges, and searches for the longest
 span in which each has a single value.

@@ -1,4 +1,4 @@
-"""Bounds for the result of a function whose arguments lie in ranges.
+"""Interval arithmetic for SQL views with `now()`: bounds a function's result by its arguments' ranges.
 
 Bounds that are too wide only make a step visit a row in vain. Bounds that are too narrow give wrong results.
 """

@@ -1,4 +1,4 @@
-"""Writes one Python function for a filter or a projection.
+"""Generates one Python function for a filter or a projection of an SQL view.
 
 The source is our own templates. Constants and functions are its globals, and the only input in it is
 the names of attributes that are identifiers.

@@ -1,4 +1,4 @@
-"""The table of functions with fixed types, and `call`, which chooses a form for its arguments."""
+"""The scalar functions of SQL views that have fixed types, and `call`, which chooses an overload."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The expressions that make lists: literals, series, slices and casts."""
+"""The expressions of SQL views that make lists: literals, series, slices and casts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rows as bytes: to store them, to group by them and to sort them."""
+"""Encodes the rows of SQL views as bytes: to store them, to group by them and to sort them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What DuckDB does with text and lists. Positions count code points, from 1."""
+"""DuckDB's text and list functions in Python, for SQL views. Positions count code points, from 1."""
 
 from __future__ import annotations
 

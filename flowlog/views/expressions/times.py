@@ -1,4 +1,4 @@
-"""What DuckDB does with dates and times in the zone UTC, for Python's years 1 to 9999."""
+"""DuckDB's date and time functions in Python, for SQL views: in UTC, for the years 1 to 9999."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Typed expressions, and their canonical text. Stored plans hold that text, so it is a format."""
+"""The typed expression tree of SQL views, and its canonical text.
+
+Stored plans hold that text, so it must stay compatible.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""The first stage: from SQL to a plan. Any clause or argument that is not named here is refused."""
+"""The first stage of compiling a view: from SQL to a query plan.
+
+Any clause or argument that is not named here is refused.
+"""

@@ -1,4 +1,4 @@
-"""Reads what ranks rows: LIMIT, and window functions."""
+"""Translates what ranks rows in a view's SQL into its query plan: LIMIT, and window functions."""
 
 from __future__ import annotations
 

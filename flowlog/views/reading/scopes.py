@@ -1,4 +1,4 @@
-"""The columns that a name in an expression can mean."""
+"""Name resolution for SQL views: the columns that a name in an expression can mean."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads FROM: tables, subqueries, VALUES and joins."""
+"""Translates an SQL view's FROM clause into a query plan: tables, subqueries, VALUES and joins."""
 
 from __future__ import annotations
 

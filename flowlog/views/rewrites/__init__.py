@@ -1,4 +1,4 @@
-"""The second stage: from the plan that the SQL says to one that the algebra can run."""
+"""The second stage of compiling an SQL view: rewrites its query plan so that it can run incrementally."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Moves each expression that reads the clock into a `Clocked` node, which computes it as time passes."""
+"""Moves an SQL view's expressions with `now()` into `Clocked` plan nodes, which keep them current."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Leaves out, with a warning, a row that fails while a total that it reads has no input.
+"""Lets an SQL view skip, with a warning, a row that fails while a total that it reads has no input.
+
+A total is an aggregate without GROUP BY.
 
 A total has its row from the app's first start, with a count of 0. A share of that count cannot be cast,
 and would stop the app before its first record. Like `late_failures`, this changes no store.

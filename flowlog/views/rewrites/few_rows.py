@@ -1,4 +1,6 @@
-"""Joins without an equality, where one side has only a few rows, as a total or a calendar has.
+"""Plans an SQL view's joins without an equality, where one side has only a few rows.
+
+That side may be a calendar, or a total (an aggregate without GROUP BY).
 
 All rows then meet under one key, in one task. A change of the small side visits each row of the other,
 unless the join becomes one of `total_filters`.

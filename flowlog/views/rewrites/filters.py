@@ -1,4 +1,4 @@
-"""Pushes conditions down as far as they go. They give joins their keys and order, and ranks their limits."""
+"""Predicate pushdown for SQL views. Conditions give joins their keys and order, and ranks their limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Lets a condition fail only for the rows that the joins and conditions above it keep.
+"""Keeps predicate pushdown in SQL views from raising errors for rows that the query discards.
+
+A condition may fail only for the rows that the joins and conditions above it keep.
 
 `filters` moves a condition below the join that has chosen its rows, where it meets other rows too. So
 there, a row for which it fails goes on, and the condition is checked again above the last node that

@@ -1,4 +1,4 @@
-"""Leaves out the columns that nothing reads, so that no store keeps them. The result keeps its key."""
+"""Prunes an SQL view's unused columns, so that no store keeps them. The result keeps its key."""
 
 from __future__ import annotations
 

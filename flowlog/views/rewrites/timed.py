@@ -1,4 +1,4 @@
-"""With `grace=`, turns groups and joins that go by event time into nodes whose state is bounded."""
+"""For an SQL view with `grace=`: turns groups and joins by event time into nodes with bounded state."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the groups that are windows of event time: tumbling, hopping, or sessions."""
+"""Recognizes event-time windows in an SQL view's GROUP BY: tumbling, hopping, or sessions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Shows each row as the wall clock makes it, and visits it again only when that may have changed.
+"""Runs SQL views that use `now()`: computes a row again only when the clock may have changed it.
 
 It has these lists in `sorted_rows`, for all keys together. A row's name is the length of its key, that key,
 and its identity.

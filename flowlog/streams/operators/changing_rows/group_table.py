@@ -1,4 +1,6 @@
-"""A fold of changing rows that knows more about each group than its state can hold.
+"""Incremental GROUP BY over rows that are added and retracted, for aggregates such as min and max.
+
+Those need to know more about each group than its state can hold.
 
 A second store has these lists in `sorted_rows` for a group:
 

@@ -1,4 +1,6 @@
-"""What travels between the steps over changing rows; `api/row_steps.py` describes those steps.
+"""The row additions and retractions that SQL views, joins by any field and top N pass between steps.
+
+`api/row_steps.py` describes those steps.
 
 A change retracts a row, adds one, or does both. Its *identity* says which row it is about, and its
 count how many copies. Suppose that a later step sums the amounts of orders:

@@ -1,4 +1,6 @@
-"""Numbers the copies of equal rows, so that each has an identity of its own.
+"""Numbers duplicate rows in a stream of additions and retractions, to tell them apart.
+
+Each copy gets its own identity: the bytes that say which row a change is about.
 
 A key has one list in `sorted_rows`, with the count of each identity. The rows are not stored.
 """

@@ -1,4 +1,4 @@
-"""Joins changing rows that have the same key, many to many.
+"""An incremental many-to-many join by key, of rows that are added and retracted (changing rows).
 
 In a left join of orders with their customer, with a commit after each change:
 

@@ -1,4 +1,6 @@
-"""Turns changing rows into a table.
+"""Materializes a stream of row additions and retractions, as from an SQL view, as a table.
+
+A row's identity is the bytes by which a retraction names it.
 
 A row that has moved to another partition of an earlier step has another identity, and may get here before
 its retraction. So a key may have several rows for a moment, and the table shows the one that came last.

@@ -1,4 +1,6 @@
-"""The sorted store behind the steps over changing rows. In the store, and in its changelog:
+"""The sorted state store of incremental joins, GROUP BY, top N and OVER.
+
+In the store, and in its changelog:
 
     length of the key, uint32 | key … | list … | name …  ->  msgpack: [count, row, note]
 

@@ -1,4 +1,6 @@
-"""A sorted list that is split at a quantile, so that a change reads only the values beside the split.
+"""Incremental quantiles: a stored sorted list that is split at the quantile.
+
+So a change reads only the values beside the split.
 
 A store is read in one direction, so the lower part has its names with their bits inverted. A key has these
 lists in `sorted_rows`:

@@ -1,4 +1,4 @@
-"""Keeps each key's rows in order, and emits how the first of them have changed at each commit.
+"""Incremental top N: keeps each key's rows sorted, and emits the changes of the first N at each commit.
 
 A key has one list in `sorted_rows`. An entry's name is the row's sort values and then its identity.
 """

@@ -1,4 +1,4 @@
-"""Keeps the rows that have failed in a view, until they are retracted or reported.
+"""Stores the rows that raised an error in an SQL view, until they are retracted or reported.
 
 A row that is computed from several others may be only passing; see `runtime/jobs/failure_reports`. Each key has one
 list in `sorted_rows`, whose entries have a `Failure` as their row:

@@ -1,4 +1,6 @@
-"""The records of an aggregate's three topics. **Boundary:** other Kafka clients read and write them.
+"""Event sourcing: the record formats of an aggregate's command, event and outcome topics.
+
+**Boundary:** other Kafka clients read and write them.
 
 All have the aggregate's key. Numbers in headers are decimal text.
 

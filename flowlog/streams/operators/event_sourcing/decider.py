@@ -1,4 +1,4 @@
-"""One partition of an aggregate: decides commands, and applies events.
+"""Event sourcing: runs one partition of an `app.aggregate`, turning commands into events and state.
 
 It reads its own events and outcomes too, and both to their end before any command. Usually it knows
 them already. After a reset and in a rebuild it does not, and they bring back its states, the ids that it

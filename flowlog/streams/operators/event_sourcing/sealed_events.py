@@ -1,4 +1,6 @@
-"""The events of an erasable aggregate, encrypted with AES-256-GCM. **Boundary.**
+"""Event sourcing: encrypts events with AES-256-GCM, so that deleting a secret erases them.
+
+**Boundary:** this is the stored format of an erasable aggregate.
 
     an event's value:    nonce, 12 bytes | encrypted JSON | tag, 16 bytes
     authenticated too:   the event's version as text | ":" | the aggregate's key

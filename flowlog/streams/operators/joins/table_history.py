@@ -1,4 +1,6 @@
-"""Earlier versions of a table's rows, for records still in flight; see `topology.analysis.loops`.
+"""Keeps earlier versions of a table's rows, so that delayed records join the version of their time.
+
+It is for records still in flight within the app; see `topology.analysis.loops`.
 
 They are all in memory, because the store cannot find them by their key. In the store, and the same in the changelog:
 

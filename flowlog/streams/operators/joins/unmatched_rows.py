@@ -1,4 +1,4 @@
-"""The rows of one side of a left or outer join that have no partner yet."""
+"""For left and outer joins of two streams: one side's records that have no match yet."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The records that wait in an as-of join. A spilled record has a copy of its source message with it."""
+"""Queues the stream records of an as-of join, which looks up a table as of each record's time.
+
+A record that is spilled to disk has a copy of its source message with it.
+"""
 
 from __future__ import annotations
 

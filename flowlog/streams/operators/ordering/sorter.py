@@ -1,4 +1,6 @@
-"""Holds records until stream time is more than `grace` past them, and emits them in the order of time.
+"""`stream.in_order`: buffers records, and emits them sorted by event time.
+
+A record is held until stream time (the task's watermark) is more than `grace` past it.
 
 A record is late once its time has been emitted, so a key's records of one time always leave together.
 

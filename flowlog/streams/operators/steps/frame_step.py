@@ -1,4 +1,4 @@
-"""Calls a function with the records of a batch as one frame."""
+"""Runs a user's function that takes a batch of records as one Polars or Arrow dataframe."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The timers of a step whose keys are served at once, so that each key has its own time.
+"""Timers for a stateful function that runs for many keys concurrently, each at its own time.
+
+A call is one run of that function, and a schedule is the store of pending timers.
 
 A timer stays in its schedule until its call has ended. An earlier call of its key may still cancel it,
 and after a crash it fires again.

@@ -1,4 +1,4 @@
-"""A function per record that may read and change the state of the record's key."""
+"""Runs a user's function with `fl.State`, which may read and change the state of each record's key."""
 
 from __future__ import annotations
 

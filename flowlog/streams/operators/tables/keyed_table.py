@@ -1,4 +1,6 @@
-"""Folds records into one state per key: the cache, the dirty keys, what a commit writes.
+"""The operator of a table without windows: reduces (folds) records into one state per key.
+
+It has the cache, the dirty keys, and what a commit writes.
 
 States are live Python objects; a fold may change the one it is given. They are encoded once per
 commit. After a commit everything is clean, and only then are the least recently used forgotten.

@@ -1,4 +1,7 @@
-"""`emit=fl.every(...)` of a table without windows: a key's latest update goes out when it is due."""
+"""Rate-limits the updates of a table without windows, for `emit=fl.every(...)`.
+
+A key's latest update goes out when it is due.
+"""
 
 from __future__ import annotations
 

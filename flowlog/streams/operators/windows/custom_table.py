@@ -1,4 +1,4 @@
-"""Folds records into windows whose start and end a function gives.
+"""Aggregates records in custom windows, whose start and end a function gives.
 
 They are stored like tumbling windows, by start. Each window's end is stored once as well, so that a
 task notices when the function no longer gives the windows that it holds.

@@ -1,4 +1,4 @@
-"""Hopping windows by shared work: each record is folded once, however many windows it is in.
+"""Fast hopping windows: each record is aggregated (folded) once, however many windows it is in.
 
 Only for folds whose parts merge exactly. The grid's windows are cut into parts, so that a window is
 a whole number of them. Records are folded into the state of their part; what a part has gathered

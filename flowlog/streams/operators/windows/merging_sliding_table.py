@@ -1,4 +1,4 @@
-"""Sliding windows by shared work: a record of a key with many windows is folded once, not into each of them.
+"""Fast sliding windows: a record in many windows is aggregated (folded) once, not into each.
 
 Only for folds whose parts merge exactly. Such records gather by their timestamps. They make their windows at
 once, but are merged into them only when a window closes, or at the commit.

@@ -1,4 +1,7 @@
-"""Hopping windows that are emitted when they close, and until then are stored as `windows.panes`."""
+"""Aggregates hopping windows that are emitted only when they close.
+
+Until then they are stored as panes, time slices that overlapping windows share; see `windows.panes`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Chooses the operator for a kind of window and fold."""
+"""Chooses the class that runs a windowed aggregation, by its kind of window and its reducer (fold)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the rows to forget in a table whose rows are windows: those past their retention.
+"""Retention for tables derived from windowed results: finds the rows of expired windows.
 
 No window changes after that, so each table of such rows forgets them on its own. Nothing is emitted:
 to a join or a group downstream the row was never deleted.

@@ -1,4 +1,4 @@
-"""The shared base of windowed tables: calling folds with rollback, and emitting windows."""
+"""The base of windowed aggregations: calls the reducer (fold) with rollback, and emits windows."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A format as the user declares it, and the serde that it becomes in one topic."""
+"""Binds a declared format, such as `fl.avro(...)`, to one topic's keys or values, giving a serde."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An app's registry: the one that it names, or one in memory while it is tested."""
+"""An app's access to its schema registry: the one that it names, or one in memory during tests."""
 
 from __future__ import annotations
 

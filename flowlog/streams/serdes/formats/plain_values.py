@@ -1,4 +1,7 @@
-"""Values as dicts and lists whose atoms keep their types, and the way back."""
+"""Converts typed values to dicts and lists and back, for formats such as Avro.
+
+Scalars (atoms) such as dates, decimals and UUIDs keep their Python types.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The functions that declare a format, for `key=` and `value=` of a topic."""
+"""`fl.avro` and the other functions that declare a format, for `key=` and `value=` of a topic."""
 
 from __future__ import annotations
 

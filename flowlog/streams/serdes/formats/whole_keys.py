@@ -1,4 +1,7 @@
-"""A key's class must keep every field of the writer's key. Without one, different keys would be equal."""
+"""Checks that the class for a topic's keys has every field that their producer wrote.
+
+Without one, different keys would be equal.
+"""
 
 from __future__ import annotations
 

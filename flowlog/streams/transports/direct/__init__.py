@@ -1,1 +1,1 @@
-"""The runtime's ports on `client.direct`, which reads and writes whole record batches."""
+"""A worker's Kafka access through flowlog's own client, `client.direct`, in whole record batches."""

@@ -1,4 +1,7 @@
-"""`Admin.transaction` in whole batches, which is several times faster than librdkafka's."""
+"""The transactions that upgrade or repartition an app's state, on flowlog's own (direct) client.
+
+This `Admin.transaction` writes whole batches, which is several times faster than librdkafka's.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A worker's consumer on the direct client: a group member, and a fetcher that follows it."""
+"""A worker's consumer on flowlog's own (direct) Kafka client: a group member and its fetcher."""
 
 from __future__ import annotations
 

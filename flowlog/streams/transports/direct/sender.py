@@ -1,4 +1,6 @@
-"""Writes rows as whole batches, and commits them with the input offsets; see `Output`.
+"""A worker's producer on flowlog's own (direct) Kafka client.
+
+It writes output records (rows) as whole batches, and commits them with the input offsets; see `Output`.
 
 It keeps the promises of `kafka/sender.py`, and raises its errors. The task thread does the I/O
 within its calls. Only while it stays away, as in a slow step or an idle poll, a thread sends the

@@ -1,4 +1,4 @@
-"""`TopicBatches`: turns the rows for one topic into batches, without a Python call for each row."""
+"""Encodes a worker's output for one topic as Kafka record batches, without a Python call per record."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The transport that reads and writes a Kafka cluster in whole batches."""
+"""Opens a worker's consumers and producers on flowlog's own (direct) client, which uses whole batches."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The runtime's ports on librdkafka."""
+"""A worker's consumer, producer and admin client (the interfaces in `ports`) on librdkafka."""

@@ -1,4 +1,4 @@
-"""The administration port on a Kafka cluster."""
+"""The admin client through which workers and commands manage a Kafka cluster's topics and groups."""
 
 from __future__ import annotations
 

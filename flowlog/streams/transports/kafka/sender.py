@@ -1,4 +1,4 @@
-"""Writes rows with librdkafka, and commits them together with the input offsets.
+"""A worker's producer on librdkafka: writes records, and commits them with the input offsets.
 
 Exactly once, the default: everything since the last commit is one transaction. Readers see all of
 it or nothing, and a worker whose group has moved on without it cannot commit (KIP-447). At least

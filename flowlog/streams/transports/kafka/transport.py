@@ -1,4 +1,4 @@
-"""The transport that reads and writes a Kafka cluster through librdkafka."""
+"""Opens a worker's consumers and producers on librdkafka."""
 
 from __future__ import annotations
 

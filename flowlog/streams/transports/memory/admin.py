@@ -1,4 +1,4 @@
-"""The administration port on a cluster in memory. Its process may die after each change."""
+"""The admin client of the in-memory test cluster. Its simulated process may die after each change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cluster in memory: topics, transactions and groups. Its time passes only when told to."""
+"""A fake Kafka cluster for tests: topics, transactions and groups. Time passes only when told to."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A partition in memory, with open, committed and aborted transactions."""
+"""A partition of the in-memory test cluster, with open, committed and aborted transactions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The process of one worker in memory: its background work, and the points where it can fail."""
+"""Simulates a worker's process for tests: its background work, and the points where it can fail."""
 
 from __future__ import annotations
 

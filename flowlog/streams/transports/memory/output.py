@@ -1,4 +1,4 @@
-"""Producers for a cluster in memory."""
+"""Producers for the in-memory cluster of `app.test()` and the simulations."""
 
 from __future__ import annotations
 

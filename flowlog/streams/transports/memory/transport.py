@@ -1,4 +1,4 @@
-"""The transport that connects a worker to a cluster in memory."""
+"""Opens a worker's clients on the in-memory cluster of `app.test()` and the simulations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What a worker's consumer does with new partitions and lost records, with either client."""
+"""The base of a worker's consumer: handles newly assigned partitions and lost records.
+
+The consumers on librdkafka and on flowlog's own client share it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The base of the two transports that connect to a Kafka cluster."""
+"""The base of the factories (transports) for a worker's Kafka clients: librdkafka's and flowlog's own."""
 
 from __future__ import annotations
 
