@@ -2,7 +2,7 @@
 
 It is for records still in flight within the app; see `topology.analysis.loops`.
 
-They are all in memory, because the store cannot find them by their key. In the store, and the same in the changelog:
+The versions are all in memory, because the store cannot find them by their key. In the store, and the same in the changelog:
 
     replaced at ms, int64 | key …  ->  whether there was a row, uint8 | row …
 """
