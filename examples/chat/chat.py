@@ -46,8 +46,7 @@ async def request_reply(http: httpx.AsyncClient, turns: list[Turn]) -> str:
     except httpx.ConnectError as error:
         raise fl.RetryLaterError("the service is away", after_s=DEFAULT_PAUSE_S) from error
     if response.status_code in (429, 503):
-        retry_after = response.headers.get("Retry-After", "")  # This may also be a date.
-        pause_s = int(retry_after) if retry_after.isdecimal() else DEFAULT_PAUSE_S
+        pause_s = response.headers.get("Retry-After", DEFAULT_PAUSE_S)
         raise fl.RetryLaterError("the service is busy", after_s=pause_s)
     return str(response.raise_for_status().json()["content"])
 

@@ -38,7 +38,7 @@ def test_a_dropped_member_gives_up_its_partitions_and_joins_again(server, error)
 
     def wait_for_changes(count):
         wait_until(
-            lambda: member.apply_changes(changes.append) or len(changes) >= count, what="changed"
+            lambda: member.apply_changes(changes.append) and len(changes) >= count, what="changed"
         )
 
     found = messages.find_coordinator.FindCoordinatorResponse(
