@@ -1,4 +1,4 @@
-"""A topic as of one moment: which offsets that is, which columns it has, and its scans."""
+"""Reads a topic as a table, for SQL and dataframes: fixes its offsets, finds its columns, scans it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The type of a Protobuf message, and its values as dicts. An enum is its name."""
+"""Maps Protobuf message types to flowlog's data types, and converts messages to dicts and back.
+
+An enum value is given by its name.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Loads the libraries of the extra, in a process that does nothing but run SQL or an export."""
+"""Imports the optional DuckDB and Arrow quickly, in a process that only runs SQL or an export."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The query plan node for an SQL view's window functions (OVER) that are not ordered by event time."""
+"""The query plan node for an SQL view's window functions (OVER) whose results may change later."""
 
 from __future__ import annotations
 

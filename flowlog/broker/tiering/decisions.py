@@ -1,4 +1,7 @@
-"""Which remote records belong to a log, and what to upload, delete and expire. Pure."""
+"""Tiered storage: decides which remote records belong to a log, and what to upload, delete and expire.
+
+It does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -122,7 +125,7 @@ def retained_from(
 
 
 class Reconciled(NamedTuple):
-    """The entries that belong to a leader's log, and those that are set aside."""
+    """The remote segments that belong to a leader's log, and those that are set aside."""
 
     entries: list[Entry]
     aside: list[Entry]

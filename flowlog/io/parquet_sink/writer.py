@@ -1,4 +1,4 @@
-"""What a Parquet file holds, and the check that all files of a folder have the same columns."""
+"""The Parquet sink's writer, and the check that all files of a folder have the same columns."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _CHANGE_COLUMNS: Final = (
 
 
 class ParquetWriter:
-    """Writes a file for each batch."""
+    """Writes a Parquet file for each batch of a topic's records."""
 
     def __init__(self, store: Files, run: SinkRun, options: ColumnOptions) -> None:
         """Raises ConnectorError if the folder has other columns."""

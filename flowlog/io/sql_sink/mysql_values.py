@@ -1,4 +1,4 @@
-"""Which columns of MySQL and MariaDB hold a kind of value, and the checks that keep each value exact.
+"""The SQL sink's conversion of values for MySQL and MariaDB columns, with checks that keep them exact.
 
 Even in strict mode, the server rounds fractions and cuts trailing spaces without an error.
 """

@@ -1,4 +1,7 @@
-"""The job of a locked child: it runs one statement, and encodes the rows for the client."""
+"""Runs one statement for a PostgreSQL client of `flowlog sql --listen`, and encodes the rows.
+
+This happens in a restricted child process of the server.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Finds the statements, words and parameters in SQL, so that DuckDB never parses in the server."""
+"""Splits the SQL of PostgreSQL clients into statements, words and parameters.
+
+So DuckDB never parses in the server process of `flowlog sql --listen`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Warns of out-of-order records that are processed after a later timer has fired or a `ttl` has run out."""
+"""Warns of records that are processed after a later timer has fired, or a `ttl` may have run out."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A stored queue of deadlines in event time, at most one per key: timers and suppressed updates.
+"""A stored queue of deadlines, at most one per key: timers and suppressed updates.
+
+They are in event time, except in a schedule of wall-clock timers.
 
 Only keys and times are in memory, and only the earliest if they do not all fit. A stored value is the due time, then the payload (the "note"):
 

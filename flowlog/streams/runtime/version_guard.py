@@ -1,4 +1,4 @@
-"""Restricts what a worker reads and writes while a new version of its app is built beside the live one.
+"""Restricts what a worker reads and writes, by its app version's role in a rebuild or a recompute.
 
 A version being built reads no further than the live version has committed, and writes only to its
 internal topics. At handover both stop at the same offsets: later messages are held back here, and

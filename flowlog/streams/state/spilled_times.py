@@ -1,4 +1,4 @@
-"""Disk overflow for keys that are queued by time, such as those of open windows, when memory is full.
+"""Disk overflow for keys that are queued by time, such as open windows, beyond their cache's limit.
 
 They lie in the key space of a store's indexes, so they are no part of a commit. The next opening of the
 store deletes them, and their operator finds them again in its rows.

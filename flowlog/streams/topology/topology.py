@@ -81,7 +81,7 @@ Matches = tuple[Match | None, ...]
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """A step that gathers rows, and the segment that runs on what it gives (None: nothing).
+    """A step that buffers rows, and the generated code (segment), if any, that takes its results.
 
     delay_ms: how far behind stream time its rows may be at a commit, because tables or joins of
         the same task held them back; None where no such step is before it, or time does not count.

@@ -46,7 +46,7 @@ from .keys import ONLY_KEY, TableKey, key_fields
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """The rows of a fold, as expressions over the columns of its `Aggregate`. None of them may fail.
+    """An aggregation's output rows, as expressions over its `Aggregate`'s columns. None may fail.
 
     key_names: see `TableKey.serde`.
     """

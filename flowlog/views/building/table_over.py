@@ -1,4 +1,4 @@
-"""Builds the step for an SQL view's window functions (OVER) that are not ordered by event time."""
+"""Builds the step for an SQL view's window functions (OVER) whose results may change later."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The aggregates that need all values of a group: quantiles, `mode`, `string_agg`, `list`, and sums of distinct values.
+"""The aggregates of SQL views that need all values of a group.
+
+These are quantiles, `mode`, `string_agg`, `list`, and sums of distinct values.
 
 A fold keeps each distinct value with its count, and computes the result from all of them when one changes.
 A quantile of changing rows reads only the values beside it.
@@ -52,7 +54,7 @@ class Summary:
 
 @dataclass(frozen=True, slots=True)
 class First:
-    """The `bound` of `first`, which needs only the least of the values. See `Summary` for the `ways`."""
+    """Describes the aggregate `first`, which needs only the least of the values. See `Summary` for the `ways`."""
 
     ways: tuple[tuple[bool, bool], ...]
 

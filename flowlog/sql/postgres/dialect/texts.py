@@ -1,4 +1,4 @@
-"""The text and the JSON that PostgreSQL makes of values: `concat`, `format` and JSON's builders."""
+"""Translates PostgreSQL's `concat`, `format` and JSON builders for DuckDB, to give the same text."""
 
 from __future__ import annotations
 

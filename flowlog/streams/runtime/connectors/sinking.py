@@ -1,6 +1,6 @@
 """Runs a sink connector: writes a topic's committed records in batches to an external system.
 
-That system, the *target*, has the offsets from which reading goes on.
+Reading goes on from the offsets in that system, the *target*, or in the cluster if it keeps none.
 """
 
 from __future__ import annotations

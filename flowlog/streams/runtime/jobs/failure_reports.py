@@ -1,4 +1,4 @@
-"""Reports the rows that an SQL view cannot compute, once it is sure that the failure is not transient.
+"""Reports the rows that an SQL view still cannot compute once the app has caught up with their cause.
 
 A sale may meet its shop's total before that includes it, and so have a share of 1900 %. Such a row is left
 out, and its failure is committed to a store, where the row's retraction cancels it. Meanwhile the job waits

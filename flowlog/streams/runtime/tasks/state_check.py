@@ -60,13 +60,13 @@ _COMMITS_LOST: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """What a task starts from.
+    """What a starting task knows from its last offset commit.
 
     position: None where the last commit is not by this app.
     moved: topics whose offsets the app did not commit itself, or that have none.
     tables: by topic, those that the app had when it last committed its offset.
     definition: what its stores were last committed with, where that is known.
-    walks: those that it has begun, and those that are due.
+    walks: the scans of stored rows that it has begun, and those that are due.
     """
 
     stores: dict[str, Store]

@@ -1,4 +1,4 @@
-"""The transactions that upgrade or repartition an app's state, on flowlog's own (direct) client.
+"""The transaction that repartitions an app's state, on flowlog's own (direct) client.
 
 This `Admin.transaction` writes whole batches, which is several times faster than librdkafka's.
 """
