@@ -1,6 +1,7 @@
-"""Compiles the native batch codec for a wheel or an editable install.
+"""Compiles the native batch codec and stores the wire schemas, for a wheel or an editable install.
 
-Without a compiler the build goes on, and makes a wheel of plain Python.
+Both only make flowlog faster, so the build goes on without either. Without a compiler, it makes a wheel
+of plain Python.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 SOURCES = "flowlog/records/native_source"
 MODULE = "flowlog/records/_native.abi3.so"
+SCHEMAS = "flowlog/wire/schemas.tsv"
 
 
 def compile_codec(root: Path, target: Path) -> None:
@@ -34,9 +36,39 @@ def compile_codec(root: Path, target: Path) -> None:
     subprocess.run(command, check=True)
 
 
-class NativeCodec(BuildHookInterface):
+def store_schemas(root: Path, target: Path) -> None:
+    """Run the flowlog in `root`, which needs only kio for this. Raises CalledProcessError."""
+    program = (
+        f"import sys; sys.path.insert(0, {str(root)!r})\n"
+        f"from flowlog.wire.schema import store_schemas; store_schemas({str(target)!r})"
+    )
+    subprocess.run([sys.executable, "-B", "-c", program], check=True)
+
+
+def replace_in_checkout(built: Path, target: Path) -> None:
+    """Replace a file in one step, because other environments may be using the checkout."""
+    os.replace(shutil.copy(built, f"{target}.{os.getpid()}{target.suffix}"), target)
+
+
+class BuiltFiles(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         self._folder = tempfile.TemporaryDirectory()
+        self._add_schemas(version, build_data)
+        self._add_codec(version, build_data)
+
+    def _add_schemas(self, version: str, build_data: dict[str, Any]) -> None:
+        built = Path(self._folder.name, "schemas.tsv")
+        try:
+            store_schemas(Path(self.root), built)
+        except subprocess.CalledProcessError:
+            self.app.display_warning("no stored wire schemas, so each start will take longer")
+            return
+        if version == "editable":
+            replace_in_checkout(built, Path(self.root, SCHEMAS))
+        else:
+            build_data["force_include"][str(built)] = SCHEMAS
+
+    def _add_codec(self, version: str, build_data: dict[str, Any]) -> None:
         root, built = Path(self.root), Path(self._folder.name, "codec.so")
         try:
             compile_codec(root, built)
@@ -45,8 +77,8 @@ class NativeCodec(BuildHookInterface):
             if version == "editable":
                 (root / MODULE).unlink(missing_ok=True)
             return
-        if version == "editable":  # In one step: other environments may be using the checkout.
-            os.replace(shutil.copy(built, root / f"{MODULE}.{os.getpid()}.so"), root / MODULE)
+        if version == "editable":
+            replace_in_checkout(built, root / MODULE)
             return
         from packaging.tags import platform_tags  # a dependency of hatchling
 

@@ -4,7 +4,7 @@ FROM python:3.13 AS build
 
 COPY pyproject.toml hatch_build.py README.md LICENSE requirements-dev.lock /opt/flowlog/
 COPY flowlog /opt/flowlog/flowlog
-RUN pip install --no-cache-dir --constraint /opt/flowlog/requirements-dev.lock hatchling \
+RUN pip install --no-cache-dir --constraint /opt/flowlog/requirements-dev.lock hatchling kio \
     && pip wheel --no-deps --no-build-isolation --wheel-dir /opt/wheel /opt/flowlog
 
 FROM python:3.13-slim

@@ -19,12 +19,15 @@ pytestmark = pytest.mark.thorough
 
 ROOT = Path(__file__).parents[1]
 MODULE = "flowlog/records/_native.abi3.so"
+SCHEMAS = "flowlog/wire/schemas.tsv"
 PROBE = """
 import site, sys
 site.addsitedir(sys.argv[1])
 sys.path.append(sys.argv[2])
 from flowlog.cli.main import main
 from flowlog.records import native
+from flowlog.wire import stored_schemas
+assert stored_schemas.read(), 'the build has stored no schemas'
 print(native.__file__, native.codec.Batcher(1, 100).size_bytes if native.codec else native.why_missing)
 """
 
@@ -52,12 +55,13 @@ def source(tmp_path: Path) -> Path:
 
 
 def copy_source(parent: Path) -> Path:
-    """What a build needs of the checkout, with a stale codec that must not be shipped."""
+    """What a build needs of the checkout, with stale built files that must not be shipped."""
     folder = parent / "source"
     shutil.copytree(ROOT / "flowlog", folder / "flowlog", ignore=shutil.ignore_patterns("__pyc*"))
     for name in "pyproject.toml", "hatch_build.py", "README.md", "LICENSE":
         shutil.copy(ROOT / name, folder)
     (folder / MODULE).write_text("stale")
+    (folder / SCHEMAS).write_text("stale")
     return folder
 
 
@@ -105,7 +109,7 @@ def test_a_wheel_has_the_codec_and_a_platform_or_neither(source: Path, compiler:
 def test_an_sdist_installs(source: Path, compiler: str) -> None:
     sdist, _ = build(source, "sdist", compiler)
     with tarfile.open(sdist) as files:
-        assert not [name for name in files.getnames() if name.endswith(".so")]
+        assert not [name for name in files.getnames() if name.endswith((".so", SCHEMAS))]
     check_import(install(source.parent, compiler, sdist), compiler)
 
 

@@ -2,8 +2,8 @@
 
 kio has one dataclass per message and version. Their fields' names, types, tags and defaults are
 the only thing flowlog takes from them: no kio reader ever sees a byte (its native reader trusts
-lengths). Modules are imported when a version is first asked for, because importing all of them
-costs over a second.
+lengths). Importing all of them costs over a second, so a build stores their descriptions (see
+`stored_schemas`). Without those, a module is imported when its version is first asked for.
 
 Where kio's Python types cost a checked call per value, flowlog has plain ones: durations and
 times of day are `int` milliseconds, in fields that end in `_ms` as Kafka's own schemas name them.
@@ -12,17 +12,21 @@ times of day are `int` milliseconds, in fields that end in `_ms` as Kafka's own 
 from __future__ import annotations
 
 import dataclasses
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import cache, lru_cache
 from importlib import import_module
+from pathlib import Path
 from types import NoneType, UnionType
 from typing import Any, Final, Literal, get_args, get_origin
 
 from kio.schema.errors import ErrorCode
 from kio.schema.index import api_key_map, schema_name_map
 from kio.static.constants import EntityType
+
+from . import stored_schemas
 
 Direction = Literal["request", "response", "data"]
 
@@ -90,7 +94,40 @@ def kio_class(name: str, version: int, direction: Direction) -> Any:
 @cache
 def message_schema(name: str, version: int, direction: Direction) -> StructSchema:
     """Describe a message at one version; raises `KeyError` when there is none."""
-    return _describe(kio_class(name, version, direction))
+    stored = stored_schemas.read().get(f"{name} {version} {direction}")
+    if stored is None:
+        return _describe(kio_class(name, version, direction))
+    return _struct_from_json(json.loads(stored))
+
+
+def store_schemas(path: str | Path = stored_schemas.PATH) -> None:
+    """Describe all messages at all versions in a file. The build calls this."""
+    schemas = {}
+    for name in schema_name_map:
+        for direction in directions(name):
+            for version in versions(name, direction):
+                row = dataclasses.astuple(_describe(kio_class(name, version, direction)))
+                schemas[f"{name} {version} {direction}"] = json.dumps(row, default=bytes.hex)
+    stored_schemas.write(Path(path), schemas)
+
+
+def _struct_from_json(row: list[Any]) -> StructSchema:
+    name, version, is_flexible, fields = row
+    return StructSchema(name, version, is_flexible, tuple(map(_field_from_json, fields)))
+
+
+def _field_from_json(row: list[Any]) -> FieldSchema:
+    name, kind, is_array, is_nullable, tag, default, struct = row
+    if default is not None:
+        if is_array:
+            default = tuple(default)
+        elif kind in ("bytes", "records"):
+            default = bytes.fromhex(default)
+        elif kind == "error_code":
+            default = ErrorCode(default)
+    if struct is not None:
+        struct = _struct_from_json(struct)
+    return FieldSchema(name, kind, is_array, is_nullable, tag, default, struct)
 
 
 def _own(name: str, kind: str, tag: int, default: Any) -> FieldSchema:
