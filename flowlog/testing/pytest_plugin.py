@@ -7,8 +7,11 @@ client. `flowlog_topic` is a function that creates a topic with a fresh name and
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
+from types import ModuleType
 from typing import Any, Final
 from uuid import uuid4
 
@@ -24,6 +27,34 @@ BROKER_PROPERTIES: Final = {
     "group.consumer.min.heartbeat.interval.ms": "100",
     "group.consumer.heartbeat.interval.ms": "300",
 }
+
+
+class _PlainImports:
+    """An import finder that loads flowlog's modules from their usual bytecode.
+
+    pytest rewrites the asserts in every module of a package that has a plugin, and offers no way to
+    opt out before it has parsed the module. For flowlog, that takes seconds.
+    """
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        if name.startswith("flowlog.") and not name.startswith("flowlog.testing."):
+            return PathFinder.find_spec(name, path, target)
+        return None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Get ahead of pytest's import hook, before a `conftest.py` imports the app."""
+    finder = _PlainImports()
+    sys.meta_path.insert(0, finder)
+
+    def remove_finder() -> None:
+        if finder in sys.meta_path:
+            sys.meta_path.remove(finder)
+
+    early_config.add_cleanup(remove_finder)
 
 
 @pytest.fixture(scope="session")
