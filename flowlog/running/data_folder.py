@@ -36,8 +36,11 @@ TURN_WAIT_S: Final = 30.0
 MEMBERS_WAIT_S: Final = 15.0
 """A group drops a killed worker after its session timeout, which is shorter."""
 POLL_S: Final = 0.05
-_TEMPORARY_BROKER: Final = {"log.retention.ms": "-1"}
-"""Results have the times of their records, which may be years old."""
+_TEMPORARY_BROKER: Final = {
+    "log.retention.ms": "-1",  # Results have the times of their records, which may be years old.
+    "offsets.topic.num.partitions": "1",  # Each partition takes time to create and to close.
+    "transaction.state.log.num.partitions": "1",
+}
 _KEPT_BROKER: Final = {"durability": "fsync"}
 """Otherwise a power cut could leave a commit in some topics and not in others, and nobody would know."""
 _RUN_CLIENTS: Final = {"session.timeout.ms": "60000", "socket.timeout.ms": "60000"}

@@ -98,6 +98,8 @@ def _make_class(
     made_class = dataclasses.make_dataclass(
         struct_name,
         [(field.name, Any, _class_field(field, made)) for field in fields.values()],
+        # Without a docstring, `dataclass` takes long to make one from the signature.
+        namespace={"__doc__": "A struct of Kafka's protocol."},
         slots=True,
         kw_only=True,
     )

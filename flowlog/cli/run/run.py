@@ -85,11 +85,14 @@ def command(
     """
     gc.set_threshold(100_000)  # Imports make many objects and little garbage.
     from flowlog.base.own_process import stop_event
+    from flowlog.base.quick_exit import skip_last_collection
     from flowlog.running.data_run import Consent
     from flowlog.running.once import Run
     from flowlog.running.read_files import ReadFiles
     from flowlog.running.workers import uses_cluster
 
+    gc.freeze()  # The worker's first collection need not search these modules.
+    skip_last_collection()
     chosen = options.current()
     own = worker_settings(chosen.config(), WorkerSettings(state_dir, None, state_memory))
     has_cluster = uses_cluster(chosen.given_bootstrap(), data_dir, chosen.config())
