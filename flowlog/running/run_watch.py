@@ -22,6 +22,8 @@ from flowlog.streams.transports.direct.transport import admin_of
 log: Final = logging.getLogger("flowlog.run")
 
 PAUSE_S: Final = 0.05
+FIRST_PAUSE_S: Final = 0.005
+"""Most waits of a small run are short, so the pauses grow from this one."""
 REPORT_S: Final = 30.0
 FAILING_S: Final = 120.0
 STANDBY_S: Final = 120.0
@@ -45,8 +47,10 @@ class RunWatch:
     def until(self, missing: Callable[[], str]) -> None:
         """Wait until the function names nothing to wait for, or the worker stops."""
         report_s, count = time.monotonic() + REPORT_S, self._record_count()
+        pause_s = FIRST_PAUSE_S
         while (found := missing()) and not self.is_stopped:
-            time.sleep(PAUSE_S)
+            time.sleep(pause_s)
+            pause_s = min(pause_s * 1.2, PAUSE_S)
             for one in self._connectors.statuses():
                 if one.failing_s > FAILING_S:
                     raise ConnectorError(f"{one.kind} {one.name} keeps failing: {one.error}")

@@ -6,6 +6,7 @@ It reads no clock and changes no task. `LivePacing` is for workers, `LockstepPac
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from math import inf
 from typing import Final, NamedTuple
 
@@ -22,6 +23,8 @@ TURNOVER_ROWS: Final = 10_000
 for `TURNOVER_COMMIT_S` once so many rows have expired, or for `DIRTY_KEYS_MAX` rows that have not."""
 DIRTY_KEYS_MAX: Final = 100_000
 IDLE_POLL_S: Final = 0.1
+ENDING_S: Final = 0.01
+"""The longest wait for input or a commit at the end of a run, where each step waits for the one before."""
 QUIET_POLL_S: Final = 0.3
 """Once no partition counts as busy. A pass visits all tasks, and a message ends the wait at once."""
 EARLY_SHARE: Final = 0.08
@@ -90,9 +93,17 @@ class LivePacing(Pacing):
     """Keeps results fresh on a trickle, and saves commits on a backlog."""
 
     def __init__(
-        self, topology: Topology, now_s: float, *, interval_s: float, has_transactions: bool
+        self,
+        topology: Topology,
+        now_s: float,
+        *,
+        interval_s: float,
+        has_transactions: bool,
+        is_ending: Callable[[], bool] = lambda: False,
     ) -> None:
+        """`is_ending`: see `InputEnd.is_pending`."""
         super().__init__(topology)
+        self._is_ending = is_ending
         self._interval_s = interval_s
         self._answers = [one.outcomes for one in topology.aggregate_topics()]
         self._gather_max_s = TIMING.arrival_s / 2 if self._has_joins else IDLE_POLL_S
@@ -116,18 +127,26 @@ class LivePacing(Pacing):
         wait_s = QUIET_POLL_S if self._is_quiet(now_s, load) else IDLE_POLL_S
         if load.has_waiting_records:
             wait_s = TIMING.arrival_s / 2
+        if self._hurries(load):
+            wait_s = ENDING_S
         if load.awaits_calls:
             wait_s = min(wait_s, load.call_check_s)
         if load.can_commit:
             wait_s = min(wait_s, max(0.0, load.last_commit_s + self._interval_s - now_s))
         return PollWait(wait_s)
 
+    def _hurries(self, load: Workload) -> bool:
+        """Whether a run has done the bulk of its work, so that waiting would only delay its end."""
+        if not (self._is_ending() and self._is_trickle):
+            return False
+        return not (load.has_more_work or load.has_async_steps)
+
     def _gather_s(self, now_s: float, load: Workload) -> float:
         """No result is visible before the next commit, and a pass for each message costs far more
         than the message. Async calls start at once, because they take time."""
         if not (self._is_trickle and self._gather_max_s) or load.has_more_work:
             return 0.0
-        if load.has_busy_job or load.has_async_steps:
+        if load.has_busy_job or load.has_async_steps or self._hurries(load):
             return 0.0
         commit_s = load.last_commit_s + self._interval_s * (1 - EARLY_SHARE)
         return min(commit_s - now_s, self._gather_max_s)
@@ -150,7 +169,7 @@ class LivePacing(Pacing):
 
     def is_commit_due(self, now_s: float, load: Workload) -> bool:
         dirty_count, expired_count = load.changed_rows()
-        interval_s = self._interval_s
+        interval_s = ENDING_S if self._hurries(load) else self._interval_s
         if self._is_behind and not load.has_timely_input:
             turns_over = expired_count >= TURNOVER_ROWS and load.may_stay_open(TURNOVER_COMMIT_S)
             interval_s = max(interval_s, TURNOVER_COMMIT_S if turns_over else BACKLOG_COMMIT_S)

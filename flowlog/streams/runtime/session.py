@@ -99,6 +99,7 @@ class SessionOptions:
             links.clock.monotonic_s(),
             interval_s=self.commit_interval_ms / 1000,
             has_transactions=bool(links.output.transactional_id),
+            is_ending=self.input_end.is_pending,
         )
 
 

@@ -55,6 +55,8 @@ from .turn import POLL_S, Turn
 
 log: Final = logging.getLogger("flowlog.streams.connectors")
 
+AWAITED_POLL_S: Final = 0.02
+"""While a run waits for the sink, which may need an empty poll to see that it is done."""
 POLL_RECORDS: Final = 10_000
 WAITING_BYTES_MAX: Final = 64 << 20
 """Of all partitions together. Each message counts `_MESSAGE_BYTES` more than its value."""
@@ -215,7 +217,9 @@ class _SinkFeeder:
         turn, info, check_s = self._turn, self._sink.info, self._turn.clock.monotonic_s() + CHECK_S
         busy_s = turn.clock.monotonic_s()
         while not turn.is_over:
-            polled = reader.poll(POLL_S, limit=min(POLL_RECORDS, info.batch_records))
+            is_awaited = turn.orders.is_once and not turn.orders.is_done
+            wait_s = AWAITED_POLL_S if is_awaited else POLL_S
+            polled = reader.poll(wait_s, limit=min(POLL_RECORDS, info.batch_records))
             yield from turn.pause(0)
             if turn.is_revoked or self._is_moved():
                 return

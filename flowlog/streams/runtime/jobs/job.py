@@ -61,6 +61,10 @@ class InputEnd:
     is_clock_reached: bool = False
     """Whether the running tasks have committed what changes up to then."""
 
+    def is_pending(self) -> bool:
+        """Whether the owner is waiting for the end."""
+        return self.is_requested and not self.is_reached
+
 
 @dataclass(slots=True)
 class Backlog:
