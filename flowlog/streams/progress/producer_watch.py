@@ -48,12 +48,15 @@ class ProducerWatch:
         self._batch = messages
         self._producers.send_only_useless = False
 
-    def end_batch(self, partition_ms: int, *, has_moved_time: bool) -> bool:
-        """Return whether the messages have ended a silence."""
+    def end_batch(self, partition_ms: int, *, is_known_useful: bool) -> bool:
+        """Return whether the messages have ended a silence.
+
+        Unless they are known to be useful, it decodes them until it finds one that is not late.
+        """
         messages, self._batch = self._batch, ()
         times_ms = (self._usable_ms(message, partition_ms) for message in reversed(messages))
         # A later timestamp that has not moved time is that of a record which could not be decoded.
-        is_useful = has_moved_time or any(
+        is_useful = is_known_useful or any(
             time_ms is not None and time_ms <= partition_ms for time_ms in times_ms
         )
         if is_useful:

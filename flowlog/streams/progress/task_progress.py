@@ -114,6 +114,8 @@ class TaskProgress:
         self.needs_commit = False
         self.stopped = self.finished = 0
         """The drain request up to which the task has read the app's input; and the one that it has met."""
+        self.open_histories: set[str] = set()
+        """The topics whose history has not passed, so that none of their records is late."""
         self.is_held = False
         """Whether its time stands still, because a job holds it."""
         self.defers_marks = False
@@ -468,7 +470,8 @@ class TaskProgress:
             )
         if watch := self._watches.get(topic):
             has_moved_time = self._times_moved_by(topic) != self._times_before_batch
-            if watch.end_batch(self._partition_ms(topic), has_moved_time=has_moved_time):
+            is_useful = has_moved_time or topic in self.open_histories
+            if watch.end_batch(self._partition_ms(topic), is_known_useful=is_useful):
                 self.hindrances.note_heard(topic)
         if self.time is None:
             return False

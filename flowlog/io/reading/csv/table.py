@@ -20,6 +20,8 @@ from .separator import Parsed, likely_separator, parse_each_way, refuse_other_re
 from .text_columns import TextColumn
 
 BLOCK_BYTES: Final = 2**20
+_LAST_BLOCK_BYTES_MIN: Final = 2**14
+"""Only a full block is worth loading Arrow. After that, it is faster from this size on."""
 _SHOWN_CHARACTERS: Final = 60
 _NAME_CHARACTERS_MAX: Final = 10_000
 _SAMPLE_LINES: Final = 200
@@ -139,8 +141,11 @@ class CsvTable:
     def blocks(self) -> Iterator[CsvBlock]:
         """The rows below the header, without empty ones. A block has a column for each name."""
         texts, line, rows = self._texts(), 1, list[CsvRow]()
+        arrow_bytes_min = BLOCK_BYTES
         for text, line_count in texts:
-            if not rows and (block := self._ordinary_block(text, line, line_count)):
+            suits_arrow = not rows and len(text) >= arrow_bytes_min
+            if suits_arrow and (block := self._ordinary_block(text, line, line_count)):
+                arrow_bytes_min = min(BLOCK_BYTES, _LAST_BLOCK_BYTES_MIN)
                 yield block
                 line += line_count
                 continue
@@ -166,7 +171,7 @@ class CsvTable:
 
     def _ordinary_block(self, text: bytes, line: int, line_count: int) -> CsvBlock | None:
         """The block as Arrow splits it, if that is installed and gives the same rows."""
-        if line <= max(self.header_line, 1) or len(text) < BLOCK_BYTES or has_mark(text):
+        if line <= max(self.header_line, 1) or has_mark(text):
             return None
         if self._skips_spaces or not self.separator.isascii() or not self.names:
             return None

@@ -40,6 +40,9 @@ class HistoryHold(Share):
         task has to process its topics. None while earlier tasks are still writing these."""
         self.holds_handover = not all(self.passed.values())
 
+    def start(self) -> None:
+        self.task.progress.open_histories = {name for name in self.passed if not self.passed[name]}
+
     def held_times(self) -> Mapping[Node, int]:
         stores = self.task.sub_topology.stores if self.holds_handover else ()
         return {node: -1 for node in stores if node.time.affects_results or node.window_of_rows}
@@ -58,6 +61,7 @@ class HistoryHold(Share):
 
     def end(self, name: str) -> None:
         del self.ends[name]
+        self.task.progress.open_histories.discard(name)
         self.passed[name] = self.task.progress.needs_commit = True
         self.holds_handover = not all(self.passed.values())
         self.task.shares.refresh()

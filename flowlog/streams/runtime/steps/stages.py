@@ -224,7 +224,7 @@ class OperatorStage:
         if self.delay_ms is not None:
             seen = replace(seen, clocks=[self.now_ms] * len(batch))
         elif (held_ms := self.held_ms) is not None:
-            seen = replace(seen, clocks=[min(ms, held_ms) for ms in batch.clocks])
+            seen = replace(seen, clocks=[ms if ms < held_ms else held_ms for ms in batch.clocks])
         elif (end_ms := self.end_ms) is not None:
             seen = replace(seen, clocks=[max(ms, end_ms) for ms in batch.clocks])
         groups, rest = seen.groups(node.window, *fold.columns(batch))
