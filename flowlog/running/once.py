@@ -43,7 +43,7 @@ from .results import RunResults
 from .run_counts import RunCounts
 from .run_pass import RunPass
 from .summary import RunSummary
-from .whole_input import WholeInputApp, check_targets
+from .whole_input import WholeInputApp, check_targets, most_partitions
 from .workers import new_worker, uses_cluster
 
 log: Final = logging.getLogger("flowlog.run")
@@ -123,7 +123,7 @@ class Run:
                 self._data = DataRun(self._app, admin, folder, self._consent, self._files)
                 record_dir = stack.enter_context(closing(self._data)).record_dir
             if self._is_whole:
-                check_targets(self._sinks, _most_partitions(self._app))
+                check_targets(self._sinks, most_partitions(self._app))
             earlier = EarlierRows(admin, self._topology, record_dir, is_whole=self._is_whole)
             earlier.plan_run(self._consent)
             try:
@@ -135,7 +135,8 @@ class Run:
                 self._data.note_finished()
             if not (self._is_whole or summary.failed):
                 _warn_of_open_letters(admin, self._topology)
-            return summary._with_tables(self._results.keep(settings, own.state_dir))
+            tables = self._results.keep(self._app.topology(), settings, own.state_dir)
+            return summary._with_tables(tables)
 
     @contextmanager
     def _place(self) -> Iterator[tuple[ClientSettings, WorkerSettings]]:
@@ -227,9 +228,3 @@ def _refuse_endless(topology: Topology) -> None:
                 f"source {one.name} ({one.info.description}) has no end, so the run would never finish",
                 hint="run the app with flowlog dev or flowlog worker, or read files with fl.io.files",
             )
-
-
-def _most_partitions(app: RunnableApp) -> int:
-    counts = [app.partitions, *(one.partitions for one in app.topology().external_topics)]
-    counts += (one.partitions for one in app.topology().internal_topics)
-    return max(one or 1 for one in counts)

@@ -178,7 +178,7 @@ class RunResults:
 
     def __init__(self, app: RunnableApp, *, is_whole: bool) -> None:
         self._app, self._is_whole = app, is_whole
-        self._topology = topology = app.topology()
+        topology = app.topology()
         self._final = final_steps(topology)
         self._has_sinks = any(one.kind == "sink" for one in topology.connectors)
         self._collectors: list[_Collector] = []
@@ -207,9 +207,11 @@ class RunResults:
 
         worker.watch_stores(note)
 
-    def keep(self, settings: ClientSettings, state_dir: str | None) -> RunTables:
-        """Call it when the worker has ended, and its broker still runs."""
-        cluster, topology = Cluster(settings), self._topology
+    def keep(
+        self, topology: Topology, settings: ClientSettings, state_dir: str | None
+    ) -> RunTables:
+        """Call it when the worker of this topology has ended, and its broker still runs."""
+        cluster = Cluster(settings)
         stores = _ClosedStores(Path(state_dir or DEFAULT_STATE_DIR), topology, self._stores)
         nodes = [node for _, node in topology.tables() if node.name == node.public_name]
         if self._is_whole and nodes:

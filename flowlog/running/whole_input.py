@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from flowlog.errors import ConfigError
+from flowlog.streams.api.app_core import AppCore
 from flowlog.streams.connectors.clearing import ClearableSink
 from flowlog.streams.connectors.protocols import (
     ListedSource,
@@ -27,6 +28,7 @@ from flowlog.streams.errors import StateError, TopologyError
 from flowlog.streams.queries.local import QueryService
 from flowlog.streams.runnable import RunnableApp
 from flowlog.streams.topology.analysis.history import check_history_ends
+from flowlog.streams.topology.analysis.single_partition import needless_repartitions
 from flowlog.streams.topology.graph.connectors import DeclaredSink, DeclaredSource
 from flowlog.streams.topology.topology import Topology
 
@@ -47,6 +49,8 @@ class WholeInputApp:
         self._app = app
         _check_input(app.topology())
         self._topology = _with_histories(_with_fixed_ids(app.topology()))
+        if isinstance(app, AppCore) and most_partitions(app) == 1:
+            self._topology = _with_fewer_topics(app, self._topology)
 
     def topology(self) -> Topology:
         return self._topology
@@ -92,6 +96,13 @@ def _with_histories(topology: Topology) -> Topology:
     return held
 
 
+def _with_fewer_topics(app: AppCore, topology: Topology) -> Topology:
+    needless = needless_repartitions(topology)
+    if not needless:
+        return topology
+    return replace(app._compile(needless), connectors=topology.connectors)
+
+
 def _check_input(topology: Topology) -> None:
     sources = [one for one in topology.connectors if isinstance(one, DeclaredSource)]
     if not sources:
@@ -124,6 +135,13 @@ def check_targets(sinks: Sequence[DeclaredSink], partition_count: int) -> None:
             code="TARGET_NOT_EMPTY",
             hint=hint,
         )
+
+
+def most_partitions(app: RunnableApp) -> int:
+    """The greatest partition count of the app's topics on a new broker."""
+    counts = [app.partitions, *(topic.partitions for topic in app.topology().external_topics)]
+    counts += (topic.partitions for topic in app.topology().internal_topics)
+    return max(count or 1 for count in counts)
 
 
 def whole_input_run(sink: DeclaredSink, partition_count: int = 0) -> SinkRun:

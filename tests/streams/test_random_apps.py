@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pytest
 
+from flowlog.streams.topology.topology import Topology
 from tests.streams.accepted_apps import accepted_app
 from tests.streams.random_apps import Input, RandomApp
 from tests.streams.sandbox import Sandbox
@@ -75,8 +76,9 @@ def rebalances(sandbox: Sandbox, app: RandomApp) -> None:
     backlog(sandbox, app, rebalance_rate=0.1)
 
 
-def differences(app: RandomApp, drive: Drive) -> list[str]:
-    with closing(Sandbox(app.app.topology(), partitions=app.partitions, now_ms=0)) as sandbox:
+def differences(app: RandomApp, drive: Drive, topology: Topology | None = None) -> list[str]:
+    topology = topology or app.app.topology()
+    with closing(Sandbox(topology, partitions=app.partitions, now_ms=0)) as sandbox:
 
         def read(topic: str) -> list[tuple[int, str, int | None]]:
             return [

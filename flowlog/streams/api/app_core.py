@@ -381,22 +381,27 @@ class AppCore:
             for decorator in self._unused_decorators:
                 log.warning("%s: %s", self.name, decorator._explain_disuse())
             regroup_changes([*self._roots.values(), *self._patterns.values()])
-            compiled = compile_topology(
-                application_id(self.name, self.version),
-                [*self._roots.values(), *(one for one in self._patterns.values() if one.children)],
-                on_error=self.on_error,
-                declared=list(self._topics.values()),
-                global_tables=list(self._global_tables.values()),
-                time_rules=self._time_rules,
-                resources=self._resources,
-                connectors=list(self._connectors.values()),
-            )
-            self._topology = replace(
-                compiled,
-                accepted_missing=self._accepted_missing,
-                accepted_grown=self._accepted_grown,
-            )
+            self._topology = self._compile()
         return self._topology
+
+    def _compile(self, needless_repartitions: frozenset[Node] = frozenset()) -> Topology:
+        """A new topology of the steps that `topology` has completed; see `Compilation`."""
+        compiled = compile_topology(
+            application_id(self.name, self.version),
+            [*self._roots.values(), *(one for one in self._patterns.values() if one.children)],
+            on_error=self.on_error,
+            declared=list(self._topics.values()),
+            global_tables=list(self._global_tables.values()),
+            time_rules=self._time_rules,
+            resources=self._resources,
+            connectors=list(self._connectors.values()),
+            needless_repartitions=needless_repartitions,
+        )
+        return replace(
+            compiled,
+            accepted_missing=self._accepted_missing,
+            accepted_grown=self._accepted_grown,
+        )
 
     # For the parts of an app
 

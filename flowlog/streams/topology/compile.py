@@ -13,7 +13,7 @@ from flowlog.streams.on_error import OnError
 from flowlog.streams.progress.horizon import TimeRules
 
 from .graph.connectors import DeclaredConnector
-from .graph.nodes import GlobalTableNode
+from .graph.nodes import GlobalTableNode, Node
 from .graph.resources import DeclaredResource
 from .graph.topics import Topic
 from .graph.walks import in_order
@@ -80,6 +80,7 @@ def compile_topology(
     time_rules: TimeRules | None = None,
     resources: Sequence[DeclaredResource] = (),
     connectors: Sequence[DeclaredConnector] = (),
+    needless_repartitions: frozenset[Node] = frozenset(),
 ) -> Topology:
     """Raises TopologyError if a pass refuses the app."""
     empty = Topology(
@@ -93,7 +94,7 @@ def compile_topology(
         resources=tuple(resources),
         connectors=tuple(connectors),
     )
-    compilation = Compilation(roots, in_order(roots), declared, empty)
+    compilation = Compilation(roots, in_order(roots), declared, empty, needless_repartitions)
     for run_pass in PASSES:
         run_pass(compilation)
     return compilation.topology

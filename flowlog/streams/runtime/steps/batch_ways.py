@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from operator import attrgetter, sub
+from types import NoneType
 from typing import TYPE_CHECKING, Any, Final
 
 from flowlog.records.native import codec
@@ -214,7 +216,10 @@ class ColumnWay(BatchWay):
                     if is_constant
                     else _encoded(node, selected)
                 )
-                yield self._prepare_send(step, replace(batch, keys=keys))
+                if step.written is None:
+                    yield from self._effects(step.children, replace(batch, keys=keys))
+                else:
+                    yield self._prepare_send(step, replace(batch, keys=keys))
             elif kept := batch.where(selected):
                 yield from self._effects(step.children, kept)
 
@@ -279,6 +284,9 @@ def _encoded(node: Node, keys: list[Any]) -> list[bytes]:
         raise ValueError("a key is missing")
     encode = node.key_serde.encode
     # Each distinct key is encoded once, unless equal keys may have different bytes, as 1 and 1.0 do.
-    if set(map(type, keys)) in ({str}, {int}) and len(distinct := set(keys)) <= len(keys) // 2:
+    classes = set(map(type, keys))
+    if classes == {tuple}:
+        classes = set(map(type, chain.from_iterable(keys)))
+    if classes <= {str, int, NoneType} and len(distinct := set(keys)) <= len(keys) // 2:
         encode = dict(zip(distinct, map(encode, distinct), strict=True)).__getitem__
     return list(map(encode, keys))

@@ -135,9 +135,10 @@ class _Planner:
         if node.group_fold is not None and not node.window_bytes:
             return BatchStep(node)
         selector = self._function(node.selector)
-        if not node.changes_key:
-            return BatchStep(node, selector, [self._step(child) for child in node.children])
         written = self._writes.get(node)
+        skips_topic = written is None and any(map(leads_to_state, node.children))
+        if not node.changes_key or skips_topic:
+            return BatchStep(node, selector, [self._step(child) for child in node.children])
         if written is None or self._source.is_repartition:
             raise _NeedsRecordsError
         if written.topic.value_serde != self._serde or not all(map(leads_to_state, node.children)):

@@ -31,6 +31,7 @@ class Compilation:
     steps: all of them, each after its inputs.
     declared: the topics that the app names, also if no step uses them.
     topology: the result so far.
+    needless_repartitions: the steps that get no such topic; see `analysis.single_partition`.
     repartitions: by the step that writes it, each repartition topic.
     readers: the step that reads each such topic, with the one that writes it.
     parts: the roots and readers of each sub-topology.
@@ -40,6 +41,7 @@ class Compilation:
     steps: Sequence[Node]
     declared: Sequence[Topic[Any, Any]]
     topology: Topology
+    needless_repartitions: frozenset[Node] = frozenset()
     repartitions: dict[Node, Topic[Any, Any]] = field(default_factory=dict)
     readers: dict[Node, Node] = field(default_factory=dict)
     parts: list[list[Root]] = field(default_factory=list)

@@ -21,6 +21,8 @@ from .compilation import Compilation
 def add_repartitions(app: Compilation) -> None:
     """Give each step that changes the key before a store a repartition topic."""
     for step in app.steps:
+        if step in app.needless_repartitions:
+            continue
         if step.changes_key and any(map(leads_to_state, step.children)):
             app.repartitions[step] = _repartition(app.topology.app, step)
 
