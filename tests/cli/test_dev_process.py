@@ -18,7 +18,7 @@ from typing import IO
 import pytest
 
 from tests.process import Process
-from tests.waiting import stretched
+from tests.waiting import stretched, wait_until
 
 pytestmark = [
     pytest.mark.e2e,
@@ -115,13 +115,6 @@ def accepts(bootstrap: str) -> bool:
     except OSError:
         return False
     return True
-
-
-def wait_until(condition: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + stretched(WAIT_S)
-    while not condition():
-        assert time.monotonic() < deadline, f"still not: {what}"
-        time.sleep(0.05)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

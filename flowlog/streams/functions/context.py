@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequen
 from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any, Generic, NoReturn, Protocol, TypeAlias, TypeVar
 
+from flowlog.streams.column_functions import fields_read
 from flowlog.streams.durations import Duration, to_ms
 from flowlog.streams.operators.event_sourcing.command_records import ORIGIN, is_replayed, origin_in
 from flowlog.streams.operators.steps.state_maps import StateMaps
@@ -30,7 +31,7 @@ Returns the function that removes it again."""
 
 
 class StepTimers(Protocol):
-    """See `operators.steps.timers.Timers`."""
+    """What a `Ctx` needs to set timers; see `operators.steps.timers.Timers`."""
 
     def now_ms(self, name: str, timestamp_ms: int) -> int: ...
 
@@ -38,7 +39,7 @@ class StepTimers(Protocol):
 
 
 class TakesCommands(Protocol):
-    """See `Aggregate`."""
+    """What `ctx.execute` needs of an `Aggregate`."""
 
     def _command_record(
         self, id: str | None, expected_version: int | None
@@ -46,7 +47,7 @@ class TakesCommands(Protocol):
 
 
 class Ids(Protocol):
-    """See `runtime.tasks.record_ids.RecordIds`."""
+    """The source of `ctx.id`; see `runtime.tasks.record_ids.RecordIds`."""
 
     def next_number(self, message: Any) -> int: ...
 
@@ -233,8 +234,14 @@ class Ctx:
         return self.timers, self._key
 
 
+def only_reads_record(function: Callable[..., Any], position: int) -> bool:
+    """Whether a function uses its `Ctx` at this position only to read facts of the current record."""
+    used = fields_read(function, position)
+    return used is not None and used <= {"key", "timestamp", "topic", "partition", "offset"}
+
+
 class NumberedCtx(Ctx):
-    """For a step that may get several records from one source record, and may ask for their ids."""
+    """A `Ctx` that numbers the records that come from one source record, so their ids differ."""
 
     __slots__ = ()
 

@@ -25,6 +25,7 @@ from typing import Any, Final
 from flowlog.errors import ConfigError
 from flowlog.streams.records import UNSET, Rec, Tombstone
 from flowlog.streams.serdes.resolve import without_none
+from flowlog.streams.serdes.serde import serdes_in
 
 from .context import Batch, Ctx, ResourceParameter, State, StateMap
 
@@ -111,7 +112,7 @@ class Function:
     def takes_none(self, position: int) -> bool:
         """Whether the parameter at this position is annotated as `T | None`."""
         wanted = self.parameter_types[position : position + 1]
-        return any(without_none(one) != one for one in wanted)
+        return any(without_none(annotation) != annotation for annotation in wanted)
 
     @property
     def state_type(self) -> Any:
@@ -124,13 +125,13 @@ class Function:
     @property
     def map_types(self) -> dict[str, tuple[Any, ...]]:
         """K and V of its parameters `fl.StateMap[K, V]`, by name."""
-        maps = (one for one in self.parameters or () if one.origin is StateMap)
-        return {one.name: typing.get_args(one.type) for one in maps}
+        maps = (parameter for parameter in self.parameters or () if parameter.origin is StateMap)
+        return {parameter.name: typing.get_args(parameter.type) for parameter in maps}
 
     @property
     def resources(self) -> list[Parameter]:
         """Its parameters `fl.Resource[T]`."""
-        return [one for one in self.parameters or () if one.is_resource]
+        return [parameter for parameter in self.parameters or () if parameter.is_resource]
 
     @property
     def has_state(self) -> bool:
@@ -183,15 +184,28 @@ def read_function(
 def annotations_of(
     function: Callable[..., Any], locals_: Mapping[str, Any] | None = None
 ) -> dict[str, Any]:
-    """The annotations as types; none where a name in them cannot be found."""
+    """The annotations as types; none where a name in them cannot be found.
+
+    Only one that names a serde keeps its `Annotated`.
+    """
     try:
-        return typing.get_type_hints(_without_undefined(function), localns=dict(locals_ or {}))
+        read = functools.partial(
+            typing.get_type_hints, _without_undefined(function), localns=dict(locals_ or {})
+        )
+        hints = read()
+        for name, hint in read(include_extras=True).items():
+            if any(serdes_in(hint)):
+                hints[name] = hint
     except (NameError, TypeError, AttributeError):
         return {}
+    return hints
 
 
 def _without_undefined(function: Callable[..., Any]) -> Callable[..., Any]:
-    """From Python 3.14 one undefined name would hide the other annotations too."""
+    """The function, or a stand-in that has only its defined annotations.
+
+    From Python 3.14 one undefined name would hide the other annotations too.
+    """
     if (defined := defined_annotations(function)) is None:
         return function
     stand_in = functools.wraps(function, assigned=())(lambda: None)
@@ -205,9 +219,9 @@ def defined_annotations(function: Callable[..., Any]) -> dict[str, Any] | None:
         getattr(function, "__annotations__", None)
     except NameError:
         signature = signature_of(function)
-        found = {name: one.annotation for name, one in signature.parameters.items()}
-        found["return"] = signature.return_annotation
-        return {name: one for name, one in found.items() if _is_defined(one)}
+        by_name = {name: parameter.annotation for name, parameter in signature.parameters.items()}
+        by_name["return"] = signature.return_annotation
+        return {name: annotation for name, annotation in by_name.items() if _is_defined(annotation)}
     return None
 
 
@@ -237,7 +251,7 @@ def parameters_of(
 ) -> tuple[Parameter, ...] | None:
     """The parameters with these annotations; None where Python cannot tell."""
     try:
-        found = signature_of(function).parameters.values()
+        parameters = signature_of(function).parameters.values()
     except ValueError:
         return None
     return tuple(
@@ -247,12 +261,15 @@ def parameters_of(
             parameter.kind,
             is_required=parameter.default is parameter.empty,
         )
-        for parameter in found
+        for parameter in parameters
     )
 
 
 def _injected_type(annotation: Any) -> Any:
-    """`fl.Ctx | None` is a context too, for functions that are also called without one."""
+    """A parameter's type, without `None` if the parameter is injected.
+
+    `fl.Ctx | None` is a context too, for functions that are also called without one.
+    """
     alone = without_none(annotation)
     return alone if _origin(alone) in _INJECTED else annotation
 

@@ -132,8 +132,11 @@ class EventHistory:
         home = Partition(self._node.events.topic, partition_of(key, count))
         if self.secrets:
             self.secrets.read()
-        known, stored, end_s = self._known_version(key), None, inf
-        ask, is_erased = partial(self._ask, queries, key), partial(self._is_erased, key)
+        known = self._known_version(key)
+        stored = None
+        end_s = inf
+        ask = partial(self._ask, queries, key)
+        is_erased = partial(self._is_erased, key)
         search = EventSearch(key, self._admin, picker, ask, is_erased)
         while True:
             after, has_events = version, False
@@ -158,7 +161,10 @@ class EventHistory:
     def _ask(
         self, queries: QueryService, key: bytes, partition: int, begin: bytes
     ) -> tuple[EventPlaces, int] | None:
-        """See `EventSearch`. It does not wait for a worker, as the log has the same answer."""
+        """Ask a worker where the key's events are.
+
+        See `EventSearch`. It does not wait for a worker, as the log has the same answer.
+        """
         if time.monotonic() < self._refused_s + REFUSED_PAUSE_S:
             return None
         query = replace(key_query(self._node.name, key), events_from=begin)

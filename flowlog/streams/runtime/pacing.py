@@ -33,13 +33,17 @@ TRICKLE_SHARE: Final = 0.3
 """Input is gathered while the batches between two commits take less than this share of the interval."""
 POLL_RECORDS: Final = 4_000  # a pass costs as much as 100 records; more fall out of the cache
 JOIN_POLL_RECORDS: Final = 10_000  # tasks with several inputs need to see further ahead
+FRAME_POLL_RECORDS: Final = 32_000  # a call with a frame costs as much as 1,000 records
 COLUMN_POLL_RECORDS: Final = 16_000  # see MOST_IN_COLUMNS
 PAUSE_S: Final = 1.0
 """Long enough for every periodic check to be due, and too short to count as a frozen process."""
 
 
 class PollWait(NamedTuple):
-    """gathers: the poll lets a trickle arrive for the whole time, and no message ends it early."""
+    """How long a poll waits.
+
+    gathers: the poll lets a trickle arrive for the whole time, and no message ends it early.
+    """
 
     seconds: float
     gathers: bool = False
@@ -49,7 +53,7 @@ NO_WAIT: Final = PollWait(0.0)
 
 
 class Pacing(ABC):
-    """Times are monotonic."""
+    """Decides when a worker's loop polls, works and commits. Times are monotonic."""
 
     holds_commits = False
     """Whether steps leave their work for a commit that the caller makes."""
@@ -59,7 +63,9 @@ class Pacing(ABC):
     def __init__(self, topology: Topology) -> None:
         parts = topology.sub_topologies
         self._has_joins = any(len(part.sources) > 1 for part in parts)
-        wanted = [stage.node.poll_records for part in parts for stage in part.stages]
+        wanted = [
+            FRAME_POLL_RECORDS for part in parts for stage in part.stages if stage.node.takes_frames
+        ]
         plans = (plan_batches(topology, part) for part in parts)
         wanted += [COLUMN_POLL_RECORDS for plan in plans if plan and plan.folds_input]
         self.poll_records = max([JOIN_POLL_RECORDS if self._has_joins else POLL_RECORDS, *wanted])
@@ -105,7 +111,7 @@ class LivePacing(Pacing):
         super().__init__(topology)
         self._is_ending = is_ending
         self._interval_s = interval_s
-        self._answers = [one.outcomes for one in topology.aggregate_topics()]
+        self._answers = [aggregate.outcomes for aggregate in topology.aggregate_topics()]
         self._gather_max_s = TIMING.arrival_s / 2 if self._has_joins else IDLE_POLL_S
         """A join compares its topics' ends over time, so it looks more often."""
         if self._answers or not has_transactions:
@@ -142,8 +148,11 @@ class LivePacing(Pacing):
         return not (load.has_more_work or load.has_async_steps)
 
     def _gather_s(self, now_s: float, load: Workload) -> float:
-        """No result is visible before the next commit, and a pass for each message costs far more
-        than the message. Async calls start at once, because they take time."""
+        """How long the next poll may gather input.
+
+        No result is visible before the next commit, and a pass for each message costs far more
+        than the message. Async calls start at once, because they take time.
+        """
         if not (self._is_trickle and self._gather_max_s) or load.has_more_work:
             return 0.0
         if load.has_busy_job or load.has_async_steps or self._hurries(load):

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import logging
-import re
 from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final
@@ -21,10 +20,12 @@ from .shapes import with_parts
 
 log: Final = logging.getLogger("flowlog.streams")
 
-_MAY_BE_ROUNDED: Final = re.compile(rb"[0-9.]{16}|[0-9][eE]-[0-9]{3}")
+_TO_PATTERN: Final = bytes.maketrans(b"123456789.E", b"0000000000e")
 
 
 class _Spelled(float):
+    """A float whose `str` is its text in the JSON, with all digits."""
+
     text: str
     is_decimal = False
     """Whether pydantic has made a `Decimal` of it."""
@@ -42,7 +43,7 @@ def with_exact_decimals(validate_json: Any, validate_python: Any) -> Callable[[b
 
     def validate(data: bytes) -> Any:
         value = validate_json(data)
-        if not _MAY_BE_ROUNDED.search(data):
+        if not _may_be_rounded(data):
             return value
         try:
             exact = _exact_value(validate_python, data, shortens_floats=False)
@@ -54,8 +55,14 @@ def with_exact_decimals(validate_json: Any, validate_python: Any) -> Callable[[b
     return validate
 
 
+def _may_be_rounded(data: bytes) -> bool:
+    """Whether the JSON may have a long or a tiny number. A regular expression takes longer than parsing."""
+    pattern = data.translate(_TO_PATTERN)
+    return pattern.find(b"0" * 16) >= 0 or pattern.find(b"0e-000") >= 0
+
+
 def _exact_value(validate_python: Any, data: bytes, *, shortens_floats: bool) -> Any:
-    """None if no decimal was rounded."""
+    """Validate the JSON with all digits of its numbers; None if no decimal was rounded."""
     rounded: list[_Spelled] = []
 
     def number(text: str) -> float:
@@ -71,7 +78,7 @@ def _exact_value(validate_python: Any, data: bytes, *, shortens_floats: bool) ->
         plain = json.loads(data, parse_float=number)
         return validate_python(plain, strict=False) if rounded else None
     except (ValueError, ArithmeticError) as error:
-        if texts := [f"{one.text:.60}" for one in rounded if one.is_decimal]:
+        if texts := [f"{spelling.text:.60}" for spelling in rounded if spelling.is_decimal]:
             numbers = " or ".join(texts[:3])
             raise ValueError(f"the model accepts {numbers} only if it is rounded") from error
         return None
@@ -83,10 +90,12 @@ def _with_decimals_of(exact: Any, value: Any) -> Any:
     if isinstance(value, Decimal | set | frozenset):
         return value if exact == value else exact
     is_model = hasattr(value, "__pydantic_private__")
-    own, other = (vars(one) if is_model else parts_of(one) or {} for one in (value, exact))
+    parts, exact_parts = (
+        vars(whole) if is_model else parts_of(whole) or {} for whole in (value, exact)
+    )
     changed = {
         name: new
-        for name, part in own.items()
-        if (new := _with_decimals_of(other.get(name), part)) is not part
+        for name, part in parts.items()
+        if (new := _with_decimals_of(exact_parts.get(name), part)) is not part
     }
     return with_parts(value, changed) if changed else value

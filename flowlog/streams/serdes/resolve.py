@@ -13,10 +13,11 @@ from flowlog.schema.annotations import is_message
 from flowlog.streams.records import Windowed
 
 from .first_keys import with_first_spelling
+from .further_classes import is_further_class
 from .key_fields import with_field_check
 from .messages import message_serde
 from .round_trip import checked_keys
-from .serde import BYTES, FLOAT, INT, STR, Serde
+from .serde import BYTES, FLOAT, INT, STR, Serde, noted_serde
 from .text_keys import text_serde
 from .typed_json import json_serde, type_name, types_in
 from .windowed import windowed_serde
@@ -33,6 +34,8 @@ def serde_for(value_type: Any) -> Serde[Any]:
     if isinstance(value_type, Serde):
         return value_type
     value_type = without_none(value_type)
+    if (noted := noted_serde(value_type)) is not None:
+        return noted
     if value_type in _BASIC:
         return _BASIC[value_type]
     if typing.get_origin(value_type) is Windowed:
@@ -42,7 +45,7 @@ def serde_for(value_type: Any) -> Serde[Any]:
 
 
 def key_serde_for(key_type: Any) -> Serde[Any]:
-    """Like `serde_for`, but see `text_keys`.
+    """The serde of a key type. It differs from `serde_for` as `text_keys` describes.
 
     Raises:
         ConfigError: also for a set, whose order differs between processes.
@@ -52,13 +55,17 @@ def key_serde_for(key_type: Any) -> Serde[Any]:
             f"key={key_type!r}: key= takes the type of the keys here, and no field",
             hint=f"write key=str. To group by that field, use by={key_type!r}",
         )
-    if any((typing.get_origin(one) or one) in (set, frozenset, Set) for one in types_in(key_type)):
+    if any(
+        (typing.get_origin(part) or part) in (set, frozenset, Set) for part in types_in(key_type)
+    ):
         raise ConfigError(
             f"{type_name(key_type)} cannot be a key: equal sets would give different bytes",
             hint="use tuple(sorted(...))",
         )
     if isinstance(key_type, Serde):
         return key_type
+    if is_further_class(key_type):
+        raise ConfigError(f"{type_name(key_type)} cannot be a key", hint="use a tuple")
     return with_first_spelling(without_none(key_type), _key_serde)
 
 

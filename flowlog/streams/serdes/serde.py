@@ -6,9 +6,9 @@ A serde is two functions and a name; serdes with the same name are equal.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, Generic, Literal, TypeVar
+from typing import Any, Final, Generic, Literal, TypeVar, get_args, get_origin
 
 from flowlog.schema.annotations import describe
 from flowlog.schema.model import DataType, refined
@@ -55,6 +55,10 @@ class Serde(Generic[T]):
     """Those of its format that a reader without this serde needs."""
     key_names: tuple[str, ...] | None = None
     """For keys that repeat fields of their rows, those fields. Sinks keep both in one column."""
+    is_own: bool = False
+    """Whether its functions are the user's own, from `fl.serde`."""
+    encode_compactly: Callable[[T], bytes] | None = None
+    """For a type with NumPy arrays: it writes them in their stored form; see `arrays`."""
 
     def data_type(self) -> DataType:
         """All that is declared about the values."""
@@ -84,6 +88,29 @@ class Converted(Serde[T]):
     def from_plain(self, data: bytes) -> bytes:
         """The topic's bytes for plain ones."""
         return self.encode(self.plain.decode(data))
+
+
+def noted_serde(annotation: Any) -> Serde[Any] | None:
+    """The serde in an annotation `Annotated[Model, fl.serde(...)]`."""
+    for note in getattr(annotation, "__metadata__", ()):
+        if isinstance(note, Serde) and note.is_own:
+            return note
+    return None
+
+
+def serdes_in(annotation: Any) -> Iterator[tuple[type, Serde[Any]]]:
+    """Each `noted_serde` of an annotation and its arguments, with the class that it is for."""
+    arguments = get_args(annotation)
+    if (serde := noted_serde(annotation)) is not None:
+        yield get_origin(arguments[0]) or arguments[0], serde
+    else:
+        for argument in arguments:
+            yield from serdes_in(argument)
+
+
+def own_serde_hint(class_name: str) -> str:
+    """How to give a class its own serde."""
+    return f"Annotated[{class_name}, fl.serde({class_name}, encode=to_bytes, decode=from_bytes)]"
 
 
 def plain_of(serde: MaybeSerde) -> MaybeSerde:

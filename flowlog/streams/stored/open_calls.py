@@ -2,7 +2,7 @@
 
 They lie in one compacted topic for the whole app, and the commit's `OpenCalls` say where:
 
-    prefix of the step and task | "/" | number, as text  ->  a `StoredCall`, in MessagePack
+    step/input topic/partition/commit number/number  ->  a `StoredCall`, in MessagePack
 
 The number is the record's place in its step's queue. For the result of a message that the task has not
 taken yet, it is that message's offset. docs/decisions/0260-calls.md says why this is not a store.
@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from flowlog.streams.errors import StateError
 from flowlog.streams.operators.steps.parked_records import ParkedMessage
 from flowlog.streams.operators.steps.timers import TimerCause
 from flowlog.streams.records import UNSET, Rec, Tombstone
@@ -51,7 +52,7 @@ class StoredSend(msgspec.Struct, array_like=True):
 
 
 class StoredTimerResult(msgspec.Struct, array_like=True):
-    """Where a result differs from its record, because a timer of the record's key has given it."""
+    """The cause and times of a result that came from a timer of the record's key."""
 
     cause: TimerCause
     timestamp_ms: int
@@ -79,8 +80,12 @@ class StoredRecord(msgspec.Struct, array_like=True):
 
 
 class StoredCall(msgspec.Struct, array_like=True):
-    """One row of the topic. `record` is None if the task will read the message again."""
+    """One row of the topic. `record` is None if the task will read the message again.
 
+    code: a checksum of the step's function. Other code makes the call for such a message again.
+    """
+
+    code: int
     timestamp_ms: int
     results: list[tuple[StoredResult, StoredTimerResult | None]]
     sends: list[StoredSend]
@@ -91,7 +96,10 @@ decode_call: Final = msgspec.msgpack.Decoder(StoredCall).decode
 
 
 def encode_call(call: StoredCall) -> bytes:
-    """Raises ValueError, or an error of msgspec, if the row could not be written and read again."""
+    """Encode a row of the topic.
+
+    Raises ValueError, or an error of msgspec, if the row could not be written and read again.
+    """
     encoded = msgspec.msgpack.encode(call)
     if len(encoded) > CALL_MAX_BYTES:
         raise ValueError(f"it has {len(encoded):,} bytes")
@@ -100,7 +108,7 @@ def encode_call(call: StoredCall) -> bytes:
 
 
 def encode_result(result: Any, keys: Serde[Any], values: Serde[Any]) -> StoredResult:
-    """Raises whatever the serdes do."""
+    """A function's result in its stored form. Raises whatever the serdes do."""
     if result is None:
         return None
     if result is Tombstone:
@@ -117,7 +125,7 @@ def encode_result(result: Any, keys: Serde[Any], values: Serde[Any]) -> StoredRe
 
 
 def decode_result(stored: StoredResult, keys: Serde[Any], values: Serde[Any]) -> Any:
-    """Raises whatever the serdes do."""
+    """The result that `encode_result` stored. Raises whatever the serdes do."""
     if stored is None:
         return None
     if isinstance(stored, bool):
@@ -130,3 +138,13 @@ def decode_result(stored: StoredResult, keys: Serde[Any], values: Serde[Any]) ->
     value = None if stored.value is None else values.decode(stored.value)
     headers: Any = stored.headers
     return Rec(value, key, stored.timestamp_ms, headers)
+
+
+def stranded(message: str) -> StateError:
+    """The error for code that could not finish the records that wait."""
+    return StateError(
+        message,
+        code="STEP_CHANGED",
+        hint="run the earlier code until it has caught up, and stop it with SIGTERM. To drop the"
+        " records, let the step's function return at once for that run",
+    )

@@ -15,6 +15,7 @@ from typing import Any
 
 from flowlog.streams.operators.fold import Fold
 from flowlog.streams.operators.rows import LEFT, OnFailure, OnRetraction, Row
+from flowlog.streams.operators.state_guard import StateGuard
 from flowlog.streams.operators.tables.keyed_table import KeyedStates
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
@@ -57,7 +58,7 @@ class _Group:
 
 
 class GroupTable(KeyedStates):
-    """One partition of such a fold. It takes `RowChange`s."""
+    """One partition of a fold that adds and subtracts rows. It takes `RowChange`s."""
 
     def __init__(
         self,
@@ -74,8 +75,10 @@ class GroupTable(KeyedStates):
         **options: Any,
     ) -> None:
         super().__init__(store, serde, fold, on_failure=on_failure, **options)
+        if self._fold.needs_guard:
+            self._guard = StateGuard(self._serde)
         self._lists, self._decode_row = lists, decode_row
-        self._columns = [(one, b"=%b\0" % one.name.encode()) for one in columns]
+        self._columns = [(column, b"=%b\0" % column.name.encode()) for column in columns]
         self._drops_empty, self._on_retraction = drops_empty, on_retraction
 
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
@@ -115,24 +118,28 @@ class GroupTable(KeyedStates):
     def _apply(self, group: _Group, row: Row, encoded: bytes, weight: int) -> bool:
         """Add or subtract one row. If that fails, it is reported and nothing has changed."""
         _, (_, _, identity, _), time_ms, message, now_ms = row
-        entry, fold, before = group.entry, self._fold, None
+        entry, fold, guard = group.entry, self._fold, self._guard
         key, state, columns = entry.key, entry.value, self._columns
         try:
             value = self._decode_row(encoded)
-            found = [one.entry_of(value, identity) for one, _ in columns] if columns else ()
+            column_entries = (
+                [column.entry_of(value, identity) for column, _ in columns] if columns else ()
+            )
             if state is UNSET:
                 state = fold.init()
-            elif fold.needs_guard:
-                before = self._serde.encode(state)
+            elif guard is not None:
+                guard.save(entry)
             if fold.bind is not None:
                 fold.bind(message, key, time_ms)
             if (
                 state := fold.function(state, (None, value) if weight > 0 else (value, None))
             ) is None:
                 fold.refuse_none()
+            if guard is not None:  # The sorted columns of an aggregate change its state later.
+                entry.encoded = guard.check(state) if fold.result is None else None
         except Exception as error:
-            if before is not None:
-                entry.value = self._serde.decode(before)
+            if guard is not None:
+                guard.undo(entry)
             self._on_failure(error, (key, (None, encoded, identity, 1), time_ms, message, now_ms))
             return False
         entry.value, group.time_ms = UNSET if state is Tombstone else state, time_ms
@@ -141,8 +148,8 @@ class GroupTable(KeyedStates):
         if not entry.is_dirty:
             entry.is_dirty = True
             self._dirty.append(entry)
-        if found:
-            self._sort_in(entry, found, weight, time_ms)
+        if column_entries:
+            self._sort_in(entry, column_entries, weight, time_ms)
         if self._drops_empty:
             if (size := group.size + weight) < 0:
                 report_unknown_row(fold.name)
@@ -152,10 +159,14 @@ class GroupTable(KeyedStates):
         return True
 
     def _sort_in(
-        self, group: Entry, found: Sequence[tuple[bytes, bytes] | None], weight: int, time_ms: int
+        self,
+        group: Entry,
+        column_entries: Sequence[tuple[bytes, bytes] | None],
+        weight: int,
+        time_ms: int,
     ) -> None:
         """Add or subtract a row's entries in the lists of the sorted columns."""
-        for (column, name), entry in zip(self._columns, found, strict=True):
+        for (column, name), entry in zip(self._columns, column_entries, strict=True):
             if entry is None:
                 continue
             if column.split_at is not None:
@@ -176,7 +187,7 @@ class GroupTable(KeyedStates):
             if column.value_of is None:
                 continue
             if column.split_at is None:
-                entries = [one for _, one in self._lists.first(list_of(key, name), column.size)]
+                entries = [entry for _, entry in self._lists.first(list_of(key, name), column.size)]
             else:
                 values = SplitList(self._lists, key, name)
                 entries = values.split(values.size and column.split_at(values.size), time_ms)

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from flowlog.streams.operators.fold import Bind, Fold
 from flowlog.streams.operators.rows import LEFT, OnFailure, Record
+from flowlog.streams.operators.state_guard import Folded, StateGuard
 from flowlog.streams.operators.tables.keyed_table import KeyedStates
 from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.serde import Serde
@@ -25,6 +26,25 @@ class StateCell(Protocol):
     value: Any
 
 
+class _StepAsFold:
+    """A step's function in the form that a `StateGuard` can fold ahead."""
+
+    def __init__(self, call: Callable[[Any], Sequence[Any]], state: StateCell) -> None:
+        self._call = call
+        self._state = state
+        self._outcome = Folded()
+
+    def next_state(self, before: Any, value: Any) -> Any:
+        self._state.value = before
+        results = self._call(value)
+        after = self._state.value
+        self._outcome = Folded(results, before is not None or after is not None)
+        return UNSET if after is None else after
+
+    def latest_outcome(self) -> Folded:
+        return self._outcome
+
+
 class StatefulStep(KeyedStates):
     """One partition of a stateful step; its states are stored like a table's."""
 
@@ -37,16 +57,32 @@ class StatefulStep(KeyedStates):
         state: StateCell,
         *,
         bind: Bind | None,
-        needs_guard: bool,
+        guard: StateGuard | None,
         on_failure: OnFailure,
         timers: StreamTimers | None = None,
         parked: ParkedRecords | None = None,
         wall_timers: WallClockTimers | None = None,
         cache_entries: int = CACHE_ENTRIES,
+        may_repeat: bool = False,
+        only_reads_values: bool = False,
     ) -> None:
-        """`call` returns the results for a value; the function that it wraps uses `state`."""
-        fold = Fold(name, lambda state, _: state, lambda: None, needs_guard=needs_guard, bind=bind)
+        """`call` returns the results for a value; the function that it wraps uses `state`.
+
+        `call` must pass the state that it leaves to the `check` of the `guard`, if there is one.
+        For `may_repeat` and `only_reads_values`, see `Fold`.
+        """
+        as_fold = _StepAsFold(call, state)
+        fold = Fold(
+            name,
+            as_fold.next_state,
+            lambda: None,
+            bind=bind,
+            may_repeat=may_repeat,
+            only_reads_values=only_reads_values,
+        )
         super().__init__(store, serde, fold, on_failure=on_failure, cache_entries=cache_entries)
+        self._guard = guard
+        self._latest_outcome = as_fold.latest_outcome
         self._call = call
         self._state = state
         self._timers = timers
@@ -57,8 +93,15 @@ class StatefulStep(KeyedStates):
         """The records of the last `advance` that still wait for earlier timers."""
 
     def process(self, rows: Iterable[Any], side: int = LEFT) -> list[Record] | None:
-        """With timers, records wait for `advance`: its time says which timers fire among them."""
+        """Call the step for each record.
+
+        With timers, records wait for `advance`: its time says which timers fire among them.
+        """
         if self._timers is None:
+            if self._guard is not None:
+                rows = self._guard.folding_ahead(
+                    self._fold, rows, self._entries_for, self._latest_outcome
+                )
             return self._run(rows)
         self._waiting += rows
         return None
@@ -76,7 +119,10 @@ class StatefulStep(KeyedStates):
             raise
 
     def take_due(self, limit: int) -> list[Record]:
-        """`limit` counts the calls of the step, whatever they return."""
+        """Run the next due timers and records.
+
+        `limit` counts the calls of the step, whatever they return.
+        """
         assert self.due is not None, "something is due"
         return self._run(islice(chain(self.due, self._end_due()), limit))
 
@@ -85,7 +131,7 @@ class StatefulStep(KeyedStates):
         yield from ()
 
     def resume_due(self, stream_time_ms: int, count: int) -> None:
-        """The timers that have fired are gone from the schedule."""
+        """Continue to fire timers. Those that have fired are gone from the schedule."""
         if self._timers is not None:
             self.due = self._timers.among(self._among_timers, stream_time_ms)
 
@@ -94,7 +140,10 @@ class StatefulStep(KeyedStates):
 
     @property
     def closing_count(self) -> int:
-        """A timer may set one of another name. One that repeats would never let the input end."""
+        """One round for each name of a timer, because a timer may set one of another name.
+
+        Without a limit, a timer that repeats would never let the input end.
+        """
         return 0 if self._timers is None else len(self._timers.names)
 
     def fire_wall_timers(self, until_ms: int, stream_time_ms: int) -> Iterator[list[Record]]:
@@ -103,33 +152,46 @@ class StatefulStep(KeyedStates):
                 yield self._run((record,))
 
     def _run(self, records: Iterable[Record]) -> list[Record]:
-        """The results; a record whose function raises gives none and changes no state."""
+        """Call the step for each record, and return the results.
+
+        A record whose function raises gives none and changes no state.
+        """
         results: list[Record] = []
         entries, state, call = self._young, self._state, self._call
-        guard, bind = self._fold.needs_guard, self._fold.bind
+        guard, bind = self._guard, self._fold.bind
         for key, value, timestamp_ms, message, stream_time_ms, headers in records:
             if key is None:
                 self.dropped_count += 1
                 continue
             entry = entries.get(key) or self._load(key)
             before = None if entry.value is UNSET else entry.value
-            saved = self._serde.encode(before) if guard and before is not None else None
+            if guard is not None:
+                if type(value) is Folded:
+                    rest = timestamp_ms, message, stream_time_ms, headers
+                    results += [(key, result, *rest) for result in value.results]
+                    if value.has_state:
+                        self._has_changed(entry, timestamp_ms)
+                    continue
+                guard.save(entry)
+                guard.checked = None
             state.value = before
             try:
                 if bind is not None:
                     bind(message, key, timestamp_ms)
-                given = call(value)
+                outputs = call(value)
             except Exception as error:
-                if saved is not None:
-                    entry.value = self._serde.decode(saved)
+                if guard is not None:
+                    guard.undo(entry)
                 self._on_failure(
                     error, (key, value, timestamp_ms, message, stream_time_ms, headers)
                 )
                 continue
             results += [
-                (key, result, timestamp_ms, message, stream_time_ms, headers) for result in given
+                (key, result, timestamp_ms, message, stream_time_ms, headers) for result in outputs
             ]
             self._remember(entry, before, state.value, timestamp_ms)
+            if guard is not None:
+                entry.encoded = guard.checked
         return results
 
     def flush(self) -> Flushed:
@@ -143,10 +205,16 @@ class StatefulStep(KeyedStates):
         return flushed
 
     def _finish_timers(self) -> list[Record]:
-        """Records that cannot be stored must be processed before the commit, and so must their timers."""
+        """Run all waiting records and due timers now.
+
+        Records that cannot be stored must be processed before the commit, and so must their timers.
+        """
         assert self._timers is not None, "only timers make records wait"
         assert self.due is not None, "otherwise `advance` has taken the records"
-        records, self._waiting, due, self.due = deque(self._waiting), [], self.due, None
+        records = deque(self._waiting)
+        self._waiting = []
+        due = self.due
+        self.due = None
         later_ms = max((record[4] for record in records), default=-1)
         return self._run(chain(due, self._timers.among(records, later_ms)))
 
@@ -154,7 +222,12 @@ class StatefulStep(KeyedStates):
         if after is before and (after is None or self._serde.is_immutable):
             return
         entry.value = UNSET if after is None else after
-        entry.timestamp_ms = max(entry.timestamp_ms, timestamp_ms)
+        entry.encoded = None
+        self._has_changed(entry, timestamp_ms)
+
+    def _has_changed(self, entry: Entry, timestamp_ms: int) -> None:
+        if timestamp_ms > entry.timestamp_ms:
+            entry.timestamp_ms = timestamp_ms
         if not entry.is_dirty:
             entry.is_dirty = True
             self._dirty.append(entry)

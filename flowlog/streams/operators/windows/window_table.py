@@ -18,6 +18,7 @@ from flowlog.streams.operators.column_batch import Group
 from flowlog.streams.operators.fold import Fold, inlined
 from flowlog.streams.operators.group_fold import GroupUpdate, fold_groups
 from flowlog.streams.operators.rows import LEFT, OnFailure, Row
+from flowlog.streams.operators.state_guard import EntriesOf
 from flowlog.streams.records import UNSET, Tombstone
 from flowlog.streams.serdes.serde import Serde
 from flowlog.streams.state.entry import (
@@ -110,7 +111,9 @@ class WindowTable(WindowedFold):
     def process(self, rows: Iterable[Row], side: int = LEFT) -> None:
         """Fold the rows in; late ones are added to `late`, failing ones go to `on_failure`."""
         is_hopping = self._window.every_ms < self._window.size_ms
-        if self._notes_changes or (is_hopping and self._fold.needs_guard):
+        if self._guard is not None and self._emit.when is not When.CHANGE:
+            rows = self._guard.folding_ahead(self._fold, rows, self._entry_finder())
+        if self._notes_changes:
             self._process_each(rows)
             return
         if is_hopping:
@@ -118,7 +121,7 @@ class WindowTable(WindowedFold):
             return
         dirty, init = self._dirty, self._fold.init
         fold, pulse = inlined(self._fold.function)
-        guard, bind = self._fold.needs_guard, self._fold.bind
+        guard, bind = self._guard, self._fold.bind
         size_ms, wait_ms = self._window.size_ms, self._window.wait_ms
         entries: dict[bytes, Entry] = {}
         entries_start_ms: int | None = None
@@ -140,19 +143,19 @@ class WindowTable(WindowedFold):
             entry = entries.get(key)
             if entry is None:
                 entry = self._load(entries, key, start_ms)
-            state = entry.value
-            before = self._serde.encode(state) if guard and state is not UNSET else None
             try:
-                if bind is not None:
-                    bind(message, key, timestamp_ms)
-                if pulse.is_due:
-                    pulse.beat()
-                state = fold(init() if state is UNSET else state, value)
-                if state is None:
-                    self._fold.refuse_none()
+                if guard is not None:
+                    state = guard.next_state(self._fold, entry, row)
+                else:  # `Fold.next_state`, without the cost of calling it
+                    if bind is not None:
+                        bind(message, key, timestamp_ms)
+                    if pulse.is_due:
+                        pulse.beat()
+                    state = entry.value
+                    state = fold(init() if state is UNSET else state, value)
+                    if state is None:
+                        self._fold.refuse_none()
             except Exception as error:
-                if before is not None:
-                    entry.value = self._serde.decode(before)
                 self._on_failure(error, row)
                 continue
             entry.value = UNSET if state is Tombstone else state
@@ -162,11 +165,34 @@ class WindowTable(WindowedFold):
                 entry.is_dirty = True
                 dirty.append(entry)
 
+    def _entry_finder(self) -> EntriesOf:
+        """Finds the windows of the rows of one batch, unless a row is late for one of them."""
+        part_ms = gcd(self._window.size_ms, self._window.every_ms)
+        wait_ms = self._window.wait_ms
+        entries_by_part: dict[tuple[bytes, int], list[Entry]] = {}
+
+        def entries_of(row: Any) -> Sequence[Entry]:
+            key, _, timestamp_ms, _, stream_time_ms = row
+            part_start_ms = timestamp_ms - timestamp_ms % part_ms
+            if entries := entries_by_part.get((key, part_start_ms)):
+                return entries if entries[0].start_ms + wait_ms > stream_time_ms else ()
+            starts = self._starts_over(part_start_ms)
+            if timestamp_ms < 0 or starts.start + wait_ms <= stream_time_ms:
+                return ()
+            entries = [self._entry(key, start_ms) for start_ms in starts]
+            entries_by_part[key, part_start_ms] = entries
+            return entries
+
+        return entries_of
+
     def process_groups(self, groups: Sequence[Group], update: GroupUpdate) -> list[Group]:
         keys = defaultdict(list)
         for group in groups:
             keys[group[1]].append(group[0])
-        windows = {start_ms: self._with_keys(start_ms, some) for start_ms, some in keys.items()}
+        windows = {
+            start_ms: self._with_keys(start_ms, window_keys)
+            for start_ms, window_keys in keys.items()
+        }
         entries = [windows[group[1]][group[0]] for group in groups]
         return fold_groups(groups, entries, update, self._fold.init, self._dirty)
 
@@ -198,23 +224,27 @@ class WindowTable(WindowedFold):
             if entries is None:
                 if not windows:
                     windows = [
-                        (ms, self._entries_of(ms)) for ms in self._starts_over(part_start_ms)
+                        (start, self._entries_of(start))
+                        for start in self._starts_over(part_start_ms)
                     ]
                 entries = part[key] = []
                 for start_ms, window in windows:
                     entries.append(window.get(key) or self._load(window, key, start_ms))
-            states = []
             try:
-                if bind is not None:
-                    bind(message, key, timestamp_ms)
-                for entry in entries:
-                    if pulse.is_due:
-                        pulse.beat()
-                    state = entry.value
-                    state = fold(init() if state is UNSET else state, value)
-                    if state is None:
-                        self._fold.refuse_none()
-                    states.append(state)
+                if self._guard is not None:
+                    states = self._guard.next_states(self._fold, entries, row)
+                else:  # `Fold.next_states`, without the cost of calling it
+                    states = []
+                    if bind is not None:
+                        bind(message, key, timestamp_ms)
+                    for entry in entries:
+                        if pulse.is_due:
+                            pulse.beat()
+                        state = entry.value
+                        state = fold(init() if state is UNSET else state, value)
+                        if state is None:
+                            self._fold.refuse_none()
+                        states.append(state)
             except Exception as error:
                 self._on_failure(error, row)
                 continue
@@ -259,14 +289,11 @@ class WindowTable(WindowedFold):
 
     def _fold_into(self, entries: list[Entry], row: Row) -> None:
         """Fold a row into all of these windows of its key, or into none if the function raises."""
-        _, value, timestamp_ms, message, stream_time_ms = row
-        before = self._snapshot(entries)
+        _, _, timestamp_ms, _, stream_time_ms = row
         try:
-            if self._fold.bind is not None:
-                self._fold.bind(message, entries[0].key, timestamp_ms)
-            states = [self._next_state(entry.value, value) for entry in entries]
+            states = self._next_states(entries, row)
         except Exception as error:
-            self._fail(error, row, entries, before)
+            self._on_failure(error, row)
             return
         for entry, state in zip(entries, states, strict=True):
             entry.value = UNSET if state is Tombstone else state
@@ -337,7 +364,7 @@ class WindowTable(WindowedFold):
         for entry in self._dirty:
             entry.is_dirty = False
             key, start_ms, timestamp_ms = entry.key, entry.start_ms, entry.timestamp_ms
-            encoded = None if entry.value is UNSET else encode(entry.value)
+            encoded = None if entry.value is UNSET else entry.encoded or encode(entry.value)
             stored = None if encoded is None else pack_timestamp(timestamp_ms) + encoded
             if start_ms != affixed_ms:
                 affixed_ms = start_ms
@@ -368,7 +395,9 @@ class WindowTable(WindowedFold):
     def written(self, stream_time_ms: int) -> None:
         """Called once the flushed changes are stored: evict closed and excess windows."""
         self._stored_starts.update(self._windows)
-        for start_ms in [s for s in self._windows if self._close_ms(s) <= stream_time_ms]:
+        for start_ms in [
+            start for start in self._windows if self._close_ms(start) <= stream_time_ms
+        ]:
             self._forget(start_ms)
         if self.cached_count() > self.cache_entries:
             for start_ms in list(self._windows):
@@ -390,8 +419,8 @@ class WindowTable(WindowedFold):
         new = {key: Entry(key, UNSET, -1, start_ms) for key in keys if key not in entries}
         if new and start_ms not in self._complete:
             start = pack_start(start_ms)
-            found = self._store.get_many([start + key for key in new])
-            for entry, stored in zip(new.values(), found, strict=True):
+            stored_values = self._store.get_many([start + key for key in new])
+            for entry, stored in zip(new.values(), stored_values, strict=True):
                 if stored is not None:
                     entry.timestamp_ms, encoded = unpack_value(stored)
                     entry.value = self._serde.decode(encoded)
@@ -415,41 +444,49 @@ class WindowTable(WindowedFold):
         if stored is not None:
             entry.timestamp_ms, encoded = unpack_value(stored)
             entry.value = self._serde.decode(encoded)
+            if self._guard is not None:
+                entry.encoded = encoded
         return entry
 
     def _forget(self, start_ms: int) -> None:
         """Take a window out of the cache, except what has changed since the last flush."""
         self._complete.discard(start_ms)
         entries = self._windows.pop(start_ms)
-        if self._dirty and (kept := {key: e for key, e in entries.items() if e.is_dirty}):
+        if self._dirty and (
+            kept := {key: entry for key, entry in entries.items() if entry.is_dirty}
+        ):
             self._windows[start_ms] = kept
 
     def _pages_of(self, start_ms: int) -> Iterator[list[Update]]:
         """A closed window's final values by key. Commits may come between two pages."""
         cached, start = self._windows.get(start_ms, {}), pack_start(start_ms)
-        keys, at = sorted(cached), 0
+        keys, index = sorted(cached), 0
         begin, end = start, pack_start(start_ms + 1)
         has_stored = start_ms not in self._complete
-        while has_stored or at < len(keys):
+        while has_stored or index < len(keys):
             rows = list(islice(self._store.scan(begin, end), self.step_rows)) if has_stored else []
             if has_stored := len(rows) == self.step_rows:
                 begin = rows[-1][0] + b"\0"
-                until = bisect_left(keys, begin[START_BYTES:], at)
+                until = bisect_left(keys, begin[START_BYTES:], index)
             else:
-                until = len(keys) if rows else at + self.step_rows
-            page, at = [cached[key] for key in keys[at:until]], until
+                until = len(keys) if rows else index + self.step_rows
+            page, index = [cached[key] for key in keys[index:until]], until
             if rows:
                 for stored_key, stored in rows:
                     if (key := stored_key[START_BYTES:]) not in cached:
                         timestamp_ms, encoded = unpack_value(stored)
                         page.append(Entry(key, self._serde.decode(encoded), timestamp_ms))
                 page.sort(key=attrgetter("key"))
-            yield self._final_values([one for one in page if one.value is not UNSET], start)
+            yield self._final_values([entry for entry in page if entry.value is not UNSET], start)
 
-    def _final_values(self, found: Sequence[Entry], start: bytes) -> list[Update]:
+    def _final_values(self, entries: Sequence[Entry], start: bytes) -> list[Update]:
         if self._fold.result is not None:
-            return [self._final(one.key + start, one.value, one.timestamp_ms) for one in found]
-        return [(one.key + start, one.value, one.timestamp_ms, None, None) for one in found]
+            return [
+                self._final(entry.key + start, entry.value, entry.timestamp_ms) for entry in entries
+            ]
+        return [
+            (entry.key + start, entry.value, entry.timestamp_ms, None, None) for entry in entries
+        ]
 
     def _expire(self, stream_time_ms: int) -> None:
         """Have the next commit delete windows past retention, from store and changelog alike.

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from functools import cached_property
 from typing import Any
+from zlib import crc32
 
 from flowlog.streams.operators.rows import Record
 from flowlog.streams.operators.steps.parked_records import ParkedMessage
@@ -26,6 +27,7 @@ from flowlog.streams.stored.open_calls import (
 )
 from flowlog.streams.topology.code.time_code import AheadMark
 from flowlog.streams.topology.graph.nodes import CallingNode
+from flowlog.streams.topology.identity.checksums import code_text
 
 
 @dataclass(eq=False, slots=True)
@@ -69,6 +71,7 @@ class CallLog:
         self.stored: dict[int, int] = {}
         """By the number of each row, an offset of the topic that is not after the row."""
         self._changes: dict[int, bytes | None] = {}
+        self._timer_causes: dict[tuple[Any, ...], TimerCause] = {}
 
     def __contains__(self, number: int) -> bool:
         return number in self.stored or number in self._changes
@@ -136,7 +139,7 @@ class CallLog:
         sends: Sequence[PreparedSend],
         record: StoredRecord | None,
     ) -> bytes:
-        call = StoredCall(timestamp_ms, [], [], record)
+        call = StoredCall(self.code, timestamp_ms, [], [], record)
         for _, result, result_ms, result_cause, stream_time_ms, _ in results:
             timer = None
             if result_cause is not cause:
@@ -152,12 +155,11 @@ class CallLog:
     # Reading. These methods raise anything for a value whose type has changed.
 
     def record_of(self, number: int, call: StoredCall, offsets: Mapping[str, int]) -> OpenRecord:
-        """A stored record, without its values and results, which `decode` adds."""
         stored = call.record
         assert stored is not None, "the commit counts it as a record"
-        cause = stored.message or stored.timer
+        cause = stored.message or (stored.timer and self._shared(stored.timer))
         time_ms = AheadMark(stored.stream_time_ms) if stored.is_ahead else stored.stream_time_ms
-        return OpenRecord(
+        record = OpenRecord(
             (
                 stored.key,
                 stored.values or (None,),
@@ -177,8 +179,10 @@ class CallLog:
             wall_ms=stored.wall_ms,
             sends=self.sends_of(call, cause),
         )
+        self._decode_values(record, call)
+        return record
 
-    def decode(self, record: OpenRecord, call: StoredCall) -> None:
+    def _decode_values(self, record: OpenRecord, call: StoredCall) -> None:
         key, encoded = record.row[:2]
         results: list[Record] = []
         for result, (_, timer) in zip(self.results_of(call), call.results, strict=True):
@@ -186,7 +190,14 @@ class CallLog:
                 results.append((key, result, *record.row[2:]))
             else:
                 results.append(
-                    (key, result, timer.timestamp_ms, timer.cause, timer.stream_time_ms, None)
+                    (
+                        key,
+                        result,
+                        timer.timestamp_ms,
+                        self._shared(timer.cause),
+                        timer.stream_time_ms,
+                        None,
+                    )
                 )
         record.results = results
         if not record.is_called:
@@ -195,6 +206,10 @@ class CallLog:
                 for serde, value in zip(self._argument_serdes, encoded, strict=True)
             )
             record.row = (key, values, *record.row[2:])
+
+    def _shared(self, cause: TimerCause) -> TimerCause:
+        """One object for all results of a timer's call, because `RecordIds` counts them by that."""
+        return self._timer_causes.setdefault(astuple(cause), cause)
 
     def results_of(self, call: StoredCall) -> list[Any]:
         return [decode_result(result, *self._result_serdes) for result, _ in call.results]
@@ -207,7 +222,12 @@ class CallLog:
             sends.append(PreparedSend(send.topic, send.partition, row))
         return sends
 
-    # Serdes
+    # What follows from the step's code
+
+    @cached_property
+    def code(self) -> int:
+        """See `StoredCall`."""
+        return crc32(code_text(getattr(self._node.function.call, "__code__", None)).encode())
 
     @cached_property
     def _argument_serdes(self) -> list[Serde[Any]]:
@@ -218,12 +238,15 @@ class CallLog:
 
     @cached_property
     def _result_serdes(self) -> tuple[Serde[Any], Serde[Any]]:
-        """Of keys and of values."""
+        """The serdes of the results' keys and values."""
         node = self._node
         of_topics = (topic.value_serde for topic in node.sink_topics)
         return node.key_serde or STR, self._checked(node.value_serde or next(of_topics, None))
 
     def _checked(self, serde: Serde[Any] | None) -> Serde[Any]:
-        """Without a type, only what JSON keeps as it is can be stored."""
+        """The serde, with a check that values read back unchanged.
+
+        Without a type, only what JSON keeps as it is can be stored.
+        """
         known = plain_of(serde) or serde_for(Any)
         return with_round_trips(known, "value", self._node.name, keeps_shapes=True)

@@ -12,6 +12,7 @@ from flowlog.streams.losses import note_loss
 from flowlog.streams.operators.blocks import record_count
 from flowlog.streams.operators.rows import Row
 from flowlog.streams.progress.waits import Lateness, Silence
+from flowlog.streams.time_units import YEAR_MS
 
 log: Final = logging.getLogger("flowlog.streams.tasks")
 
@@ -24,7 +25,7 @@ PARTLY_LATE: Final = (
 
 
 class LateRecords:
-    """Counts them, and warns of the first, and each time they double."""
+    """Counts a step's late records. It warns of the first, and each time their number doubles."""
 
     def __init__(
         self, message: str, step: str, partition: int, why: Callable[[int], Lateness]
@@ -41,7 +42,10 @@ class LateRecords:
         self._last_ms = rows[-1][2], rows[-1][4]
 
     def maybe_warn(self) -> None:
-        """Called at a commit, because the end of a writer's silence is told after its records."""
+        """Warn if the count has doubled.
+
+        Called at a commit, because the end of a writer's silence is told after its records.
+        """
         if self._count and self._count >= 2 * self._warned_count:
             self._warned_count = self._count
             log.warning(self._message, self._step, self._partition, self._count, self._advice())
@@ -51,6 +55,8 @@ class LateRecords:
         why, grace = self._why(time_ms), f'grace="{_rounded_up(self._most_ms / 1000)}"'
         if why == "forced":
             return "The last one came after idle_close had closed its window, so set a longer one"
+        if not isinstance(why, Silence) and self._most_ms > YEAR_MS:
+            return "One is over a year behind its partition: check the clock of its producer"
         if not isinstance(why, Silence):
             return (
                 f"The last one came after a record of its own partition that is at least"

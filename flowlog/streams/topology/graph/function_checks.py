@@ -16,6 +16,7 @@ from flowlog.streams.errors import TopologyError
 from flowlog.streams.functions.context import Ctx, ResourceParameter, State, StateMap
 from flowlog.streams.functions.signatures import Function, Parameter
 from flowlog.streams.records import UNSET
+from flowlog.streams.serdes.further_classes import is_further_class
 from flowlog.streams.serdes.typed_json import type_name
 
 from .nodes import Node
@@ -52,6 +53,8 @@ def fits(given: Any, wanted: Any) -> bool:
     """Whether a value of one type may be passed where another is wanted; true if in doubt."""
     if given is UNSET or wanted is UNSET or given is Any or wanted is Any:
         return True
+    if is_further_class(given):  # An array does for a list, for example.
+        return True
     if _is_union(given):
         return all(fits(part, wanted) for part in typing.get_args(given))
     if _is_union(wanted):
@@ -73,8 +76,8 @@ def class_of(value_type: Any) -> type | None:
         return class_of(value_type.__origin__)
     if typing.is_typeddict(value_type):
         return dict
-    found = typing.get_origin(value_type) or value_type
-    return found if isinstance(found, type) else None
+    origin = typing.get_origin(value_type) or value_type
+    return origin if isinstance(origin, type) else None
 
 
 def check_arguments(
@@ -88,16 +91,22 @@ def check_arguments(
     """
     if function.parameters is None:
         return
-    positional = [p for p in function.parameters if p.is_positional]
-    values = [p for p in positional[: len(given)] if not p.is_injected]
-    takes_all = any(p.kind is p.kind.VAR_POSITIONAL for p in function.parameters)
+    positional = [parameter for parameter in function.parameters if parameter.is_positional]
+    values = [parameter for parameter in positional[: len(given)] if not parameter.is_injected]
+    takes_all = any(
+        parameter.kind is parameter.kind.VAR_POSITIONAL for parameter in function.parameters
+    )
     if len(values) < len(given) and not takes_all:
         raise ConfigError(
             f"{function.name} gets {len(given)} values and takes {len(values)}",
             hint=f"def {function.name}({', '.join(_parameter(source) for source, _ in given)})",
         )
     _check_types(function, values, given)
-    _check_others(function, [p for p in function.parameters if p not in values], injectable)
+    _check_others(
+        function,
+        [parameter for parameter in function.parameters if parameter not in values],
+        injectable,
+    )
 
 
 def _check_types(function: Function, values: Sequence[Parameter], given: Sequence[Given]) -> None:

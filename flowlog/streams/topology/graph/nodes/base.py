@@ -60,7 +60,9 @@ SORT_FIRST: Final = 'put .in_order(grace="1m", name="...") before it, after any 
 
 @dataclass(frozen=True, slots=True)
 class RecordNeeds:
-    """A view's step would count other records differently than SQL does, so they fail.
+    """What a view's step needs of each record.
+
+    It would count other records differently than SQL does, so they fail.
 
     earliest_ms: an earlier record belongs to a window that starts before 1970.
     """
@@ -69,7 +71,7 @@ class RecordNeeds:
     earliest_ms: int = 0
 
     def error_of(self, key: bytes | None, time_ms: int) -> ValueError | None:
-        """None if such a record is fine."""
+        """The error for a record that does not meet the needs; None if it does."""
         if key is None and self.has_key:
             return ValueError(
                 "the record has no key, and _key alone cannot be a NULL group: write"
@@ -150,10 +152,6 @@ class Node:
     """Whether it reads a topic as a stream. No function has seen a record that fails here."""
     mirrors_topic = False
     """Whether it keeps the latest rows of a topic, and so needs that topic from its start."""
-    is_global = False
-    """Whether it keeps all rows of a topic in every worker."""
-    is_router = False
-    """Whether it only copies an input to a routed topic; see `input_routers`."""
     has_store = False
     has_own_name = True
     """Whether a topic or a store may be named after it, so that its name must be unique."""
@@ -170,8 +168,6 @@ class Node:
     """Whether it emits ticks. A rebuild hands the last tick to the next version."""
     takes_frames = False
     """Whether its function takes a whole batch as a frame."""
-    poll_records = 0
-    """How many records a poll should bring, if it needs more than other steps."""
     replay_role = ""
     """See `StepInput.role`."""
     keeps_values = False
@@ -232,7 +228,7 @@ class Node:
 
     @property
     def store(self) -> StoreNode | None:
-        """The facts of its store are attributes of the step itself."""
+        """The step itself, if it has a store."""
         return None
 
     # Records
@@ -333,16 +329,6 @@ class Node:
         return None
 
     @property
-    def combiner(self) -> Combiner | None:
-        """How the writers of its `by=` make blocks for it; None if it needs all their records."""
-        return None
-
-    @property
-    def block_reader(self) -> Callable[[Any], list[tuple[Block, int]]] | None:
-        """See `read_block`. Earlier code may have had a `combiner` where it has none."""
-        return None
-
-    @property
     def selector(self) -> Callable[[Any], Any] | None:
         """Its function, if all that it does is to filter records, or to give them a new key."""
         return None
@@ -399,13 +385,14 @@ class Node:
     @property
     def tables_of_rows(self) -> list[StoreNode]:
         """The stores whose rows it regroups or copies."""
-        found: list[StoreNode] = []
+        tables: list[StoreNode] = []
         for parent in self.parents:
             if parent.store:
-                found += [parent.store] if self.carries_rows or parent.emits_changes else []
+                if self.carries_rows or parent.emits_changes:
+                    tables.append(parent.store)
             elif parent.carries_rows or parent.emits_changes:
-                found += parent.tables_of_rows
-        return found
+                tables += parent.tables_of_rows
+        return tables
 
     @property
     def reads_old_rows(self) -> bool:
@@ -426,7 +413,9 @@ class Node:
     def window_bytes(self) -> int:
         """How many bytes at the end of the keys that it gets are the times of earlier windows."""
         sizes = [0]
-        for parent in (one for one in self.parents if not one.changes_key):
+        for parent in self.parents:
+            if parent.changes_key:
+                continue
             size = SPAN_BYTES if isinstance(parent.window, SessionWindow) else START_BYTES
             sizes.append(parent.window_bytes + (0 if parent.window is None else size))
         return max(sizes)
@@ -452,11 +441,6 @@ class Node:
     def sorted_by(self) -> Node | None:
         """The sorter, if it is sure to emit in that step's order, and a key's equal times together."""
         return None
-
-    @property
-    def follows_changes(self) -> bool:
-        """Whether it gets a table's updates or an aggregate's events, whose order is right as it is."""
-        return any(one.events or one.emits_updates or one.follows_changes for one in self.parents)
 
     @property
     def emits_updates(self) -> bool:
@@ -582,13 +566,26 @@ class StoreNode(OperatorNode, ABC):
         return [] if self.schedule is None else [self.schedule]
 
     @property
+    def combiner(self) -> Combiner | None:
+        """How the writers of its `by=` make blocks for it; None if it needs all their records."""
+        return None
+
+    @property
+    def block_reader(self) -> Callable[[Any], list[tuple[Block, int]]] | None:
+        """See `read_block`. Earlier code may have had a `combiner` where it has none."""
+        return None
+
+    @property
     def result_serde(self) -> Serde[Any]:
         """The serde of the values that readers see, which may be derived from the state."""
         return self.state_serde
 
     @cached_property
     def shared_decode(self) -> Callable[[bytes], Any]:
-        """For the steps that `only_reads`. They get a change in turn, so it keeps one old and one new row."""
+        """A cached decoder of its rows.
+
+        For the steps that `only_reads`. They get a change in turn, so it keeps one old and one new row.
+        """
         return lru_cache(2)(self.result_serde.decode)
 
     @property
@@ -656,7 +653,7 @@ class StoreNode(OperatorNode, ABC):
 
     @property
     def uses_panes(self) -> bool:
-        """An index needs each open window as a row."""
+        """Whether it stores panes. An index needs each open window as a row."""
         return self.can_use_panes and not self.indexes
 
     def visible(
@@ -682,9 +679,9 @@ class StoreNode(OperatorNode, ABC):
         """The keys in the store's order; one with several windows may come several times."""
         if self.window is not None:
             windows = find_windows(self.visible(store), self.window)
-            return (found.key for _, found in windows if found is not None)
+            return (window.key for _, window in windows if window is not None)
         main = self.layout.main
-        return (self.layout.emitted_key(at) for at, _ in store.scan(main.begin, main.end))
+        return (self.layout.emitted_key(row_key) for row_key, _ in store.scan(main.begin, main.end))
 
     @property
     def stores_results(self) -> bool:

@@ -17,7 +17,9 @@ if TYPE_CHECKING:
 
 @dataclass(eq=False, kw_only=True)
 class FrameNode(FunctionNode, OperatorNode):
-    """Any result may have a new key, so state after it is behind a repartition topic.
+    """Calls a function with each batch as a frame.
+
+    Any result may have a new key, so state after it is behind a repartition topic.
 
     library: "polars" or "pyarrow".
     extras: the record's columns that it wants beside `_key` and `_timestamp`.
@@ -30,7 +32,7 @@ class FrameNode(FunctionNode, OperatorNode):
 
     kind = "frame map"
     takes_frames = takes_replays = skips_deletes = True
-    poll_records = 32_000  # A call with a frame costs as much as 1,000 records.
+
     changes_key = True
     changes_values = False
 

@@ -8,12 +8,14 @@ from functools import partial
 from typing import Any
 
 from flowlog.errors import ConfigError
+from flowlog.streams.column_functions import fields_read
 from flowlog.streams.durations import Duration, to_ms
-from flowlog.streams.functions.context import Ctx, State, StateMap
+from flowlog.streams.functions.context import Ctx, State, StateMap, only_reads_record
 from flowlog.streams.functions.signatures import Form, Function, Parameter
 from flowlog.streams.operators.fold import Bind
 from flowlog.streams.operators.late_warning import AFTER_EXPIRY, AFTER_TIMER, LateWarning
 from flowlog.streams.operators.schedule import Schedule
+from flowlog.streams.operators.state_guard import StateGuard
 from flowlog.streams.operators.steps.expiring_step import ExpiringMaps, ExpiringStep
 from flowlog.streams.operators.steps.parked_records import ParkedRecords
 from flowlog.streams.operators.steps.state_maps import StateMaps
@@ -23,6 +25,7 @@ from flowlog.streams.records import UNSET
 from flowlog.streams.serdes.copying import copy_value
 from flowlog.streams.serdes.round_trip import with_round_trips
 from flowlog.streams.serdes.serde import Serde
+from flowlog.streams.serdes.stand_ins import are_immutable
 from flowlog.streams.state.entry import leading_key
 from flowlog.streams.state.layout import RowKind, StoreLayout, row_per_key
 from flowlog.streams.topology.graph import wiring
@@ -110,8 +113,13 @@ class StatefulNode(CallingNode, UserStateNode):
 
     def build(self, context: StepContext) -> StatefulStep:
         ctx, state = context.new_ctx(self.state_key_serde), State[Any]()
-        maps = {name: context.operator_of(one, StateMaps) for name, one in self.maps.items()}
-        check = self.running_serde(context).encode if context.goes_on else None
+        maps = {
+            name: context.operator_of(map_node, StateMaps) for name, map_node in self.maps.items()
+        }
+        guard = StateGuard(self.running_serde(context)) if self.needs_guard(context) else None
+        check: Callable[[Any], object] | None = None
+        if context.goes_on:
+            check = self.running_serde(context).encode if guard is None else guard.check
         inject = partial(
             _with_injected,
             self,
@@ -143,7 +151,7 @@ class StatefulNode(CallingNode, UserStateNode):
         if handlers := self.timers | self.wall_timers:
             ctx.timers = all_timers = Timers(filter(None, (timers, wall_timers)))
             call = all_timers.dispatcher(
-                call, {name: inject(one) for name, one in handlers.items()}
+                call, {name: inject(handler) for name, handler in handlers.items()}
             )
         bind = ctx.bind if self.function.takes_context or handlers else None
         return self._step_class(context)(
@@ -153,7 +161,9 @@ class StatefulNode(CallingNode, UserStateNode):
             call,
             state,
             bind=_bind_with_maps(ctx, maps) if maps else bind,
-            needs_guard=self.needs_guard(context),
+            guard=guard,
+            may_repeat=self._may_repeat(),
+            only_reads_values=guard is not None and self._only_reads_values(),
             on_failure=context.on_failure,
             timers=timers,
             parked=parked,
@@ -161,10 +171,27 @@ class StatefulNode(CallingNode, UserStateNode):
             cache_entries=context.cache_entries,
         )
 
+    def _may_repeat(self) -> bool:
+        """Whether a failure may be undone by calling the function again.
+
+        A step may have side effects. So that is only for a state with the user's own serde, such as a
+        model, and for a function that is given nothing else to change.
+        """
+        if self.side_stores or self.ttl_ms is not None or self.function.resources:
+            return False
+        for position, parameter in enumerate(self.function.parameters or ()):
+            if parameter.type is Ctx and not only_reads_record(self.function.call, position):
+                return False
+        return self.state_serde.is_own
+
+    def _only_reads_values(self) -> bool:
+        serde = self.parents[0].value_serde
+        return serde is not None and are_immutable(serde, fields_read(self.function.call))
+
     def _step_class(self, context: StepContext) -> Callable[..., StatefulStep]:
         if self.ttl_ms is None:
             return StatefulStep
-        maps = [context.operator_of(one, ExpiringMaps) for one in self.maps.values()]
+        maps = [context.operator_of(map_node, ExpiringMaps) for map_node in self.maps.values()]
 
         def expiring(*arguments: Any, **options: Any) -> StatefulStep:
             step = ExpiringStep(
@@ -199,8 +226,8 @@ def set_ttl(step: Node, ttl: Duration) -> None:
 def _bind_with_maps(context: Ctx, maps: Mapping[str, StateMaps]) -> Bind:
     def bind(message: Any, key: bytes, timestamp_ms: int) -> None:
         context.bind(message, key, timestamp_ms)
-        for one in maps.values():
-            one.begin(key, timestamp_ms)
+        for state_maps in maps.values():
+            state_maps.begin(key, timestamp_ms)
 
     return bind
 
@@ -221,18 +248,18 @@ def _with_injected(
     `check`: raises for a state that cannot be stored.
     """
     injected = [
-        StateMap(maps[p.name], node.maps[p.name].entry_key_serde)
-        if p.origin is StateMap
-        else resource(p)
-        if p.is_resource
-        else {Ctx: context, State: state}[p.origin]
-        for p in function.parameters or ()
-        if p.is_injected
+        StateMap(maps[parameter.name], node.maps[parameter.name].entry_key_serde)
+        if parameter.origin is StateMap
+        else resource(parameter)
+        if parameter.is_resource
+        else {Ctx: context, State: state}[parameter.origin]
+        for parameter in function.parameters or ()
+        if parameter.is_injected
     ]
     user_function = function.call
     is_generator = function.form is Form.GENERATOR
     # Results are emitted after the batch. If one refers to the state, the next record changes it.
-    kept = (node.state_serde, *(one.state_serde for one in node.maps.values()))
+    kept = (node.state_serde, *(map_node.state_serde for map_node in node.maps.values()))
     needs_copy = not all(serde.is_immutable for serde in kept) and not (
         node.value_serde and node.value_serde.is_immutable
     )
@@ -250,8 +277,10 @@ def _with_injected(
             if check is not None and state.value is not None:
                 check(state.value)
             if maps:  # All are encoded first, because that may fail.
-                for one, changes in [(one, one.changes()) for one in maps.values()]:
-                    one.apply(changes)
+                for state_maps, changes in [
+                    (state_maps, state_maps.changes()) for state_maps in maps.values()
+                ]:
+                    state_maps.apply(changes)
             return results
         except Exception:
             context.take_back()
