@@ -224,6 +224,20 @@ def test_a_run_ends_after_its_reports(tmp_path, monkeypatch):
     assert sorted(row["share"] for _, row in view.rows()) == [5, 95]
 
 
+@pytest.mark.thorough
+def test_a_run_with_fewer_topics_stops_only_at_a_failure_that_stands(tmp_path):
+    path = tmp_path / "orders.csv"
+    app = fl.App("shop")
+    app.source("orders", fl.io.files(path, value=Order, settle="0s"))
+    view = app.view("report", SHARES, keep_streams=True)
+    path.write_text("customer,total\nada,5\nada,95\n")
+    assert app.run_once().is_complete
+    assert sorted(row["share"] for _, row in view.rows()) == [5, 95]
+    path.write_text("customer,total\nbob,100\nbob,-91\n")
+    with pytest.raises(fl.ProcessingError):
+        app.run_once()
+
+
 def test_caught_up_waits_for_the_reports(tmp_path, monkeypatch):
     checks = delay_reports(monkeypatch)
     app, _ = made(on_error=fl.dlq(), partitions=1)

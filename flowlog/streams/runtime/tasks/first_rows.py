@@ -17,7 +17,8 @@ class FirstRows:
             (stage, key)
             for stage in pipeline.operator_stages
             if (store := stage.node.store) and (key := store.first_key) and not stage.is_off
-            if pipeline.writer.partition_of(topics[0], key) == pipeline.id.partition
+            # A total lacks its topic only in a run on one partition.
+            if not topics or pipeline.writer.partition_of(topics[0], key) == pipeline.id.partition
             if pipeline.stores[store.name].get(store.stored_key(key)) is None
         ]
 

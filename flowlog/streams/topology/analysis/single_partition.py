@@ -33,7 +33,7 @@ def needless_repartitions(topology: Topology) -> frozenset[Node]:
         return frozenset()
     repartitions = {written.node: written.topic for part in parts for written in part.writes}
     needless: list[Node] = []
-    if all(map(_ignores_time, steps)):
+    if all(_ignores_time(step) and not step.needs_order for step in steps):
         needless += _keys_of_changing_rows(repartitions)
     for source in sources:
         needless += _keys_of_aggregates(source, repartitions)
@@ -41,7 +41,7 @@ def needless_repartitions(topology: Topology) -> frozenset[Node]:
 
 
 def _keys_of_changing_rows(repartitions: Repartitions) -> Iterator[Node]:
-    """The steps that give changing rows a key, in an app that does not depend on time.
+    """The steps that give changing rows a key, in an app that depends on neither time nor order.
 
     These rows are bytes already, and the tables that they end in do not depend on their order.
     """
