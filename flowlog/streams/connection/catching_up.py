@@ -122,7 +122,7 @@ class CatchUp:
                     f"{self._topology.app} has not caught up in {self._timeout_s:g} s: waiting for"
                     f" {self.waits_for}",
                     code=TIMED_OUT,
-                    hint="is a worker running? To wait longer, pass timeout=",
+                    hint="is a worker running? flowlog doctor says what it waits for. To wait longer, pass timeout=",
                 )
         done.result()
 

@@ -140,7 +140,8 @@ def _pydantic(value_type: Any, models: list[Any]) -> Serde[Any]:
     except PydanticUserError as error:
         raise ConfigError(
             f"{type_name(value_type)} cannot be written as JSON: {error.message}",
-            hint="use only pydantic models and dataclasses around a pydantic model",
+            hint="use only pydantic models and dataclasses around a pydantic model. For a field"
+            " that pydantic does not know, such as an array, give the whole type an fl.serde",
         ) from None
     by_alias = writes_aliases(models)
     # The adapter's own methods take as long as these, which they call. It lacks them until a model

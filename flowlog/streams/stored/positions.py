@@ -110,6 +110,7 @@ class OpenCalls(msgspec.Struct, frozen=True, array_like=True):
     start_offset: no row lies before it.
     has_records: the rows are records that the task has passed, and not only results that it could get again.
     time_ms: the stream time of the steps behind, if it has records.
+    has_events: the task has an aggregate, whose old events cause no effects after a reset.
     """
 
     topic: str
@@ -118,6 +119,7 @@ class OpenCalls(msgspec.Struct, frozen=True, array_like=True):
     count: int
     has_records: bool
     time_ms: int
+    has_events: bool = False
 
 
 class StepEnd(msgspec.Struct, frozen=True, array_like=True):

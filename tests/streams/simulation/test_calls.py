@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import closing
+from dataclasses import dataclass
 from functools import partial
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 import flowlog as fl
 from flowlog.streams.errors import StateError
 from flowlog.testing import workers
-from flowlog.testing.workers import WorkerSimulation
+from flowlog.testing.workers import Faults, WorkerSimulation
 from tests.streams.simulation import calls
 from tests.streams.simulation.commands import forget, rebuild, repartition, reset
 
@@ -125,3 +126,69 @@ def test_code_whose_type_does_not_take_a_waiting_record_stops(busy):
     busy.start_workers(1)
     with pytest.raises(StateError, match="waits in chat does not fit its type"):
         busy.settle()
+
+
+@dataclass
+class Refund:
+    is_paid: bool
+
+
+@dataclass
+class Refunded:
+    is_paid: bool = False
+
+
+def refunds():
+    app = fl.App("refunds", partitions=1, wait="1s")
+    accounts = app.aggregate("accounts", state=Refunded, erasable=True)
+
+    @accounts.command
+    def refund(state: Refunded, command: Refund) -> Refunded:
+        return Refunded(command.is_paid)
+
+    @accounts.event
+    def refunded(state: Refunded, event: Refunded) -> Refunded:
+        return event
+
+    @app.stream(accounts.events)
+    async def pay(event: Refunded, ctx: fl.Ctx) -> None:
+        await asyncio.sleep(0)
+        if not event.is_paid:
+            ctx.execute(accounts, ctx.key, Refund(True))
+
+    return app
+
+
+@pytest.fixture
+def paying():
+    """A simulation in which the payments of ada and bob are open."""
+    with closing(WorkerSimulation(refunds(), 0, faults=Faults(slows_workers=False))) as simulation:
+        simulation.start_workers(1)
+        simulation._slots[0].worker.machine.call_s = lambda: 8.0
+        simulation.wait_for_group()
+        for user in b"ada", b"bob":
+            command = b'{"type":"Refund","is_paid":false}'
+            simulation.write(
+                COMMANDS, (user, command, simulation.cluster.clock.now_ms(), None, None)
+            )
+        simulation.run_for(1.5)
+        yield simulation
+
+
+COMMANDS = refunds().topology().aggregate_topics()[0].commands
+
+
+def test_a_payment_that_ends_during_an_erasure_sends_no_command_for_that_key(paying):
+    paying.finish(paying.command(forget(refunds(), "ada")))
+    paying.settle()
+    assert [command.key() for command in paying.cluster.read(COMMANDS)] == [b"ada", b"bob", b"bob"]
+
+
+def test_a_reset_is_refused_until_no_event_waits_for_its_call(paying):
+    kill_all(paying)
+    with pytest.raises(StateError, match="events wait for the calls of pay"):
+        paying.finish(paying.command(reset(refunds())))
+    paying.start_workers(1)
+    paying.settle()
+    kill_all(paying)
+    paying.finish(paying.command(reset(refunds())))

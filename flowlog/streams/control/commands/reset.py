@@ -41,6 +41,7 @@ from flowlog.streams.errors import StateError
 from flowlog.streams.ports import Admin
 from flowlog.streams.state.rocks_folders import delete_stores
 from flowlog.streams.stored.dead_letters import Letter
+from flowlog.streams.stored.open_calls import stranded
 from flowlog.streams.stored.positions import NOTHING_READ
 from flowlog.streams.topology.graph.names import (
     CRON_SUFFIX,
@@ -223,6 +224,7 @@ def plan_reset(facts: ResetFacts, own_topics: OwnTopics = None) -> ResetPlan:
             raise problem
     sources = sorted({part.topic for part in facts.ranges})
     app = inventory.app
+    _refuse_lost_calls(inventory)
     _refuse_repeated_commands(inventory, own_topics)
     rewritten = sorted(_own_inputs(inventory, facts.attempts, topology).intersection(sources))
     if rewritten and own_topics is None and facts.begin.anchor is not Anchor.END:
@@ -358,6 +360,14 @@ def _refuse_other_version(app: str, live: Inventory | None) -> None:
             hint="to reset the live version, give the app's name instead of its code",
             try_command=f"flowlog app reset {name}",
         )
+
+
+def _refuse_lost_calls(inventory: Inventory) -> None:
+    """A step that leads to no state skips an aggregate's old events, so nothing would call it for them again."""
+    for (topic, _), position in inventory.positions.items():
+        for step, calls in position.calls_of([topic]).items():
+            if calls.has_records and calls.has_events:
+                raise stranded(f"events wait for the calls of {step}, which a reset would not make")
 
 
 def _refuse_repeated_commands(inventory: Inventory, own_topics: str | None) -> None:

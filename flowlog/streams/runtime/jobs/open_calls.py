@@ -139,6 +139,7 @@ class CallsShare(Share):
             count=len(queue.log.stored),
             has_records=bool(queue.records),
             time_ms=-1 if queue.hold_ms is None else int(queue.hold_ms),
+            has_events=any(store.events for store in self.task.sub_topology.stores),
         )
         self._write(self._prefix(queue.node.name, stored), changes)
         return stored if stored.count else None

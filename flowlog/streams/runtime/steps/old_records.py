@@ -13,6 +13,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from flowlog.streams.ports import OutRow
+from flowlog.streams.runtime.results.outputs import SentBy
 from flowlog.streams.stored.erased_keys import ErasedKeys
 from flowlog.streams.topology.graph.nodes import Node
 from flowlog.streams.topology.topology import SubTopology, Topology
@@ -104,7 +105,19 @@ class OldRecords:
                 or row[1] is None
                 or not is_old(erased, row[4], row[2])
             ]
+        if topic in self._commands and (request := self._erased.in_progress):
+            # A call that ends now was made for an old record. Its command would bring the key back.
+            erased_key = request.tables.get(self._aggregates[topic])
+            rows[:] = [row for row in rows if row[0] != erased_key or type(row[4]) is not SentBy]
         self._add_eras(topic, rows)
+
+    @cached_property
+    def _aggregates(self) -> dict[str, str]:
+        """By the topic of its commands, each aggregate's name."""
+        names = {node.events.topic: node.name for _, node in self._topology.stores() if node.events}
+        return {
+            topics.commands: names[topics.events] for topics in self._topology.aggregate_topics()
+        }
 
     @cached_property
     def _key_ends(self) -> dict[str, int | None]:
